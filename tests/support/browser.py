@@ -51,7 +51,7 @@ class Browser:
         self._profile = Path(tempfile.mkdtemp(prefix="streaming-browser-"))
         self._process: asyncio.subprocess.Process
         self._session: aiohttp.ClientSession
-        self._pages: list[Page] = []
+        self._page: Page | None = None
         self._address = ""
 
     async def __aenter__(self) -> Self:
@@ -84,12 +84,14 @@ class Browser:
     async def open(
         self, url: str, *, width: int = 1280, height: int = 900, features: Mapping[str, str] | None = None
     ) -> "Page":
-        """Open `url` in a new tab. `features` sets media features, such as prefers-color-scheme."""
+        """Open `url` in a tab that replaces the last. `features` sets media features, such as prefers-color-scheme."""
+        if self._page is not None:
+            await self._page.call("Page.close")  # or it would keep polling its server and drawing
+            await self._page.close()
         async with self._session.put(f"http://{self._address}/json/new?about:blank") as answer:
             target = await answer.json()
         socket = await self._session.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0)
-        page = Page(socket)
-        self._pages.append(page)
+        page = self._page = Page(socket)
         for domain in ("Page", "Runtime", "Log", "Network"):
             await page.call(f"{domain}.enable")
         await page.resize(width, height)
@@ -110,8 +112,8 @@ class Browser:
                 await asyncio.sleep(POLL_S)
 
     async def _end(self) -> None:
-        for page in self._pages:
-            await page.close()
+        if self._page is not None:
+            await self._page.close()
         await self._session.close()
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)

@@ -7,12 +7,14 @@ import sys
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from types import TracebackType
 from typing import IO, Self
 
-from tests.support.client_builds import CLIENTS, ClientProgram
+import pytest
+
+from tests.support.client_builds import CLIENTS, PROGRAMS, ClientProgram, ToolMissingError
 from tests.support.warm_python import WarmProcess, host_for
 
 EVENT_TIMEOUT_S = 30.0
@@ -209,6 +211,23 @@ def _start(program: ClientProgram) -> subprocess.Popen[str] | WarmProcess:
     if program.command == (sys.executable, str(CLIENTS / "python_client.py")):
         return WarmProcess(PYTHON_CLIENT, (), host=host_for(PYTHON_CLIENT, **program.environment), **pipes)
     return subprocess.Popen(program.command, env={**os.environ, **program.environment}, text=True, **pipes)
+
+
+@contextmanager
+def every_library(url: str, cluster_id: str, prefix: str) -> Iterator[list[ClientWorker]]:
+    """Yield a connected client of each library, for a situation that is too expensive to create for each in turn.
+
+    The label of each is also its client ID, which begins with `prefix`.
+    """
+    try:
+        programs = {name: build() for name, build in PROGRAMS.items()}
+    except ToolMissingError as missing:
+        pytest.skip(f"client libraries: {missing}")
+    with ExitStack() as stack:
+        clients = [stack.enter_context(ClientWorker(one, f"{prefix}-{name}")) for name, one in programs.items()]
+        for client in clients:
+            client.connect(url, client.label, cluster_id)
+        yield clients
 
 
 def data_of(events: list[Event]) -> list[object]:

@@ -15,6 +15,7 @@ from tests.support.warm_python import Host, WarmProcess
 START_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = 20.0
 POLL_S: Final = 0.01
+POLL_MAX_S: Final = 0.2
 
 
 @dataclass(slots=True)
@@ -198,10 +199,14 @@ class LoggedProcess:
 def wait_until(
     condition: Callable[[], object], what: str, *processes: LoggedProcess, timeout_s: float = START_TIMEOUT_S
 ) -> None:
-    """Poll until `condition` holds. At the deadline, raise WaitError with the end of the logs of `processes`."""
-    deadline = time.monotonic() + timeout_s
+    """Poll until `condition` holds. At the deadline, raise WaitError with the end of the logs of `processes`.
+
+    An expensive condition is evaluated less often, so that polling leaves the CPU to the awaited processes.
+    """
+    deadline, before_s = time.monotonic() + timeout_s, time.thread_time()
     while not condition():
         if time.monotonic() > deadline:
             ends = (line for one in processes for line in (f"--- {one.name}", *one.lines[-25:]))
             raise WaitError(f"not within {timeout_s} s: {what}", "\n".join(ends))
-        time.sleep(POLL_S)
+        time.sleep(min(POLL_S + 10 * (time.thread_time() - before_s), POLL_MAX_S))
+        before_s = time.thread_time()

@@ -13,6 +13,7 @@ from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
 from tests.support.ports import HOST, free_port, wait_served
 from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, LoggedProcess
+from tests.support.warm_python import WarmProcess
 
 READY_TEXT = "Streaming Server is ready"
 """O211: the line at the end of a start."""
@@ -34,7 +35,8 @@ class ServerProcess(LoggedProcess):
     Without `nats_url`, the server starts its own nats-server on `port`. With it, the server uses that NATS server
     (option -ns). Unless a directory is given, a temporary one is created and removed at the end. `options` are appended
     to the command line. If interpreter startup matters to the test, set `command` to INTERPRETER or to a command that
-    starts it; otherwise `WarmProcess` avoids the startup time.
+    starts it; otherwise `WarmProcess` avoids the startup time. A `command` that begins with a Python script is
+    forked too.
     """
 
     def __init__(
@@ -107,7 +109,9 @@ class ServerProcess(LoggedProcess):
     def spawn(self) -> None:
         """Starts the process without waiting."""
         words = [*self.arguments(), *self.options]
-        if self.command:
+        if self.command and self.command[0].endswith(".py"):
+            self._begin(lambda: WarmProcess(self.command[0], [*self.command[1:], *words], environment=self.environment))
+        elif self.command:
             self.execute([*self.command, *words], environment=self.environment, directory=REPOSITORY)
         else:
             self.fork_server(words, environment=self.environment)

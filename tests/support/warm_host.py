@@ -125,7 +125,10 @@ if __name__ == "__main__":
     gc.enable()
     module, sys.argv[1:] = serve(int(sys.argv[1]))
     try:
-        runpy.run_module(module, run_name="__main__", alter_sys=True)
+        if module.endswith(".py"):
+            runpy.run_path(module, run_name="__main__")
+        else:
+            runpy.run_module(module, run_name="__main__", alter_sys=True)
     except SystemExit as end:
         if isinstance(end.code, int):
             leave(end.code)

@@ -33,9 +33,9 @@ SERVER: Final = "tests.support.warm_server"
 class WarmProcess:
     """A forked process with the subset of the `subprocess.Popen` interface that tests use.
 
-    The standard streams are given as for `Popen`, and pipes are text streams. A terminal as `stdin` becomes the
-    controlling terminal. `namespace` names a network namespace; if it is empty, the process runs in that of the tests.
-    `host` is the fork server, by default the one that has imported the server.
+    `module` may also be the path of a script. The standard streams are given as for `Popen`, and pipes are text
+    streams. A terminal as `stdin` becomes the controlling terminal. `namespace` names a network namespace; if it is
+    empty, the process runs in that of the tests. `host` is the fork server, by default the one that has the server.
     """
 
     def __init__(
