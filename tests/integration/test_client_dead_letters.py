@@ -1,12 +1,8 @@
 """Unmodified STAN client libraries receive a message that is never acknowledged, with and without a leader kill."""
 
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientWorker, data_of
+from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
 
 DELIVERIES = 3
@@ -17,42 +13,41 @@ streaming {{
 """
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThreeNodes]:
-    """A cluster with a delivery limit, shared by all libraries."""
-    path: Path = tmp_path_factory.mktemp("dead") / "stan.conf"
-    path.write_text(CONFIGURATION)
-    with ThreeNodes(options=("-sc", str(path))) as running:
-        yield running
+def wait_for(client: ClientWorker, name: str, data: str, count: int = 1) -> None:
+    client.wait_until(lambda: data_of(client.messages(name)).count(data) >= count, f"{count} times {data} in {name}")
 
 
-def test_message_that_is_never_acked(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
+def test_message_that_is_never_acked(tmp_path: Path) -> None:
     """B276, B277, B279: an unacked message is delivered up to the limit, then copied once to the dead-letter channel.
 
-    This holds whether or not the leader is killed.
+    This holds whether or not the leader is killed. Each library has its own channel.
     """
-    with ClientWorker(program, names) as client:
-        client.connect(nodes.url, names, CLUSTER_ID)
-        client.subscribe("in", names, "first", durable="d", ack_wait_s=1, manual=True)
-        client.subscribe("dead", f"dead.{names}", "first")
-        for data in ("bad", "good", "worse"):
-            assert client.publish(names, data) == ""
-        client.wait_messages("in", 3)
-        client.call("acked", "ack", "in", 2)
-        client.wait_until(lambda: {"bad", "worse"} <= set(data_of(client.messages("dead"))), "dead letters")
-        assert (
-            sorted(map(str, data_of(client.messages("in")))) == ["bad"] * DELIVERIES + ["good"] + ["worse"] * DELIVERIES
-        )
-
-        assert client.publish(names, "last") == ""
-        client.wait_until(lambda: data_of(client.messages("in")).count("last") >= DELIVERIES - 1, "redelivery")
-        leader = nodes.wait_leader()
-        leader.kill()
-        nodes.wait_leader(other_than=leader)
-        leader.spawn()
-        client.wait_until(lambda: "last" in data_of(client.messages("dead")), "dead letter of another leader")
-        assert data_of(client.messages("in")).count("last") <= 2 * DELIVERIES
-        assert client.publish(f"dead.{names}", "end") == ""
-        client.wait_until(lambda: "end" in data_of(client.messages("dead")), "end")
-        assert data_of(client.messages("dead")) == ["bad", "worse", "last", "end"]
-        client.call("closed", "close")
+    (tmp_path / "stan.conf").write_text(CONFIGURATION)
+    with (
+        ThreeNodes(options=("-sc", str(tmp_path / "stan.conf"))) as nodes,
+        every_library(nodes.url, CLUSTER_ID, "app") as clients,
+    ):
+        for client in clients:
+            client.subscribe("in", client.label, "first", durable="d", ack_wait_s=1, manual=True)
+            client.subscribe("dead", f"dead.{client.label}", "first")
+            publish_all(client, client.label, "bad", "good", "worse")
+            client.wait_messages("in", 3)
+            client.call("acked", "ack", "in", 2)
+        for client in clients:
+            wait_for(client, "dead", "bad")
+            wait_for(client, "dead", "worse")
+            received = sorted(map(str, data_of(client.messages("in"))))
+            assert received == ["bad"] * DELIVERIES + ["good"] + ["worse"] * DELIVERIES, client.label
+        for client in clients:
+            publish_all(client, client.label, "last")
+        for client in clients:
+            wait_for(client, "in", "last", DELIVERIES - 1)
+        nodes.wait_leader().kill()
+        nodes.wait_leader()
+        for client in clients:
+            wait_for(client, "dead", "last")
+            assert data_of(client.messages("in")).count("last") <= 2 * DELIVERIES, client.label
+            publish_all(client, f"dead.{client.label}", "end")
+            wait_for(client, "dead", "end")
+            assert data_of(client.messages("dead")) == ["bad", "worse", "last", "end"], client.label
+            client.call("closed", "close")

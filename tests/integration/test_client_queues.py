@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.integration.test_client_restarts import ends, marks, restart
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, Event, data_of, publish_all
 from tests.support.server_process import ServerProcess
@@ -24,11 +25,6 @@ def others(program: ClientProgram, server: ServerProcess, names: str) -> Iterato
         for worker in workers:
             if worker.is_running:
                 worker.call("closed", "close")
-
-
-def marks(events: list[Event]) -> list[tuple[object, object]]:
-    """Payload and flag of message events."""
-    return [(event["data"], event["redelivered"]) for event in events]
 
 
 def test_members_share_the_messages(client: ClientWorker, others: list[ClientWorker], names: str) -> None:
@@ -101,7 +97,7 @@ def test_durable_group_rests_and_is_resumed_by_another_client(
     assert data_of(second.wait_messages("again", 4)) == ["m1", "m2", "m3", "m4"]
 
 
-@pytest.mark.parametrize("end", ["killed", "stopped"])
+@ends(killed=("c", "stan-client"))
 def test_restart_with_unacked_messages(program: ClientProgram, names: str, end: str) -> None:
     """B360, B361, B363, B366, B368: queue groups, durables and plain subscriptions resume after a restart.
 
@@ -122,12 +118,7 @@ def test_restart_with_unacked_messages(program: ClientProgram, names: str, end: 
         for name in ("plain", "member"):  # a redelivery of m4 shows that the server has handled the earlier acks
             client.wait_until(lambda name=name: ("m4", True) in marks(client.messages(name)), f"m4 again for {name}")
         seen = {name: len(client.messages(name)) for name in ("plain", "member")}
-        if end == "killed":
-            server.restart()
-        else:
-            server.stop()
-            server.start()
-        client.wait(lambda event: event["event"] == "reconnected", "reconnect to NATS")
+        restart(server, end, [client])
         for name in seen:
             client.wait_until(
                 lambda name=name: {"m1", "m3", "m4"} <= set(data_of(client.messages(name)[seen[name] :])),

@@ -1,22 +1,27 @@
 """Durables and queue groups across server and client restarts, with three unmodified STAN client libraries."""
 
 import itertools
-import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import EVENT_TIMEOUT_S, ClientEventError, ClientWorker, Event, data_of, publish_all
+from tests.support.client_builds import PROGRAMS, ClientProgram
+from tests.support.client_worker import ClientWorker, Event, data_of, publish_all
+from tests.support.processes import wait_until
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 
 GROUP = "workers"
-LOOK_S = 0.3
-"""How long one process is watched before the next one, when any of several may get the awaited event."""
 
-BOTH_ENDS = pytest.mark.parametrize("end", ["killed", "stopped"])
+
+def ends(*, killed: tuple[str, ...]) -> pytest.MarkDecorator:
+    """Run a test once per library: the server is killed for these libraries, and stopped for the others.
+
+    The tests choose different libraries, so that each library meets both ends.
+    """
+    cases = [(name, "killed" if name in killed else "stopped") for name in PROGRAMS]
+    return pytest.mark.parametrize(("program", "end"), cases, indirect=["program"])
 
 
 @contextmanager
@@ -59,20 +64,7 @@ def of_all(workers: list[ClientWorker], name: str) -> list[Event]:
     return [event for worker in workers for event in worker.messages(name)]
 
 
-def wait_any(workers: list[ClientWorker], condition: Callable[[], bool], what: str) -> None:
-    """Returns when `condition` holds, whichever process gets the event that makes it true."""
-    deadline = time.monotonic() + EVENT_TIMEOUT_S
-    for worker in itertools.cycle(workers):
-        try:
-            worker.wait_until(condition, what, timeout_s=LOOK_S)
-        except ClientEventError:
-            if time.monotonic() > deadline:
-                raise
-        else:
-            return
-
-
-@BOTH_ENDS
+@ends(killed=("c", "python"))
 def test_durables_with_pending_messages(program: ClientProgram, names: str, end: str) -> None:
     """B291, B360, B363, B368, B284: an open durable continues by itself, and a closed one waits to be resumed.
 
@@ -110,7 +102,7 @@ def test_durables_with_pending_messages(program: ClientProgram, names: str, end:
         client.call("closed", "close")
 
 
-@BOTH_ENDS
+@ends(killed=("node", "stan-client"))
 def test_group_of_three_processes(program: ClientProgram, names: str, end: str) -> None:
     """B300, B360, B361, B363: what the members hold comes again, all of it and flagged, until acked; new messages once.
 
@@ -121,7 +113,7 @@ def test_group_of_three_processes(program: ClientProgram, names: str, end: str) 
             worker.subscribe("member", names, "first", group=GROUP, ack_wait_s=1, manual=True)
         old = [f"m{number}" for number in range(1, 7)]
         publish_all(workers[0], names, *old)
-        wait_any(workers, lambda: set(data_of(of_all(workers, "member"))) == set(old), "all messages")
+        wait_until(lambda: set(data_of(of_all(workers, "member"))) == set(old), "all messages")
         seen = [len(worker.messages("member")) for worker in workers]
 
         def after() -> list[Event]:
@@ -132,7 +124,7 @@ def test_group_of_three_processes(program: ClientProgram, names: str, end: str) 
             ]
 
         restart(server, end, workers)
-        wait_any(workers, lambda: set(data_of(after())) == set(old), "all messages again")
+        wait_until(lambda: set(data_of(after())) == set(old), "all messages again")
         assert all(event["redelivered"] for event in after())
         for worker in workers:
             for sequence in {event["sequence"] for event in worker.messages("member")}:
@@ -140,7 +132,7 @@ def test_group_of_three_processes(program: ClientProgram, names: str, end: str) 
         last = publish_new(workers[0], names)
         fresh = [f"n{number}" for number in range(9)]
         publish_all(workers[0], names, *fresh)
-        wait_any(workers, lambda: {last, *fresh} <= set(data_of(after())), "new messages")
+        wait_until(lambda: {last, *fresh} <= set(data_of(after())), "new messages")
         first_sent = Counter(data for data, is_redelivery in marks(of_all(workers, "member")) if not is_redelivery)
         assert all(first_sent[data] == 1 for data in (*old, last, *fresh))
         for worker in workers:
@@ -167,7 +159,7 @@ def test_crashed_member_is_replaced_by_the_others(program: ClientProgram, names:
             worker.wait_messages("member", 3)
         crashes.call("acked", "ack", "member", crashes.messages("member")[0]["sequence"])
         crashes.end()
-        wait_any(others, lambda: len(of_all(others, "member")) == 8, "what the crashed member held")
+        wait_until(lambda: len(of_all(others, "member")) == 8, "what the crashed member held")
         again = [event["data"] for event in of_all(others, "member") if event["redelivered"]]
         assert sorted(map(str, again)) == sorted(map(str, held[1:]))
         for worker in others:

@@ -2,8 +2,6 @@
 
 import time
 
-import pytest
-
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.history import History, Outcome, check
@@ -38,25 +36,22 @@ def test_unsubscribed_gets_nothing_more(client: ClientWorker, names: str) -> Non
     assert data_of(client.messages("ends")) == ["before"]
 
 
-@pytest.mark.parametrize(
-    ("start", "expected"),
-    [
-        ("new", ["later"]),
-        ("last", ["m3", "later"]),
-        ("first", ["m1", "m2", "m3", "later"]),
-        ("sequence:2", ["m2", "m3", "later"]),
-        ("sequence:9", ["later"]),
-        ("ago:3600", ["m1", "m2", "m3", "later"]),
-        ("ago:0", ["later"]),
-    ],
-    ids=lambda value: value.replace(":", "") if isinstance(value, str) else "",
-)
-def test_start_position(client: ClientWorker, names: str, start: str, expected: list[str]) -> None:
+def test_start_position(client: ClientWorker, names: str) -> None:
     """Each start position begins with the right message (B220)."""
+    expected = {
+        "ago:0": ["later"],
+        "new": ["later"],
+        "last": ["m3", "later"],
+        "first": ["m1", "m2", "m3", "later"],
+        "sequence:2": ["m2", "m3", "later"],
+        "sequence:9": ["later"],
+        "ago:3600": ["m1", "m2", "m3", "later"],
+    }
     publish_all(client, names, "m1", "m2", "m3")
-    client.subscribe("reader", names, start)
+    for start in expected:
+        client.subscribe(start, names, start)
     publish_all(client, names, "later")
-    assert data_of(client.wait_messages("reader", len(expected))) == expected
+    assert {start: data_of(client.wait_messages(start, len(data))) for start, data in expected.items()} == expected
 
 
 def test_unacked_message_comes_again_flagged(client: ClientWorker, names: str) -> None:

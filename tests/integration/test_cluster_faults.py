@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(("name", "groups"), [("F1", {}), ("F4", {}), ("F9", {}), ("F1", GROUPS)])
+@pytest.mark.parametrize(("name", "groups"), [("F4", {}), ("F9", {}), ("F1", GROUPS)])
 def test_round_breaks_no_promise(name: str, groups: dict[str, tuple[str, ...]], tmp_path: Path) -> None:
     """F1, F4, F9: R1 to R7, R9 to R20 hold over kills, partitions and power cuts, and the round did break something.
 

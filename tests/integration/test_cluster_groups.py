@@ -5,13 +5,14 @@ Clients see one cluster, and each cluster group has its own leader.
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from tests.support.admin_process import in_process
-from tests.support.client_builds import ClientProgram, c_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.client_builds import c_client
+from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
@@ -51,48 +52,53 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
 
 
 @pytest.mark.may_log(NO_QUORUM)
-def test_clients_see_one_cluster(groups: dict[str, ThreeNodes], program: ClientProgram, names: str) -> None:
+def test_clients_see_one_cluster(groups: dict[str, ThreeNodes], names: str) -> None:
     """O474: each channel is served by its cluster group.
 
     A cluster group keeps its channels across a leader change, and the other cluster group is unaffected.
     """
     eu, us = groups.values()
-    with ClientWorker(program, names) as client:
-        client.connect(eu.url, names, CLUSTER_ID)
+    with every_library(eu.url, CLUSTER_ID, names) as clients:
+
+        def publish(channel: str, word: str) -> None:
+            for client in clients:
+                publish_all(client, channel, f"{word}-{client.label}")
+
         for channel in ("orders.eu", "stock"):
-            client.subscribe(channel, channel, "new", durable=names)
-            publish_all(client, channel, "one")
+            for client in clients:
+                client.subscribe(channel, channel, "new", durable=names)
+            publish(channel, "one")
         leader, term = eu.wait_leader(), us.wait_leader().leads_in
         leader.kill()
-        publish_all(client, "stock", "two")
+        publish("stock", "two")
         eu.wait_leader(other_than=leader)
         leader.spawn()
-        publish_all(client, "orders.eu", "two")
-        for channel in ("orders.eu", "stock"):
-            client.wait(lambda event, name=channel: event.get("name") == name and event.get("data") == "two", "message")
-            assert list(dict.fromkeys(data_of(client.messages(channel)))) == ["one", "two"]
+        publish("orders.eu", "two")
+        sent = [f"{word}-{client.label}" for word in ("one", "two") for client in clients]
+        for client, channel in product(clients, ("orders.eu", "stock")):
+            client.wait(lambda event, name=channel: (event.get("name"), event.get("data")) == (name, sent[-1]), "last")
+            assert list(dict.fromkeys(data_of(client.messages(channel)))) == sent
         assert us.wait_leader().leads_in == term
 
 
 @pytest.mark.may_log(NO_QUORUM)
-def test_client_that_connects_during_an_election(
-    groups: dict[str, ThreeNodes], program: ClientProgram, names: str
-) -> None:
+def test_client_that_connects_during_an_election(groups: dict[str, ThreeNodes], names: str) -> None:
     """O475: another group answers it, and the new leader knows it as well."""
     eu = groups["eu"]
     leader = eu.wait_leader()
     paused = eu.followers()[0]
     paused.pause()  # so that the election lasts
     leader.kill()
-    with ClientWorker(program, names) as client:
-        client.connect(eu.url, names, CLUSTER_ID)
-        assert client.publish("stock", "one") == ""
+    with every_library(eu.url, CLUSTER_ID, names) as clients:
+        for client in clients:
+            publish_all(client, "stock", "one")
         assert eu.find_leader() is None
         paused.resume()
         eu.wait_leader()
-        client.subscribe("bills", "bills.1", "new")
-        publish_all(client, "bills.1", names)
-        assert data_of(client.wait_messages("bills", 1)) == [names]
+        for client in clients:
+            client.subscribe("bills", "bills.1", "new")
+            publish_all(client, "bills.1", client.label)
+            assert data_of(client.wait_messages("bills", 1)) == [client.label]
     leader.spawn()
 
 

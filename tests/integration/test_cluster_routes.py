@@ -81,7 +81,7 @@ async def connect(server: ServerProcess | NatsProcess, client_id: str) -> RawCli
             try:
                 return await RawClient.connect(server.url, client_id)
             except NoRespondersError:
-                continue
+                await asyncio.sleep(0.05)
 
 
 async def publish(client: RawClient, data: list[bytes]) -> None:
@@ -169,18 +169,17 @@ async def test_nodes_at_external_nats_servers_outlive_one_of_these_and_the_leade
 
 
 @pytest.mark.parametrize("nodes", ["-DV"], indirect=True)
-def test_login_of_routes_is_in_no_command_line_and_no_log(nodes: ThreeNodes) -> None:
-    """O115: the NATS server gets it in a file, and neither it nor we print it, even when everything is traced."""
+def test_login_of_routes_is_required_and_never_shown(nodes: ThreeNodes) -> None:
+    """O115: the NATS server gets it in a file, and neither it nor we print it, even when everything is traced.
+
+    O103: a route without the credentials is refused, whatever its cluster ID.
+    """
     lines = [line for server in nodes.nodes.values() for line in child_command_lines(server)]
     assert any("nats-server" in line for line in lines)
     shown = "\n".join([*lines, *(node.log for node in nodes.running)])
     assert "Route connection created" in shown
     for secret in ("p%40ss-w0rd", "p@ss-w0rd"):
         assert secret not in shown
-
-
-def test_route_without_the_login_is_refused(nodes: ThreeNodes) -> None:
-    """O103: a route without the credentials is refused, whatever its cluster ID."""
     options = ("-cluster", "nats://127.0.0.1:-1", "-routes", f"nats://{HOST}:{ROUTE_PORTS['node-1']}")
     stranger = ServerProcess(store="MEMORY", cluster_id="other", options=options)
     try:

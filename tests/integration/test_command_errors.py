@@ -3,14 +3,12 @@
 import os
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from tests.support import warm_python
 from tests.support.ports import HOST
-from tests.support.server_process import INTERPRETER
 
 ROOT = Path(__file__).parents[2]
 CLUSTERED = "-st FILE -dir d --clustered "
@@ -206,25 +204,21 @@ def run(words: list[str], **environ: str) -> subprocess.CompletedProcess[str]:
     return warm_python.run("server", words, environment={**os.environ, **environ})
 
 
-def all_records_changed(rows: list[Row]) -> list[subprocess.CompletedProcess[str]]:
-    """What became of each row."""
-    with ThreadPoolExecutor(4) as pool:
-        return list(pool.map(lambda row: run(row[0].split()), rows))
-
-
 def check(rows: list[Row]) -> None:
     """Check for exactly this one line on stderr, nothing on stdout, and status 1."""
-    for (words, text), done in zip(rows, all_records_changed(rows), strict=True):
+    for words, text in rows:
+        done = run(words.split())
         assert (words, done.stderr, done.stdout, done.returncode) == (words, f"{text}\n", "", 1)
 
 
 def test_syntax() -> None:
     """O1-O4, O9: the message on stderr, then the whole usage text on stdout, status 1."""
-    usage = subprocess.run(
-        [*INTERPRETER, "-h"], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
-    ).stdout
+    shown = run(["-h"])
+    usage = shown.stdout
+    assert shown.returncode == 0
     assert usage.startswith("\nUsage: nats-streaming-server [options]\n")
-    for (words, text), done in zip(SYNTAX, all_records_changed(SYNTAX), strict=True):
+    for words, text in SYNTAX:
+        done = run(words.split())
         assert (words, done.stderr, done.stdout == usage, done.returncode) == (words, f"{text}\n", True, 1)
 
 
@@ -289,12 +283,10 @@ def test_files(tmp_path: Path) -> None:
 
     Covers O130-O132, O134, O139, O141, O142, O144, O145, O150, O153, O156, O173, O176, O471 and O472.
     """
-    paths = [tmp_path / f"{number}.conf" for number in range(len(IN_FILE))]
-    for path, (text, _) in zip(paths, IN_FILE, strict=True):
+    path = tmp_path / "stan.conf"
+    for text, expected in IN_FILE:
         path.write_text(text)
-    with ThreadPoolExecutor(4) as pool:
-        runs = list(pool.map(lambda path: run(["-c", str(path)]), paths))
-    for path, (text, expected), done in zip(paths, IN_FILE, runs, strict=True):
+        done = run(["-c", str(path)])
         assert done.stderr.startswith(f"{path}:"), (text, done.stderr)
         assert expected in done.stderr, (text, done.stderr)
         assert (text, done.stderr.count("\n"), done.stdout, done.returncode) == (text, 1, "", 1)

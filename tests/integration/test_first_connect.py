@@ -77,7 +77,9 @@ def paused(
     """A server with monitoring that waits before `step`, the modules it has loaded, and the FIFO that resumes it."""
     fifo = tmp_path / "resume"
     os.mkfifo(fifo)
-    command = (sys.executable, "-c", PAUSING, step, str(fifo), str(hold_s))
+    (script := tmp_path / "pausing.py").write_text(PAUSING)
+    program = (str(script),) if step == "recovery" else (sys.executable, "-c", PAUSING)  # a fork has all imports
+    command = (*program, step, str(fifo), str(hold_s))
     server = ServerProcess(store=store, monitoring=True, options=options, nats_url=nats_url, command=command)
     with server.spawned():
         yield server, set(json.loads(server.wait_for_log("paused [").partition(" ")[2])), fifo

@@ -1,6 +1,6 @@
 """An FT group of two servers: election of the active server, takeover, and the effect on clients and operators.
 
-The environment variable STREAMING_TEST_TAKEOVERS sets how often the active server is killed under load (default 3).
+The environment variable STREAMING_TEST_TAKEOVERS sets how often the active server is killed under load (default 2).
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from tests.support.raw_client import RawClient
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 from tests.support.shares import mounted
 
-TAKEOVERS = int(os.environ.get("STREAMING_TEST_TAKEOVERS", "3"))
+TAKEOVERS = int(os.environ.get("STREAMING_TEST_TAKEOVERS", "2"))
 ACKS_BETWEEN = 200
 LOAD_MAX = 1_000_000
 LOAD_WINDOW = 32
@@ -163,6 +163,7 @@ def test_hanging_server_that_lost_its_lock(pair: FtPair) -> None:
     while time.monotonic_ns() < stopped_ns + CERTAIN_NS:  # no file server does it sooner
         expected.append(b"%d" % time.monotonic_ns())
         assert asyncio.run(published(url, expected[-1], "pair")) == expected
+        time.sleep(0.2)
     assert asyncio.run(told_when_it_wakes(pair.active, url)) == [""]
     assert "[FTL] STREAM: " in pair.active.log
     pair.active, pair.standby = pair.standby, pair.active

@@ -1,14 +1,12 @@
 """Mirrors, sources and migration between channels and JetStream streams in the embedded NATS server."""
 
 import asyncio
-import json
 import os
 import subprocess
-import sys
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,13 +14,14 @@ from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.reading import read_batches
 from server.nats.dial import Security
 from server.nats.link import Link
+from tests.support.admin_process import stan_admin
 from tests.support.client_builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
 from tests.support.client_worker import ClientWorker
 from tests.support.log_reader import LogReader
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch as fetch_page
-from tests.support.pages import page
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.pages import wait_page
+from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
 
 CONFIGURATION = 'streaming { allow_data_requests: true, jetstream { mirror: ["orders.>", "bills"] } }'
@@ -84,18 +83,9 @@ def test_stream_is_the_channel(server: ServerProcess) -> None:
             asyncio.run(asyncio.wait_for(stream_of(server.url, "other", 1), 0.5))
 
 
-def admin(server: ServerProcess, *words: str, status: int = 0) -> str:
-    """Run `stan-admin jetstream` and return its output."""
-    done = subprocess.run(
-        [sys.executable, "-m", "server.admin", "jetstream", *words, "--server", server.url, "--json"],
-        cwd=REPOSITORY,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == status, done.stdout + done.stderr
-    return done.stdout or done.stderr
+def admin(server: ServerProcess, *words: str) -> Any:
+    """Run `stan-admin jetstream` and return its JSON output."""
+    return stan_admin("jetstream", *words, "--server", server.url, "--json").document
 
 
 def test_status_and_metrics(server: ServerProcess) -> None:
@@ -104,9 +94,9 @@ def test_status_and_metrics(server: ServerProcess) -> None:
         for number in range(1, 8):
             client.publish("orders.eu", f"m{number}")
         asyncio.run(stream_of(server.url, "orders-eu", 7))
-        found = json.loads(admin(server, "verify", "orders.eu"))
+        found = admin(server, "verify", "orders.eu")
         assert (found["channel"], found["equal"], found["differences"]) == ("orders.eu", 7, [])
-        (mirror,) = json.loads(admin(server, "status"))
+        (mirror,) = admin(server, "status")
         assert (mirror["channel"], mirror["last_sequence"], mirror["lag"], mirror["trouble"]) == ("orders.eu", 7, 0, "")
         labels = '{channel="orders.eu",stream="orders-eu",direction="to"}'
         metrics = fetch_page(f"{server.monitoring_url}/metrics").text
@@ -134,10 +124,8 @@ def test_examples_before_and_after(language: str, server: ServerProcess) -> None
 
 def wait_acked(server: ServerProcess, channel: str) -> None:
     """Wait until the subscriptions of a channel have acknowledged their messages."""
-    deadline = time.monotonic() + 60
     url = f"{server.monitoring_url}/streaming/channelsz?channel={channel}&subs=1"
-    while any(one["pending_count"] for one in page(url)["subscriptions"]):
-        assert time.monotonic() < deadline, page(url)
+    wait_page(url, lambda found: not any(one["pending_count"] for one in found["subscriptions"]), timeout_s=60)
 
 
 def printed(

@@ -1,7 +1,6 @@
 """Applications move to JetStream one after the other while messages flow, by the steps of docs/operate/jetstream.md."""
 
 import asyncio
-import time
 from pathlib import Path
 
 import pytest
@@ -14,6 +13,7 @@ from tests.support.admin_process import Done, stan_admin
 from tests.support.client_builds import ClientProgram, c_client
 from tests.support.client_worker import ClientWorker
 from tests.support.nats_process import NatsProcess
+from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 
 BEFORE = 'streaming { allow_data_requests: true, jetstream { mirror: [">"] } }'
@@ -46,13 +46,6 @@ def received(client: ClientWorker, name: str) -> list[Message]:
 def admin(server: ServerProcess, *words: str) -> Done:
     """Run `stan-admin`."""
     return stan_admin(*words, "--server", server.url, "--json")
-
-
-def wait_written(server: ServerProcess) -> None:
-    """Poll `status` until the streams have all messages."""
-    deadline = time.monotonic() + DEADLINE_S
-    while any(one["lag"] for one in admin(server, "jetstream", "status").document):
-        assert time.monotonic() < deadline
 
 
 async def go_on(url: str, count: int) -> list[Message]:
@@ -127,7 +120,7 @@ def test_applications_move_under_load(program: ClientProgram, tmp_path: Path) ->
             assert publisher.publish(CHANNEL, "old-last") == ""
             publisher.call("closed", "close")
         stays.wait(lambda event: event.get("data") == "old-last", "last message of the old publisher")
-        wait_written(server)
+        wait_until(lambda: not any(one["lag"] for one in admin(server, "jetstream", "status").document), "no lag")
         server.stop()
         conf.write_text(AFTER)
         server.start()

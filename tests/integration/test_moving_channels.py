@@ -13,8 +13,8 @@ from tests.conformance.test_small_volumes import volume
 from tests.conformance.test_start_and_stop import remount
 from tests.integration.test_cluster_groups import group_of
 from tests.support.admin_process import Done, in_process, stan_admin
-from tests.support.client_builds import ClientProgram, c_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.client_builds import c_client
+from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
 from tests.support.history import History, Outcome, check
 from tests.support.load import Worker, id_of, read_channel
 from tests.support.nats_process import NatsProcess
@@ -53,20 +53,21 @@ def move(url: str, *names: str, to: str) -> None:
     assert all(line.startswith("stan-admin: Moving channel") for line in found.err.splitlines()), found
 
 
-def test_there_and_back(groups: dict[str, ThreeNodes], program: ClientProgram, names: str) -> None:
+def test_there_and_back(groups: dict[str, ThreeNodes], names: str) -> None:
     """O476: clients notice nothing."""
-    url, channel = groups["eu"].url, f"orders.{names}"
-    with ClientWorker(program, names) as client:
-        client.connect(url, names, CLUSTER_ID)
-        client.subscribe("all", channel, "new", durable="d")
-        publish_all(client, channel, "one")
-        client.wait_messages("all", 1)
-        move(url, channel, to="us")
-        publish_all(client, channel, "two")
-        client.wait_messages("all", 2)
-        move(url, channel, to="eu")
-        publish_all(client, channel, "three")
-        assert data_of(client.wait_messages("all", 3)) == ["one", "two", "three"]
+    url = groups["eu"].url
+    with every_library(url, CLUSTER_ID, names) as clients:
+        channels = {f"orders.{client.label}": client for client in clients}
+        for channel, client in channels.items():
+            client.subscribe("all", channel, "new", durable="d")
+        for count, (data, to) in enumerate((("one", "us"), ("two", "eu"), ("three", "")), 1):
+            for channel, client in channels.items():
+                publish_all(client, channel, data)
+                client.wait_messages("all", count)
+            if to:
+                move(url, *channels, to=to)
+        for client in clients:
+            assert data_of(client.messages("all")) == ["one", "two", "three"], client.label
 
 
 @pytest.mark.asyncio
@@ -83,6 +84,14 @@ async def test_dry_run(groups: dict[str, ThreeNodes]) -> None:
         assert done.out.startswith(effect), done
     refused = await asyncio.to_thread(command, url, channel, "--dry-run", to="e u")
     assert (refused.status, refused.out) == (1, "")
+
+
+async def more_publishes(history: History) -> None:
+    """Wait until the publishers have gone through their windows several times."""
+    wanted = len(history.publishes) + 200
+    async with asyncio.timeout(30):
+        while len(history.publishes) < wanted:
+            await asyncio.sleep(0.01)
 
 
 def seen_once(subscriptions: Sequence[RawSubscription]) -> list[str]:
@@ -109,10 +118,10 @@ async def test_under_load(groups: dict[str, ThreeNodes]) -> None:
         workers = [Worker("steady", [channel], 1, history), Worker("many", [channel], 32, history)]
         tasks = [asyncio.create_task(worker.run(publisher)) for worker in workers]
         for group in ("us", "eu", "us"):
-            await asyncio.sleep(0.5)
+            await more_publishes(history)
             moved = await asyncio.to_thread(command, url, channel, to=group, run=stan_admin)
             assert moved.status == 0, moved
-        await asyncio.sleep(0.5)
+        await more_publishes(history)
         for worker in workers:
             worker.stop()
         await asyncio.gather(*tasks)
@@ -271,7 +280,7 @@ async def test_limits_are_faster(tmp_path: Path) -> None:
             await asyncio.gather(*(publisher.publish_nowait("full", b"") for _ in range(1000)))
             worker = Worker("many", tuple(limits), 16, history)
             task = asyncio.create_task(worker.run(publisher))
-            await asyncio.sleep(0.2)
+            await more_publishes(history)
             moved = await asyncio.to_thread(command, url, *limits, to="two", run=stan_admin)
             assert moved.status == 0, moved
             worker.stop()

@@ -214,7 +214,7 @@ async def test_permission_that_comes_back(
             async with asyncio.timeout(20):
                 while not recorder.messages:
                     connection.write((b"PUB a 0\r\n\r\n",))
-                    await connection.barrier()
+                    await asyncio.sleep(0.05)
             assert recorder.events == ["connected"]
 
 

@@ -209,7 +209,7 @@ async def test_renewed_credentials_are_used_without_a_restart(tmp_path: Path, ca
         missing = f'nats://{HOST}:{port}: NATS credentials file "{path}" cannot be read: no such file or directory'
         async with asyncio.timeout(20):
             while missing not in caplog.text:
-                await asyncio.sleep(0)  # it is logged by a task of this loop
+                await asyncio.sleep(0.01)
         path.write_text(new.credentials("bob"))
         await recorder.reconnected()
         await round_trip(recorder)
@@ -397,6 +397,7 @@ async def test_permitted_subjects_are_enough() -> None:
         async with await RawClient.connect(server.url, "beating", cluster_id="one") as client, asyncio.timeout(20):
             while client.heartbeats < 2:
                 await client.ping()
+                await asyncio.sleep(0.05)
         server.restart()
         await use_everything(server.url, "one")
         server.stop()

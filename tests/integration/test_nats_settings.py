@@ -16,6 +16,7 @@ from tests.support.certificates import CertificateFiles, write_authority, write_
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, page
 from tests.support.ports import HOST, free_port
+from tests.support.processes import wait_until
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -288,8 +289,7 @@ def test_where_lines_and_files_go(tmp_path: Path) -> None:
     server = ServerProcess(store="MEMORY", options=("-c", str(path), "-m", str(http)), environment=environment)
     server.spawn()
     try:
-        while not (tmp_path / "pid").exists() or not is_ready(http):
-            assert server.is_running
+        wait_until(lambda: (tmp_path / "pid").exists() and is_ready(http), "readiness", server)
         pid = server.pid
         assert (tmp_path / "pid").read_text() == str(pid)
         ports = json.loads((tmp_path / f"nats-streaming-server_{pid}.ports").read_text())

@@ -86,7 +86,7 @@ def test_a_node_is_missed_for_days(tmp_path: Path) -> None:
         json.dumps(
             {
                 "rule_files": [str(RULES)],
-                "evaluation_interval": "5m",
+                "evaluation_interval": "30m",
                 "tests": [
                     {
                         "interval": "5m",

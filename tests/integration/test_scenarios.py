@@ -2,7 +2,6 @@
 
 import os
 import re
-import signal
 from pathlib import Path
 
 import pytest
@@ -250,17 +249,3 @@ async def test_lines_about_subscriptions_and_subjects() -> None:
     for pattern in patterns:
         assert sum(re.fullmatch(pattern, line) is not None for line in said) == 1, (pattern, said)
     assert any("[Client:me] Closed (Inbox=" in line for line in found)
-
-
-@pytest.mark.parametrize(("word", "status"), [("quit", 0), ("term", 143), ("stop", -signal.SIGKILL)])
-def test_signal_words(word: str, status: int) -> None:
-    """O35, O225, O229, O233: the real command signals by process ID and prints nothing.
-
-    The server exits as expected.
-    """
-    with ServerProcess(store="MEMORY") as server:
-        sender = Command(f"-sl {word}={server.pid}", port=0)
-        sender.spawn()
-        assert sender.wait_end() == 0
-        assert sender.log.strip() == ""
-        assert server.wait_end() == status

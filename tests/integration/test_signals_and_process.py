@@ -10,8 +10,6 @@ import socket
 import stat
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,9 +20,10 @@ from server.runtime.ports_file import PortsFile
 from tests.conformance.steps import Clients, publish_numbered, settle
 from tests.support.nats_process import NatsProcess, nats_server_binary
 from tests.support.pages import fetch
-from tests.support.ports import HOST, POLL_S, free_port, is_served, wait_served
-from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S
+from tests.support.ports import HOST, free_port, is_served, wait_served
+from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, wait_until
 from tests.support.server_process import INTERPRETER, READY_TEXT, REPOSITORY, SIGTERM_STATUS, ServerProcess
+from tests.support.warm_python import WarmProcess, run
 
 SEND = "import sys; from server.cli.signal_command import run; sys.exit(run(sys.argv[1]))"
 
@@ -83,27 +82,12 @@ def logging_server(tmp_path: Path) -> Iterator[ServerProcess]:
 
 def send(argument: str) -> tuple[int, str]:
     """Status and output of `--signal` with this value."""
-    done = subprocess.run(
-        [sys.executable, "-c", SEND, argument],
-        cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-        check=False, timeout=STOP_TIMEOUT_S,
-    )  # fmt: skip
-    return done.returncode, done.stdout
+    done = run("server", ["-sl", argument])
+    return done.returncode, done.stdout + done.stderr
 
 
 def wait_until_in(path: Path, text: str) -> None:
-    """Returns when the file contains `text`; raises TimeoutError at the deadline."""
-    deadline = time.monotonic() + START_TIMEOUT_S
-    pause = threading.Event()
-    while not path.exists() or text not in path.read_text():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"no {text!r} in {path}")
-        pause.wait(POLL_S)
-
-
-def status_at_end(server: ServerProcess) -> int:
-    """Return the exit status of a server that must exit by itself within the deadline."""
-    return server.wait_end(STOP_TIMEOUT_S)
+    wait_until(lambda: path.exists() and text in path.read_text(), f"{text!r} in {path}")
 
 
 def messages(text: str) -> list[str]:
@@ -132,7 +116,7 @@ def test_closed_standard_streams(tmp_path: Path) -> None:
 def test_stop_signals_end_in_order(number: signal.Signals, status: int, server: ServerProcess) -> None:
     """Each has its status; the NATS server is gone, too (O225, O233, O234)."""
     os.kill(server.pid, number)
-    assert status_at_end(server) == status
+    assert server.wait_end(STOP_TIMEOUT_S) == status
     assert messages(server.log)[-1] == "INF] STREAM: Shutting down."
     assert not is_served(server.port)
 
@@ -191,7 +175,7 @@ def test_signals_while_stopping_change_nothing(second: signal.Signals, server: S
     server.wait_for_log("Shutting down.")  # signals that wait at the same time have no order
     for _ in range(20):
         os.kill(server.pid, second)
-    assert status_at_end(server) == SIGTERM_STATUS
+    assert server.wait_end(STOP_TIMEOUT_S) == SIGTERM_STATUS
     assert messages(server.log).count("INF] STREAM: Shutting down.") == 1
 
 
@@ -233,7 +217,7 @@ def test_pid_file(logging_server: ServerProcess, tmp_path: Path) -> None:
     os.umask(umask)
     assert stat.S_IMODE(pid_file.stat().st_mode) == 0o660 & ~umask
     assert send(f"quit={pid_file}") == (0, "")
-    assert status_at_end(logging_server) == 0
+    assert logging_server.wait_end(STOP_TIMEOUT_S) == 0
     assert pid_file.read_text() == str(pid)
     assert send(f"quit={pid_file}") == (1, "no such process\n")
 
@@ -263,24 +247,18 @@ def test_failed_start_leaves_no_pid_file_and_keeps_that_of_a_running_server(tmp_
 
 @pytest.mark.parametrize(("name", "status"), [("quit", 0), ("term", SIGTERM_STATUS), ("stop", -signal.SIGKILL)])
 def test_server_is_stopped_by_its_pid(name: str, status: int, server: ServerProcess) -> None:
-    """Silently and with status 0; the NATS server outlives none of it (O119, O229, O230)."""
+    """Silently and with status 0; the NATS server outlives none of it (O35, O119, O225, O229, O230, O233)."""
     assert send(f"{name}={server.pid}") == (0, "")
-    assert status_at_end(server) == status
+    assert server.wait_end(STOP_TIMEOUT_S) == status
     wait_served(server.port, served=False, timeout_s=STOP_TIMEOUT_S)
 
 
-@pytest.mark.parametrize(
-    ("argument", "text"),
-    [
-        ("foo", 'unknown signal "foo"\n'),
-        ("quit=abc", "invalid pid: abc\n"),
-        ("quit=1=2", "invalid signal parameters: [2]\n"),
-        ("stop=-1", "invalid pid: -1\n"),
-    ],
-)
-def test_nothing_is_signalled_by_mistake(argument: str, text: str, server: ServerProcess) -> None:
+def test_nothing_is_signalled_by_mistake(server: ServerProcess) -> None:
     """One line and status 1; the server runs on (O229, O230)."""
-    assert send(argument) == (1, text)
+    assert send("foo") == (1, 'unknown signal "foo"\n')
+    assert send("quit=abc") == (1, "invalid pid: abc\n")
+    assert send("quit=1=2") == (1, "invalid signal parameters: [2]\n")
+    assert send("stop=-1") == (1, "invalid pid: -1\n")
     assert server.is_running
 
 
@@ -323,10 +301,11 @@ async def test_log_that_nobody_reads_holds_up_nobody(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(START_TIMEOUT_S)
-        process = subprocess.Popen(
-            [sys.executable, "-m", "server", "-a", HOST, "-p", str(port), "-SDV"],
-            cwd=REPOSITORY, env={**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")}, stderr=writer,
-        )  # fmt: skip
+        words, environment = (
+            ("-a", HOST, "-p", str(port), "-SDV"),
+            {**os.environ, "NOTIFY_SOCKET": manager.getsockname()},
+        )
+        process = WarmProcess("server", words, environment=environment, stdout=subprocess.DEVNULL, stderr=writer)
         try:
             assert manager.recv(100) == b"READY=1"
             async with Clients(f"nats://{HOST}:{port}") as clients:
@@ -343,9 +322,10 @@ async def test_log_that_nobody_reads_holds_up_nobody(tmp_path: Path) -> None:
 def test_killed_servers_leave_no_pile(tmp_path: Path) -> None:
     """The next start removes the temporary files that `kill -9` left, and a graceful stop leaves none."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
-    with ServerProcess(store="MEMORY", command=INTERPRETER, environment=environment) as server:
+    with ServerProcess(store="MEMORY", environment=environment) as server:
         (first,) = tmp_path.iterdir()
         server.restart()
+        server.command = INTERPRETER  # the end of the interpreter is part of a graceful stop
         server.restart()
         (last,) = tmp_path.iterdir()
         assert last != first

@@ -5,8 +5,6 @@ Covers O520 to O526 and O565.
 
 import asyncio
 import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -21,7 +19,7 @@ from store.sql.database import Database
 from store.sql.source import parse_source
 from tests.support.client_builds import python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.databases import DRIVERS, DatabaseServer, created, new_pooler, new_server
+from tests.support.databases import DRIVERS, DatabaseServer, created, new_pooler, shared_server
 from tests.support.former_server import leave_as_original
 from tests.support.lock_conflicts import QUICK_DETECTION, deadlocked
 from tests.support.nats_process import NatsProcess
@@ -30,8 +28,9 @@ from tests.support.original_tables import OriginalTables, fill_as_original
 from tests.support.pages import page
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
-from tests.support.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
+from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import ThreeNodes
+from tools import kill_rounds
 
 drivers = pytest.mark.parametrize("driver", DRIVERS)
 
@@ -43,7 +42,6 @@ OUTAGE_S = 3.0
 ROUNDS = 3
 ROUNDS_SEED = 10705
 """Kills the server, the database, and both, each after a short load."""
-ROUNDS_TIMEOUT_S = 240.0
 
 
 def sql_options(driver: str, source: str) -> tuple[str, ...]:
@@ -221,10 +219,11 @@ def test_damage_comes_with_advice_for_a_database(names: str) -> None:
 
 @pytest.fixture
 def database(request: pytest.FixtureRequest) -> Iterator[DatabaseServer]:
-    """A database server of the test's own."""
-    server = new_server(request.param)
+    """The shared database server, which the test may kill."""
+    server = shared_server(request.param)
     yield server
-    server.remove()
+    if not server.is_running:
+        server.start()
 
 
 @pytest.mark.parametrize("database", ["postgres"], indirect=True)
@@ -276,6 +275,7 @@ async def test_full_channel_outlasts_an_outage(database: DatabaseServer, names: 
                 waiting = [client.publish_nowait(names, payload) for payload in payloads]
                 end = monotonic() + OUTAGE_S
                 while monotonic() < end:
+                    await asyncio.sleep(0.1)
                     channel = f"{server.monitoring_url}/streaming/channelsz?channel={names}"
                     last_seq = (await asyncio.to_thread(page, channel))["last_seq"]
                 assert last_seq > FULL_COUNT
@@ -311,25 +311,14 @@ async def test_server_is_the_victim_of_a_deadlock(driver: str, names: str) -> No
             assert [one.data for one in await stored.take(len(payloads) + 1)] == [*payloads, b"end"]
 
 
-def test_killed_under_load() -> None:
+def test_killed_under_load(capsys: pytest.CaptureFixture[str]) -> None:
     """O522, O523: killing the server or the database loses no acknowledged message.
 
     tools/check_random runs this test with PostgreSQL.
     """
-    command = [
-        sys.executable,
-        "tools/kill_rounds.py",
-        "--store",
-        "mysql",
-        "--rounds",
-        str(ROUNDS),
-        "--seed",
-        str(ROUNDS_SEED),
-    ]
-    done = subprocess.run(
-        command, cwd=REPOSITORY, capture_output=True, text=True, timeout=ROUNDS_TIMEOUT_S, check=False
-    )
-    assert done.stdout.endswith(f"{ROUNDS + 1} passed, 0 failed\n"), done.stdout + done.stderr
+    kill_rounds.main(["--store", "mysql", "--rounds", str(ROUNDS), "--seed", str(ROUNDS_SEED)])
+    output = capsys.readouterr().out
+    assert output.endswith(f"{ROUNDS + 1} passed, 0 failed\n"), output
 
 
 def has_become_member(nodes: ThreeNodes, node_id: str) -> bool:
