@@ -37,6 +37,67 @@ def group_of(nats: NatsProcess, folder: Path, name: str, channels: Sequence[str]
     return ThreeNodes(nats=nats, cluster_id=CLUSTER_ID, options=options)
 
 
+def test_operators_see_groups(tmp_path: Path) -> None:
+    """O474: the data of one cluster group does not count as lag of the other, and each may have a leader."""
+    with ExitStack() as running:
+        nats = running.enter_context(NatsProcess())
+        nodes = {}
+        for name, channels in GROUPS.items():
+            folder = tmp_path / name
+            cluster = (
+                "-clustered",
+                "-cluster_bootstrap",
+                "-cluster_node_id",
+                "a",
+                "-cluster_log_path",
+                f"{folder}/log",
+            )
+            options = (*configuration(folder, *channels), *cluster, "-cluster_group", name)
+            nodes[name] = running.enter_context(
+                ServerProcess(
+                    directory=folder, nats_url=nats.url, cluster_id=CLUSTER_ID, monitoring=True, options=options
+                )
+            )
+        client = running.enter_context(ClientWorker(c_client(), "app"))
+        client.connect(nats.url, "app", CLUSTER_ID)
+        publish_all(client, "stock", *map(str, range(10)))
+        urls = ",".join(node.monitoring_url for node in nodes.values())
+        found = in_process("status", "--json", "--monitor", urls).document
+        assert [(one["cluster_group"], one["node_id"], one["role"], one["lag"], one["messages"]) for one in found] == [
+            ("eu", "a", "leader", 0, 0),
+            ("us", "a", "leader", 0, 10),
+        ]
+        assert all(0 <= one["load"] < 1 for one in found)
+        text = in_process("status", "--monitor", urls).out
+        assert [line.split()[:3] for line in text.splitlines()] == [
+            ["GROUP", "NODE", "STATE"], ["eu", "a", "leader"], ["us", "a", "leader"],
+        ]  # fmt: skip
+
+
+def test_cluster_becomes_a_group(tmp_path: Path) -> None:
+    """O474: after an orderly stop its nodes find each other in the group, and what they stored is served."""
+    options = (*configuration(tmp_path, "old"), "-cluster_group", "old")
+    with ThreeNodes(cluster_id="alone") as nodes, ClientWorker(c_client(), "app") as client:
+        client.connect(nodes.url, "app", "alone")
+        publish_all(client, "old", "one", "two")
+        for node in nodes.nodes.values():
+            node.stop()
+        for node in nodes.nodes.values():
+            node.options = (*node.options, *options)
+            node.spawn()
+        nodes.wait_leader()
+        client.subscribe("all", "old", "first")
+        assert data_of(client.wait_messages("all", 2)) == ["one", "two"]
+        assert in_process("cluster", "peers", "--server", nodes.url, "--cluster", "alone").status == 1
+        found = in_process(
+            "cluster", "peers", "--server", nodes.url, "--cluster", "alone", "--cluster_group", "old", "--json"
+        )
+        assert len(found.document["members"]) == 3
+
+
+# The tests above come first, because the six nodes below use CPU time even while they are idle.
+
+
 @pytest.fixture(scope="module")
 def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, ThreeNodes]]:
     """Two cluster groups on one NATS server."""
@@ -117,43 +178,6 @@ def test_single_server_beside_groups(groups: dict[str, ThreeNodes], tmp_path: Pa
             assert data_of(client.wait_messages(channel, 1)) == [names]
 
 
-def test_operators_see_groups(tmp_path: Path) -> None:
-    """O474: the data of one cluster group does not count as lag of the other, and each may have a leader."""
-    with ExitStack() as running:
-        nats = running.enter_context(NatsProcess())
-        nodes = {}
-        for name, channels in GROUPS.items():
-            folder = tmp_path / name
-            cluster = (
-                "-clustered",
-                "-cluster_bootstrap",
-                "-cluster_node_id",
-                "a",
-                "-cluster_log_path",
-                f"{folder}/log",
-            )
-            options = (*configuration(folder, *channels), *cluster, "-cluster_group", name)
-            nodes[name] = running.enter_context(
-                ServerProcess(
-                    directory=folder, nats_url=nats.url, cluster_id=CLUSTER_ID, monitoring=True, options=options
-                )
-            )
-        client = running.enter_context(ClientWorker(c_client(), "app"))
-        client.connect(nats.url, "app", CLUSTER_ID)
-        publish_all(client, "stock", *map(str, range(10)))
-        urls = ",".join(node.monitoring_url for node in nodes.values())
-        found = in_process("status", "--json", "--monitor", urls).document
-        assert [(one["cluster_group"], one["node_id"], one["role"], one["lag"], one["messages"]) for one in found] == [
-            ("eu", "a", "leader", 0, 0),
-            ("us", "a", "leader", 0, 10),
-        ]
-        assert all(0 <= one["load"] < 1 for one in found)
-        text = in_process("status", "--monitor", urls).out
-        assert [line.split()[:3] for line in text.splitlines()] == [
-            ["GROUP", "NODE", "STATE"], ["eu", "a", "leader"], ["us", "a", "leader"],
-        ]  # fmt: skip
-
-
 @pytest.mark.may_log("must exit: its channel")
 def test_conflict(groups: dict[str, ThreeNodes], tmp_path: Path) -> None:
     """O467, O474: neither a node of another group nor a single server may start with a channel that a group has."""
@@ -167,25 +191,3 @@ def test_conflict(groups: dict[str, ThreeNodes], tmp_path: Path) -> None:
         late.spawn()
         assert late.wait_end() == 1
         assert 'channel "orders.*" causes conflict with channels on server "cluster group ' in late.log
-
-
-def test_cluster_becomes_a_group(groups: dict[str, ThreeNodes], tmp_path: Path) -> None:
-    """O474: after an orderly stop its nodes find each other in the group, and what they stored is served."""
-    nats = groups["eu"].nats
-    options = (*configuration(tmp_path, "old"), "-cluster_group", "old")
-    with ThreeNodes(nats=nats, cluster_id="alone") as nodes, ClientWorker(c_client(), "app") as client:
-        client.connect(nats.url, "app", "alone")
-        publish_all(client, "old", "one", "two")
-        for node in nodes.nodes.values():
-            node.stop()
-        for node in nodes.nodes.values():
-            node.options = (*node.options, *options)
-            node.spawn()
-        nodes.wait_leader()
-        client.subscribe("all", "old", "first")
-        assert data_of(client.wait_messages("all", 2)) == ["one", "two"]
-        assert in_process("cluster", "peers", "--server", nats.url, "--cluster", "alone").status == 1
-        found = in_process(
-            "cluster", "peers", "--server", nats.url, "--cluster", "alone", "--cluster_group", "old", "--json"
-        )
-        assert len(found.document["members"]) == 3

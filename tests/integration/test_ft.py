@@ -19,7 +19,6 @@ from tests.integration.test_client_failover import history_of, unflagged_twice
 from tests.support.admin_process import in_process
 from tests.support.client_builds import ToolMissingError, python_client
 from tests.support.client_worker import ClientWorker, data_of
-from tests.support.databases import DRIVERS, created
 from tests.support.ft_pair import GROUP, FtPair, stand_by
 from tests.support.history import Outcome, check
 from tests.support.nats_process import NatsProcess
@@ -205,27 +204,6 @@ def test_shared_directory(tmp_path: Path) -> None:
             assert asyncio.run(published(nats.url, expected[-1], "pair")) == expected
             pair.take_over(is_killed=number != 1)
         assert f'"{pair.active.directory}" is on a network file system (fuse)' in pair.active.log
-
-
-@pytest.mark.parametrize("driver", DRIVERS)
-def test_shared_database(driver: str, tmp_path: Path) -> None:
-    """O450, O454, O566: the standby takes over with all messages when the active server is killed or stopped.
-
-    A hung server is replaced, and exits when it resumes.
-
-    O467: with partitioning, the resumed server receives the other's channel list, which contains its own channels, and
-    must not report a conflict.
-    """
-    options = ("--sql_driver", driver, "--sql_source", created(driver), *partitioned(tmp_path, CHANNEL))
-    with NatsProcess() as nats, FtPair(nats.url, options=options) as pair:
-        take_over_under_load(pair)
-        expected = asyncio.run(published(nats.url, b"behind", "pair"))
-        pair.take_over(is_killed=False)
-        os.kill(pair.active.pid, signal.SIGSTOP)
-        pair.standby.wait_ready()
-        assert asyncio.run(told_when_it_wakes(pair.active, nats.url)) == [""]
-        assert "[FTL] STREAM: " in pair.active.log
-        assert asyncio.run(published(nats.url, b"last", "pair")) == [*expected, b"last"]
 
 
 def partitioned(folder: Path, channel: str) -> tuple[str, ...]:

@@ -1,0 +1,34 @@
+"""An FT group of two servers that share a database."""
+
+import asyncio
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.integration.test_ft import CHANNEL, partitioned, published, take_over_under_load, told_when_it_wakes
+from tests.support.databases import DRIVERS, created
+from tests.support.ft_pair import FtPair
+from tests.support.nats_process import NatsProcess
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_shared_database(driver: str, tmp_path: Path) -> None:
+    """O450, O454, O566: the standby takes over with all messages when the active server is killed or stopped.
+
+    A hung server is replaced, and exits when it resumes.
+
+    O467: with partitioning, the resumed server receives the other's channel list, which contains its own channels, and
+    must not report a conflict.
+    """
+    options = ("--sql_driver", driver, "--sql_source", created(driver), *partitioned(tmp_path, CHANNEL))
+    with NatsProcess() as nats, FtPair(nats.url, options=options) as pair:
+        take_over_under_load(pair)
+        expected = asyncio.run(published(nats.url, b"behind", "pair"))
+        pair.take_over(is_killed=False)
+        os.kill(pair.active.pid, signal.SIGSTOP)
+        pair.standby.wait_ready()
+        assert asyncio.run(told_when_it_wakes(pair.active, nats.url)) == [""]
+        assert "[FTL] STREAM: " in pair.active.log
+        assert asyncio.run(published(nats.url, b"last", "pair")) == [*expected, b"last"]

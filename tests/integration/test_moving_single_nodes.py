@@ -1,0 +1,108 @@
+"""Channels that move between cluster groups of one node each (O476)."""
+
+import asyncio
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from tests.conformance.test_small_volumes import volume
+from tests.conformance.test_start_and_stop import remount
+from tests.integration.test_moving_channels import CLUSTER_ID, command, more_publishes, move
+from tests.support.admin_process import stan_admin
+from tests.support.client_builds import c_client
+from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.history import History, Outcome
+from tests.support.load import Worker
+from tests.support.nats_process import NatsProcess
+from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
+
+
+def single_nodes(running: ExitStack, folder: Path, **channels: str) -> list[ServerProcess]:
+    """Run single-node cluster groups with these channel lists on one NATS server."""
+    nats, nodes = running.enter_context(NatsProcess()), []
+    for name, entries in channels.items():
+        file = folder / f"{name}.conf"
+        file.write_text(f"streaming {{ partitioning: true, store_limits {{ channels {{ {entries} }} }} }}")
+        cluster = (
+            "-clustered",
+            "-cluster_bootstrap",
+            "-cluster_node_id",
+            "a",
+            "-cluster_log_path",
+            f"{folder}/{name}/log",
+        )
+        node = ServerProcess(
+            directory=folder / name,
+            nats_url=nats.url,
+            cluster_id=CLUSTER_ID,
+            options=("-c", str(file), *cluster, "-cluster_group", name, "-allow_data_requests"),
+        )
+        nodes.append(running.enter_context(node))
+    return nodes
+
+
+def test_growing(tmp_path: Path, names: str) -> None:
+    """O476: a cluster with all channels gets a second group, which begins without any."""
+    with ExitStack() as running:
+        url = single_nodes(running, tmp_path, one='">": {}', two="")[0].url
+        client = running.enter_context(ClientWorker(c_client(), names))
+        client.connect(url, names, CLUSTER_ID)
+        publish_all(client, "first", "one")
+        move(url, "first", to="two")
+        publish_all(client, "first", "two")
+        publish_all(client, "second", "one")
+        client.subscribe("all", "first", "first")
+        assert data_of(client.wait_messages("all", 2)) == ["one", "two"]
+
+
+@pytest.mark.asyncio
+async def test_recipient_without_room(tmp_path: Path) -> None:
+    """O605: copying stops before the recipient's disk is full, and continues when it has room."""
+    with ExitStack() as running:
+        disk = running.enter_context(volume(tmp_path / "two", 32))
+        one, two = single_nodes(running, tmp_path, one='">": {}', two="")
+        async with await RawClient.connect(one.url, "publisher", cluster_id=CLUSTER_ID) as publisher:
+            for _ in range(100):
+                assert (await publisher.publish("large", bytes(400_000))).error == ""
+            moved = asyncio.create_task(asyncio.to_thread(command, one.url, "large", to="two", run=stan_admin))
+            await asyncio.to_thread(two.wait_for_log, "yet: stan: publish refused, disk space is low")
+            assert (await publisher.publish("large", b"x")).error == ""
+            remount(disk, "size=128m")
+            assert (await moved).status == 0
+            last = await publisher.subscribe("large", start=pb.LastReceived)
+            assert [message.sequence for message in await last.take(1)] == [101]
+
+
+@pytest.mark.asyncio
+async def test_limits_are_faster(tmp_path: Path) -> None:
+    """O476: a channel moves even if its limits remove each message before it is copied. Every publish is answered."""
+    limits, history = {"last": 1, "full": 1000}, History()
+    with ExitStack() as running:
+        entries = ", ".join(f"{channel}: {{ max_msgs: {count} }}" for channel, count in limits.items())
+        one, two = single_nodes(running, tmp_path, one=entries, two="")
+        url = one.url
+        async with await RawClient.connect(url, "publisher", cluster_id=CLUSTER_ID) as publisher:
+            await asyncio.gather(*(publisher.publish_nowait("full", b"") for _ in range(1000)))
+            worker = Worker("many", tuple(limits), 16, history)
+            task = asyncio.create_task(worker.run(publisher))
+            await more_publishes(history)
+            moved = await asyncio.to_thread(command, url, *limits, to="two", run=stan_admin)
+            assert moved.status == 0, moved
+            worker.stop()
+            await task
+            async with asyncio.timeout(30):
+                while worker.outstanding:
+                    await asyncio.sleep(0.1)
+            assert history.count(Outcome.OK) == len(history.publishes)
+            for channel, count in limits.items():
+                found = await publisher.subscribe(channel, start=pb.First)
+                sequences = [message.sequence for message in await found.take(count)]
+                assert sequences == list(range(sequences[0], sequences[0] + count))
+            assert (await publisher.publish("full", b"")).error == ""
+            back = await asyncio.to_thread(command, url, "full", to="one")
+            assert 'group "one" would remove messages of "full": its max_msgs is 1000' in back.err
+        assert "Reached limits" in one.log
+        assert "Reached limits" not in two.log

@@ -1,0 +1,127 @@
+"""The SQL store while its database is killed, hangs or reports a deadlock."""
+
+import asyncio
+from collections.abc import Iterator
+from time import monotonic
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from tests.integration.test_sql_store import DEADLINE_S, FULL_COUNT, drivers, sql_options
+from tests.support.client_builds import python_client
+from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.databases import DRIVERS, DatabaseServer, created, shared_server
+from tests.support.lock_conflicts import QUICK_DETECTION, deadlocked
+from tests.support.pages import page
+from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
+from tools import kill_rounds
+
+OUTAGE_S = 3.0
+ROUNDS = 3
+ROUNDS_SEED = 10705
+"""Kills the server, the database, and both, each after a short load."""
+
+
+@pytest.fixture
+def database(request: pytest.FixtureRequest) -> Iterator[DatabaseServer]:
+    """The shared database server, which the test may kill."""
+    server = shared_server(request.param)
+    yield server
+    if not server.is_running:
+        server.start()
+
+
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+def test_outage_loses_and_acks_nothing(database: DatabaseServer, names: str) -> None:
+    """O565: nothing is acknowledged while the database is down, and the reason is logged once.
+
+    Service resumes afterwards.
+    """
+    options = sql_options("postgres", database.created())
+    with ServerProcess(store="SQL", options=options) as server, ClientWorker(python_client(), names) as client:
+        client.connect(server.url, names)
+        client.subscribe("all", names, "first")
+        publish_all(client, names, "before")
+        database.kill()
+        client.send("publish", names, "during")
+        server.wait_for_log("[ERR] STREAM: sql: ")
+        assert data_of(client.messages("all")) == ["before"]
+        database.start()
+        server.wait_for_log("is available again after")
+        client.wait_until(lambda: data_of(client.messages("all")) == ["before", "during"], "the message")
+        errors = [line.partition("[ERR] ")[2] for line in server.log.splitlines() if "[ERR] " in line]
+        assert sorted({*errors}) == sorted(errors)  # the connection is lost, none can be made, the database starts
+        since = server.mark()
+        database.kill()
+        client.send("publish", names, "never-acked")
+        server.wait_for_log("[ERR] STREAM: sql: ", since=since)
+        assert server.stop() == 1  # an orderly end needs the database, and is not waited for
+
+
+@pytest.mark.parametrize("database", DRIVERS, indirect=True)
+@pytest.mark.asyncio
+async def test_full_channel_outlasts_an_outage(database: DatabaseServer, names: str) -> None:
+    """O565, B326: during an outage, acknowledgements wait for the database but the server does not block.
+
+    Each publish removes a message that was stored before the start.
+    """
+    driver = "postgres" if database.account == "postgres" else "mysql"
+    source = f"{database.created()}{'?' if driver == 'mysql' else ' '}readTimeout=1s"
+    options = (*sql_options(driver, source), "--max_msgs", str(FULL_COUNT))
+    with ServerProcess(store="SQL", monitoring=True, options=options) as server:
+        async with await RawClient.connect(server.url, names) as client:
+            await asyncio.gather(*(client.publish_nowait(names, b"old") for _ in range(FULL_COUNT)))
+        server.restart()
+        async with await RawClient.connect(server.url, names) as client:
+            for _ in range(10):  # meanwhile the sizes are read
+                await client.publish(f"{names}other", b"")
+            payloads = [str(number).encode() for number in range(FULL_COUNT)]
+            with database.paused():
+                waiting = [client.publish_nowait(names, payload) for payload in payloads]
+                end = monotonic() + OUTAGE_S
+                while monotonic() < end:
+                    await asyncio.sleep(0.1)
+                    channel = f"{server.monitoring_url}/streaming/channelsz?channel={names}"
+                    last_seq = (await asyncio.to_thread(page, channel))["last_seq"]
+                assert last_seq > FULL_COUNT
+                assert not any(one.done() for one in waiting)
+            async with asyncio.timeout(DEADLINE_S):
+                assert {ack.error for ack in await asyncio.gather(*waiting)} == {""}
+            subscription = await client.subscribe(names, start=pb.First)
+            kept = await subscription.take(FULL_COUNT)
+            assert [message.data for message in kept] == payloads
+
+
+@drivers
+@pytest.mark.asyncio
+async def test_server_is_the_victim_of_a_deadlock(driver: str, names: str) -> None:
+    """O630: publishes wait for the repeated transaction. Each message is acknowledged, stored and delivered once."""
+    source = created(driver)
+    payloads = [str(number).encode() for number in range(200)]
+    with ServerProcess(store="SQL", options=sql_options(driver, source + QUICK_DETECTION[driver])) as server:
+        async with await RawClient.connect(server.url, names) as client:
+            live = await client.subscribe(names)
+            with deadlocked(driver, source, "StoreLock", "TRUE", victims=2):  # the writer and the lease
+                waiting = [client.publish_nowait(names, payload) for payload in payloads]
+                await client.nats.flush()
+            async with asyncio.timeout(DEADLINE_S):
+                assert {ack.error for ack in await asyncio.gather(*waiting)} == {""}
+            await live.wait_count(len(payloads))
+            assert [(one.sequence, one.data) for one in live.received] == list(enumerate(payloads, 1))
+        server.wait_for_log("eadlock")
+        server.restart()
+        async with await RawClient.connect(server.url, names) as client:
+            await client.publish(names, b"end")
+            stored = await client.subscribe(names, start=pb.First)
+            assert [one.data for one in await stored.take(len(payloads) + 1)] == [*payloads, b"end"]
+
+
+def test_killed_under_load(capsys: pytest.CaptureFixture[str]) -> None:
+    """O522, O523: killing the server or the database loses no acknowledged message.
+
+    tools/check_random runs this test with PostgreSQL.
+    """
+    kill_rounds.main(["--store", "mysql", "--rounds", str(ROUNDS), "--seed", str(ROUNDS_SEED)])
+    output = capsys.readouterr().out
+    assert output.endswith(f"{ROUNDS + 1} passed, 0 failed\n"), output
