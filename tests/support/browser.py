@@ -28,9 +28,11 @@ POLL_S: Final = 0.05
 _OPTIONS: Final = (
     "--headless=new",
     "--remote-debugging-port=0",
+    "--disable-back-forward-cache",
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-dev-shm-usage",
+    "--disable-features=InitialWebUI,WebUIOmniboxPopup,WebUIOmniboxAimPopup",  # the window's own pages
     "--disable-gpu",
     "--disable-quic",
     "--disable-sync",
@@ -84,21 +86,20 @@ class Browser:
     async def open(
         self, url: str, *, width: int = 1280, height: int = 900, features: Mapping[str, str] | None = None
     ) -> "Page":
-        """Open `url` in a tab that replaces the last. `features` sets media features, such as prefers-color-scheme."""
-        if self._page is not None:
-            await self._page.call("Page.close")  # or it would keep polling its server and drawing
-            await self._page.close()
-        async with self._session.put(f"http://{self._address}/json/new?about:blank") as answer:
-            target = await answer.json()
-        socket = await self._session.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0)
-        page = self._page = Page(socket)
-        for domain in ("Page", "Runtime", "Log", "Network"):
-            await page.call(f"{domain}.enable")
+        """Open `url` in the only tab. `features` sets media features, such as prefers-color-scheme."""
+        if self._page is None:  # a new tab for each page would cost a second of CPU time
+            async with self._session.put(f"http://{self._address}/json/new?about:blank") as answer:
+                target = await answer.json()
+            self._page = Page(await self._session.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0))
+            for domain in ("Page", "Runtime", "Log", "Network"):
+                await self._page.call(f"{domain}.enable")
+        page = self._page
+        await page.run("window.isPrevious = true")
         await page.resize(width, height)
         media = [{"name": name, "value": value} for name, value in (features or {}).items()]
         await page.call("Emulation.setEmulatedMedia", features=media)
         await page.call("Page.navigate", url=url)
-        await page.until("document.readyState === 'complete' && location.href !== 'about:blank'")
+        await page.until("document.readyState === 'complete' && !window.isPrevious")
         return page
 
     async def _port(self) -> int:
@@ -122,7 +123,7 @@ class Browser:
 
 
 class Page:
-    """One tab."""
+    """A tab. Its complaints and requests are those of the page that it shows."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
@@ -198,6 +199,8 @@ class Page:
                 continue
             detail = told["params"]
             match told["method"]:
+                case "Page.frameNavigated":
+                    self.complaints, self.requests = [], [detail["frame"]["url"]]
                 case "Runtime.exceptionThrown":
                     self.complaints.append(str(detail["exceptionDetails"]))
                 case "Runtime.consoleAPICalled" if detail["type"] in ("error", "warning", "assert"):
