@@ -38,6 +38,7 @@ def test_scenario_ends_well(name: str) -> None:
         pytest.fail(f"scenario {name} with seed {SEED}: {violation}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if not defect.harmless])
 def test_scenario_finds_the_defect(name: str) -> None:
     """With the defect planted, its scenario violates one of the invariants that the defect names."""
@@ -46,6 +47,7 @@ def test_scenario_finds_the_defect(name: str) -> None:
     assert found.value.rule in DEFECTS[name].rules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if defect.harmless])
 def test_harmless_defects_break_nothing(name: str) -> None:
     """The other rules compensate for the defect, even on a network that loses, repeats and reorders frames."""

@@ -26,6 +26,7 @@ def totals(seeds: range, nodes: str, weather: str = "rough") -> Counter[str]:
     return counts
 
 
+@pytest.mark.slow
 def test_a_cluster_keeps_every_guarantee() -> None:
     """R1 to R7, R9 to R17, R19, R20, O428: under crashes, partitions, lost disks and membership changes.
 
@@ -35,23 +36,26 @@ def test_a_cluster_keeps_every_guarantee() -> None:
     assert all(counts[name] for name in ("crashes", "snapshots", "compactions", "dead letters")), counts
 
 
-@pytest.mark.parametrize(("nodes", "seeds"), [("1", range(2)), ("5", range(1))])
-def test_other_sizes_keep_every_guarantee(nodes: str, seeds: range) -> None:
-    """The same holds for a standalone server and for five nodes."""
-    assert totals(seeds, nodes)["faults"]
+@pytest.mark.parametrize(("nodes", "seed"), [("1", 0), ("1", 1), ("3", 8), ("5", 0), ("1,1", 6)])
+def test_every_size_keeps_every_guarantee(nodes: str, seed: int) -> None:
+    """A few seeds with a standalone server, three and five nodes, and two cluster groups."""
+    assert totals(range(seed, seed + 1), nodes)["faults"]
 
 
+@pytest.mark.slow
 def test_channels_in_use_move() -> None:
     """R1 to R5, R9 to R11, R16, O476: every move finishes, and exactly one cluster group then has all messages."""
     counts = totals(range(2), "3,1") + totals(range(2, 4), "1,3") + totals(range(4, 6), "1,1", "calm")
     assert counts["moves"]
 
 
+@pytest.mark.slow
 def test_slow_processors_and_disks_change_no_leader() -> None:
     """F16: stalls of up to 300 ms, one after the other, on any node, cost no leader its role."""
     assert totals(range(2), "3", "harmless")["faults"]
 
 
+@pytest.mark.slow
 def test_a_seed_runs_alike_in_every_process() -> None:
     """A process with another hash seed agrees on the digest of everything that ran."""
     program = "from tests.simulation.run import *; print(run_seed(1, draw(1, (3, 1), 'rough'))[0].time.digest)"
