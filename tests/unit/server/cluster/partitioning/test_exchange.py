@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+import pytest_asyncio
 
 from server.cluster.partitioning import lists
 from server.cluster.partitioning.exchange import RESEND_DELAY_S, Exchange
@@ -15,16 +16,18 @@ from server.protocol.subjects import Subjects
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
 from tests.support.steady_loop import steady_loop
+from tests.unit.server.cluster.peers import keeping_pace
 
 SUBJECT = "_STAN.part.c"
 DEADLINE_S = 20.0
 OTHER = "o" * 22
 
 
-@pytest.fixture(scope="module")
-def nats():
-    with NatsProcess() as process:
-        yield process
+@pytest_asyncio.fixture(autouse=True)
+async def _paced(nats):
+    """Keep a stall of NATS from holding a server's list back until its wait for conflicts has ended."""
+    with keeping_pace(nats.url):
+        yield
 
 
 class Side:
