@@ -120,7 +120,7 @@ async def test_server_is_the_victim_of_a_deadlock(driver: str, names: str) -> No
 def test_killed_under_load(capsys: pytest.CaptureFixture[str]) -> None:
     """O522, O523: killing the server or the database loses no acknowledged message.
 
-    tools/check_random runs this test with PostgreSQL.
+    The long random runs (tools/checks/soak.py) do the same with PostgreSQL.
     """
     kill_rounds.main(["--store", "mysql", "--rounds", str(ROUNDS), "--seed", str(ROUNDS_SEED)])
     output = capsys.readouterr().out

@@ -88,6 +88,7 @@ def test_paused_process_is_stopped_until_resumed(process: LoggedProcess) -> None
     assert process.stop() == -signal.SIGTERM
 
 
+@pytest.mark.slow
 def test_process_that_does_not_end_is_killed(process: LoggedProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     """A stop that hangs is an error, and nothing is left."""
     monkeypatch.setattr("tests.support.processes.STOP_TIMEOUT_S", 0.2)
