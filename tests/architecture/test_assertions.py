@@ -6,7 +6,7 @@ import re
 
 from tests.architecture.checkout import ROOT, files, relative
 
-CHECK = re.compile(r"raises|warns|fail|assert.*|check.*|wait_.*|until|logged")
+CHECK = re.compile(r"raises|warns|fail|assert.*|check.*|wait_.*|until|logged|run_state_machine_as_test")
 """The names of calls that count as assertions. Waiting for a condition fails at its deadline."""
 
 ROUTINE = frozenset({"start", "stop", "spawn", "kill", "close", "connect", "subscribe", "publish"})
