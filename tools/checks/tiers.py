@@ -16,7 +16,20 @@ PYTHON: Final = (sys.executable, "-m")
 PYTEST: Final = (*PYTHON, "pytest", "-q", "-p", "no:cacheprovider")
 CORES: Final = len(os.sched_getaffinity(0))
 
-BASIC_PROGRAMS: Final = ("sh", "cat", "false", "head", "ls", "mkdir", "rmdir", "sleep", "touch", "true", "wc")
+BASIC_PROGRAMS: Final = (
+    "sh",
+    "cat",
+    "dirname",
+    "false",
+    "head",
+    "ls",
+    "mkdir",
+    "rmdir",
+    "sleep",
+    "touch",
+    "true",
+    "wc",
+)
 """The only system programs on the PATH of the quick tests, so that a test that needs another fails on every machine."""
 
 STATIC: Final = (
