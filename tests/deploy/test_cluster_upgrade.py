@@ -66,7 +66,8 @@ def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         pytest.skip(f"{' '.join(command)}: {done.stderr.decode()}")
     folder = tmp_path_factory.mktemp(commit)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(folder, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(folder)
     variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: commit}
     return Release(commit, host_for("tests.deploy.warm_release", **variables))
 

@@ -50,7 +50,8 @@ def options(tmp_path: Path) -> Sequence[str]:
 def extracted(release: str, name: str, folder: Path) -> Path:
     """Extract an archive."""
     with tarfile.open(HERE / release / f"{name}.tar.xz") as archive:
-        archive.extractall(folder, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(folder)
     return folder / name
 
 

@@ -26,7 +26,8 @@ pytestmark = pytest.mark.skipif(not FOLDER, reason="TEST_ORIGINAL_DATA is not se
 def extracted(name, directory):
     """The directory extracted from an archive."""
     with tarfile.open(ARCHIVES[name]) as archive:
-        archive.extractall(directory, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(directory)
     return directory / name
 
 
