@@ -78,7 +78,7 @@ class Session:
 
     async def close(self) -> None:
         """Close the client gracefully, if the server responds, and then close the connection."""
-        await self._stop_keeping()
+        await self.stop_keeping()
         if self._client is not None:
             with suppress(*FAILURES):
                 await self._client.close(timeout_s=REQUEST_TIMEOUT_S)
@@ -86,7 +86,7 @@ class Session:
 
     async def crash(self) -> None:
         """Drop the connection without closing the client (F15)."""
-        await self._stop_keeping()
+        await self.stop_keeping()
         if self._client is not None:
             _abort(self._client.nats)
 
@@ -144,7 +144,7 @@ class Session:
                 nats.subscribe(inbox, handler)
             return client
 
-    async def _stop_keeping(self) -> None:
+    async def stop_keeping(self) -> None:
         if self._keeping is not None:
             self._keeping.cancel()
             await asyncio.gather(self._keeping, return_exceptions=True)

@@ -38,6 +38,8 @@ class SteadyLoad:
         self.publisher.stop()
         await self._task
         await self.publisher.finish()
-        found = await read_channel(await self.session.wait_connected(), CHANNEL, self.history, "last", 1)
+        client = await self.session.wait_connected()
+        await self.session.stop_keeping()  # a ping that waits behind the messages must not cost the connection
+        found = await read_channel(client, CHANNEL, self.history, "last", 1)
         await self.session.close()
         return found
