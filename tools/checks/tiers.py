@@ -42,8 +42,10 @@ OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers")
 """The directories without quick tests."""
 
 QUICK_GROUPS: Final = (
-    "tests/conformance",
     "tests/unit/server",
+    "tests/conformance",
+    "tests/unit/server/broker",
+    "tests/unit/server/monitoring",
     "tests/unit/store",
     "tests/simulation",
     "tests/unit/raft",
