@@ -16,20 +16,7 @@ PYTHON: Final = (sys.executable, "-m")
 PYTEST: Final = (*PYTHON, "pytest", "-q", "-p", "no:cacheprovider")
 CORES: Final = len(os.sched_getaffinity(0))
 
-BASIC_PROGRAMS: Final = (
-    "sh",
-    "cat",
-    "dirname",
-    "false",
-    "head",
-    "ls",
-    "mkdir",
-    "rmdir",
-    "sleep",
-    "touch",
-    "true",
-    "wc",
-)
+BASIC_PROGRAMS: Final = "sh basename cat dirname false grep head ls mkdir mv rm rmdir sed sleep touch true wc"
 """The only system programs on the PATH of the quick tests, so that a test that needs another fails on every machine."""
 
 STATIC: Final = (
@@ -44,13 +31,17 @@ OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers")
 QUICK_GROUPS: Final = (
     "tests/unit/server",
     "tests/conformance",
+    "tests",
     "tests/unit/server/broker",
     "tests/unit/server/monitoring",
     "tests/unit/store",
     "tests/simulation",
     "tests/unit/raft",
 )
-"""Each runs in one process, the longest first. Unlike xdist's workers, these collect only their own tests."""
+"""Each runs in one process, without the groups below it. Those that take longest come first.
+
+Unlike xdist's workers, these processes collect only their own tests.
+"""
 
 PYTHON_LOOP: Final = (
     *(f"tests/conformance/test_{name}.py" for name in ("publish", "acks", "wire_format", "inner_loop")),
@@ -67,7 +58,7 @@ def ignoring(paths: Sequence[str], below: str) -> list[str]:
 def quick_steps(scratch: Path) -> list[Step]:
     programs = scratch / "bin"
     programs.mkdir()
-    for name in BASIC_PROGRAMS:
+    for name in BASIC_PROGRAMS.split():
         (programs / name).symlink_to(shutil.which(name) or name)
     environment = {"PATH": os.pathsep.join((str(Path(sys.executable).parent), str(programs)))}
     tests = [
@@ -76,7 +67,7 @@ def quick_steps(scratch: Path) -> list[Step]:
             (*PYTEST, "-m", "not slow", path, *ignoring((*QUICK_GROUPS, *OWN_STEPS), path)),
             environment,
         )
-        for path in (*QUICK_GROUPS, "tests")
+        for path in QUICK_GROUPS
     ]
     return [*STATIC, *tests]
 
@@ -109,7 +100,7 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
     """Run what the arguments select, and return each step's verdict."""
     match arguments:
         case []:
-            return run_steps(quick_steps(scratch), CORES + 1)
+            return run_steps(quick_steps(scratch), CORES + 2)
         case ["--all"]:
             return run_steps(remaining_steps(), 2 * CORES + 1)
         case ["--all", name, *rest]:
