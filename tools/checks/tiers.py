@@ -36,6 +36,7 @@ QUICK_GROUPS: Final = (
     "tests/unit/server/monitoring",
     "tests/unit/store",
     "tests/simulation",
+    "tests/unit/server/config",
     "tests/unit/raft",
 )
 """Each runs in one process, without the groups below it. Those that take longest come first.
