@@ -88,9 +88,8 @@ def test_repeated_options_and_missing_values(name, run, calls):
 
 def test_numbers(run, calls):
     """O670: the parser alone would read 1.000 as 1. Numeric options are recognised here by their range."""
-    numeric = [
-        (name, one.opts[0]) for name in COMMANDS for one in options(name) if getattr(one, "min", None) is not None
-    ]
+    ranges = {(name, one.opts[0]): getattr(one, "type", one) for name in COMMANDS for one in options(name)}
+    numeric = [key for key, one in ranges.items() if getattr(one, "min", None) is not None]  # old Typer: on the type
     assert {("channels purge", "--keep"), ("backup", "--wait")} <= set(numeric)
     for name, word in numeric:
         fractions = () if word == "--wait" else ("1.000", "1.0")
