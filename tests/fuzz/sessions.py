@@ -22,6 +22,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.machine.state import Result
+from store.machine.tail import Block
 from store.store import EncodedEntry
 from tests.fuzz.history import History
 from tests.fuzz.promises import Promises
@@ -130,13 +131,20 @@ def check(run: Run) -> None:
 def _report_late(patches: pytest.MonkeyPatch) -> None:
     propose, commit, results = FakeLog.propose, FakeLog._commit, deque()
 
+    def withhold(log: FakeLog, applied: list[Result], sign: int) -> list[Result]:
+        """Hide or reveal the entry's messages. A database's store delivers none before it has committed them."""
+        for block in applied:
+            if isinstance(block, Block) and (channel := log.store.state.channels_by_id.get(block.channel_id)):
+                channel.hidden += sign * block.count
+        return applied
+
     def propose_and_commit(log: FakeLog, *arguments: object) -> int:
         propose(log, *arguments)
-        results.append(commit(log, log.proposed[-1]))
+        results.append(withhold(log, commit(log, log.proposed[-1]), 1))
         return 0
 
     patches.setattr(FakeLog, "propose", propose_and_commit)
-    patches.setattr(FakeLog, "_commit", lambda *_: results.popleft())
+    patches.setattr(FakeLog, "_commit", lambda log, _: withhold(log, results.popleft(), -1))
 
 
 class Session:
