@@ -63,7 +63,7 @@ class Dispatcher(ABC):
     record: Subscription | Group
     window: AckWindow | GroupWindow
 
-    def __init__(self, key: int, channel: Channel, context: Context, lost: int) -> None:
+    def __init__(self, key: int, channel: Channel, context: Context, lost: int, last_sent: int) -> None:
         self.key = key
         """The ID of the subscription or queue group."""
         self.channel = channel
@@ -80,6 +80,9 @@ class Dispatcher(ABC):
         """The number of redeliveries so far."""
         self.lost = self._reported_lost = lost
         """The number of messages that channel limits removed before they were acknowledged."""
+        self.replicated_last = last_sent
+        """The sequence of the last message whose delivery is committed. Actual delivery may be ahead, and so may
+        `record`, because an SQL store applies an entry before the database has committed it (O522)."""
         self.last_inherited_seq = 0
         """The last sequence that was sent before this dispatcher began to count delivery attempts. Those earlier
         deliveries do not count towards `max_deliveries` (B279)."""
@@ -109,11 +112,6 @@ class Dispatcher(ABC):
     @abstractmethod
     def next_seq(self) -> int:
         """The sequence number of the next message to be delivered for the first time."""
-
-    @property
-    @abstractmethod
-    def replicated_last(self) -> int:
-        """The sequence of the last delivered message that the Raft log has recorded. Actual delivery may be ahead."""
 
     @property
     def counts(self) -> dict[int, int]:
@@ -344,8 +342,9 @@ class Dispatcher(ABC):
         self.context.scheduler.note_change(self)
         self.context.batches.want_progress(at_once=True)
 
-    def progress_applied(self) -> None:
+    def progress_applied(self, last_sent: int) -> None:
         """Resume delivery if it was waiting for the Raft log to record deliveries, acks or dead letters."""
+        self.replicated_last = max(self.replicated_last, last_sent)
         if self.unreported >= UNREPORTED_MAX or (self.triage is not None and self.triage.blocks_new):
             self.context.scheduler.wake(self)
         elif self.next_seq <= self.channel.deliverable_seq:

@@ -366,7 +366,7 @@ class Engine:
             key = operation.group_id if isinstance(operation, GroupProgress) else operation.subscription_id
             dispatcher = self.dispatchers.get(key)
             if dispatcher is not None:
-                dispatcher.progress_applied()
+                dispatcher.progress_applied(operation.last_sent)
 
     @property
     def subscription_count(self) -> int:

@@ -35,7 +35,7 @@ class PlainDispatcher(Dispatcher):
 
     def __init__(self, subscriber: Subscriber, channel: Channel, window: AckWindow, context: Context) -> None:
         record = subscriber.record
-        super().__init__(record.subscription_id, channel, context, record.lost)
+        super().__init__(record.subscription_id, channel, context, record.lost, record.last_sent)
         self.record = record
         self.subscriber = self.subscribers[0] = subscriber
         self._set_frame_head(subscriber)
@@ -51,10 +51,6 @@ class PlainDispatcher(Dispatcher):
     @property
     def next_seq(self) -> int:
         return self.window.next_seq
-
-    @property
-    def replicated_last(self) -> int:
-        return self.record.last_sent
 
     def held(self, slot: int) -> int:  # noqa: ARG002  there is only one subscriber
         return self.window.pending_count()

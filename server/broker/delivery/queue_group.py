@@ -69,7 +69,7 @@ class QueueGroupDispatcher(Dispatcher):
     window: GroupWindow
 
     def __init__(self, record: Group, channel: Channel, live_channel: LiveChannel, context: Context) -> None:
-        super().__init__(record.group_id, channel, context, record.lost)
+        super().__init__(record.group_id, channel, context, record.lost, record.holders.last)
         self.record = record
         self.window = GroupWindow(live_channel, record.holders.copy())
         self._schedule = QueueGroupSchedule(self.window.holders)
@@ -100,10 +100,6 @@ class QueueGroupDispatcher(Dispatcher):
     @property
     def next_seq(self) -> int:
         return self.window.holders.last + 1
-
-    @property
-    def replicated_last(self) -> int:
-        return self.record.holders.last
 
     # ---- messages that are pending at the start
 

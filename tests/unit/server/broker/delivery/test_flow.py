@@ -235,6 +235,22 @@ def test_send_ahead_bound(leader, monkeypatch):
     assert sent[:3] == [list(range(1, 11)), list(range(11, 21)), list(range(21, 26))]
 
 
+@pytest.mark.parametrize("group", ["", "workers"])
+def test_send_ahead_bound_counts_from_the_committed_position(leader, monkeypatch, group):
+    """B394, B420, O522: an SQL store shows progress that a stalled database has not committed, and a crash loses it."""
+    monkeypatch.setattr(dispatcher_module, "SEND_AHEAD_MAX", 10)
+    me = leader.client()
+    me.publish("foo", 25)
+    leader.log.is_applying_at_once = False
+    leader.feed(me.subscribe_bytes("foo", "in", group=group))
+    leader.log.apply_next()
+    leader.loop.run()
+    assert leader.seqs("in") == list(range(1, 11))
+    leader.log.crash(committed=1)  # applies the progress without reporting the result
+    leader.loop.move(5)
+    assert (leader.seqs("in"), leader.leadership.components.watchdog.found) == ([], 0)
+
+
 def test_send_ahead_bound_holds_behind_removed_messages(monkeypatch):
     """B394: skipping what limits removed must not carry the sender beyond what a next leader takes as sent."""
     monkeypatch.setattr(dispatcher_module, "SEND_AHEAD_MAX", 10)
