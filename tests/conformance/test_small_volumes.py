@@ -319,7 +319,9 @@ async def test_one_full_follower_pauses_and_catches_up() -> None:
             for _ in range(140):  # more than its volume holds
                 assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
             small.wait_for_log("replication to this node is paused")
-            assert health(small)[1]["error"].startswith("replication to this node is paused: disk space is low in ")
+            # The first pause may end when the follower trims its log. It then fills the freed space and pauses again.
+            paused = "replication to this node is paused: disk space is low in "
+            nodes.wait_until(lambda: health(small)[1].get("error", "").startswith(paused), "/healthz shows the pause")
             assert health(nodes["a"]) == (200, {"status": "ok"})
             await change(nodes["a"], "delete")
             for _ in range(110):
