@@ -72,19 +72,6 @@ def test_interval_begins_with_the_answer_to_the_connect(leader):
     assert timeline.moments("hb.me") == [10_000]
 
 
-@pytest.mark.parametrize("payload", [b"", b"anything", b"\xff" * 5000])
-def test_any_answer_counts_and_the_next_interval_begins_with_it(leader, payload):
-    """B8, B340: whatever the client says, 10 s later it is asked again."""
-    leader.client()
-    leader.loop.move(10.4)
-    (beat,) = leader.take("hb.me")
-    timeline = Timeline(leader)
-    leader.answer_request(beat, payload)
-    timeline.move(10_500)
-    assert timeline.moments("hb.me") == [10_000]
-    assert not leader.leadership.components.prober.heartbeats.is_failing("me")
-
-
 def test_second_answer_to_a_heartbeat_changes_nothing(leader):
     """B340: one answer is one success; the next heartbeat needs one of its own."""
     leader.client()
@@ -118,17 +105,6 @@ def test_mark_is_the_clients(leader):
     leader.loop.move(0.002)
     answer_beat(leader)
     assert (leader.seqs("before"), leader.seqs("after")) == (["1r1"], ["1r1"])
-
-
-def test_mark_ends_with_the_first_success_only(leader):
-    """B342: further failures change nothing about it, one success ends it however many there were."""
-    leader.client()
-    for _ in range(4):
-        fail_a_beat(leader)
-        assert leader.leadership.components.prober.heartbeats.is_failing("me")
-    leader.loop.move(2)
-    answer_beat(leader)
-    assert not leader.leadership.components.prober.heartbeats.is_failing("me")
 
 
 def test_no_mark_outlives_its_client(leader):

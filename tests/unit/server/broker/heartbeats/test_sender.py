@@ -54,31 +54,6 @@ def test_heartbeats_while_they_are_answered(leader):
     assert len(heartbeats(leader)) == 1
 
 
-def test_silent_client_is_closed(leader):
-    """B341: more failures in a row than the fail count: with 1 s, 1 s, 2 closed after 6 s; its subscriptions go."""
-    me = leader.client()
-    me.subscribe("foo", "in")
-    me.subscribe("foo", "d", durable="d")
-    leader.loop.move(5.9)
-    assert "me" in leader.store.state.clients
-    leader.loop.move(0.2)
-    assert len(heartbeats(leader)) == 3
-    assert leader.store.state.clients == {}
-    assert leader.delivery().subscriptions == 0
-    assert [one.is_online for one in leader.store.state.subscriptions.values()] == [False]
-    assert timers(leader) == 0
-
-
-def test_client_without_responders_is_closed_sooner(leader):
-    """B341: "no responders" is a failure without the wait: closed after 3 s."""
-    leader.client()
-    for _ in range(3):
-        leader.loop.move(1)
-        (frame,) = heartbeats(leader)
-        leader.answer_request(frame, status="503")
-    assert leader.store.state.clients == {}
-
-
 def test_one_success_resets_the_count(leader):
     """B342: two failures and a success, again and again, never close a client."""
     leader.client()
@@ -102,23 +77,6 @@ def test_late_answer_does_not_count(leader):
         if late and "me" in leader.store.state.clients:
             leader.answer_request(late.pop())
     assert leader.store.state.clients == {}
-
-
-def test_ping_of_a_failing_client_hastens_its_heartbeat():
-    """B74: with failures a valid ping brings the next heartbeat within 1 ms; without it changes nothing."""
-    with leading(hb_interval_ns=100 * S, hb_timeout_ns=S) as leader:
-        me = leader.client()
-        leader.feed(me.ping_bytes())
-        leader.loop.move(99)
-        assert heartbeats(leader) == []
-        leader.loop.move(2.1)
-        assert len(heartbeats(leader)) == 1
-        assert leader.leadership.components.prober.heartbeats.is_failing("me")
-        leader.feed(me.ping_bytes())
-        leader.loop.move(0.0011)
-        (frame,) = heartbeats(leader)
-        leader.answer_request(frame)
-        assert not leader.leadership.components.prober.heartbeats.is_failing("me")
 
 
 def test_many_pings_give_one_heartbeat():

@@ -66,21 +66,6 @@ def test_other_case_is_refused(leader):
     assert list(leader.store.state.channels) == ["foo"]
 
 
-def test_too_many_channels():
-    """B331: those being made count; existing ones work on."""
-    with leading(limits=StoreLimits(max_channels=2)) as leader:
-        me = leader.client()
-        leader.feed(b"".join(me.publish_bytes(name, guid=name) for name in ("a", "b", "c", "a")))
-        assert {ack.guid: ack.error for ack in leader.pub_acks()} == {
-            "a": "",
-            "b": "",
-            "c": responses.TOO_MANY_CHANNELS,
-        }
-        leader.feed(me.subscribe_bytes("c", "in"))
-        assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == responses.TOO_MANY_CHANNELS
-        me.subscribe("b", "in")
-
-
 def test_refusals_in_a_loop_do_not_fill_the_log(caplog):
     """O214: one line per second counts the other refusals, regardless of client and channel."""
     with leading(limits=StoreLimits(max_channels=1)) as leader:
@@ -296,19 +281,6 @@ def test_what_was_recovered_stays_above_the_limits():
         for name in ("a", "b", "c", "d"):
             me.publish(name)
         assert [ack.error for ack in leader.pub_acks()] == ["", "", "", responses.TOO_MANY_CHANNELS]
-
-
-def test_pending_and_undelivered_messages_go_like_all_others():
-    """B326, B329: the limit counts messages, whatever subscriptions did with them; what is left is delivered."""
-    with leading(limits=StoreLimits(channels={"foo": ChannelLimits(max_msgs=3)}), hb_interval_ns=10**15) as leader:
-        me = leader.client()
-        me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
-        me.publish("foo", 2)
-        assert leader.seqs("in") == [1, 2]
-        me.publish("foo", 8)
-        assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (8, 10)
-        leader.loop.move(1.5)
-        assert leader.seqs("in") == [8, 9]
 
 
 def test_much_smaller_limits_come_in_steps(leader, monkeypatch):

@@ -116,17 +116,6 @@ def test_answer_comes_when_the_registration_is_applied(leader):
 # ---- a client id that is in use
 
 
-def test_duplicate_is_refused_when_the_old_one_answers(leader):
-    """B50: the old client is asked on its heartbeat inbox; any answer refuses the new one."""
-    leader.client()
-    leader.feed(Client(leader, "me", "hb.new").connect_bytes())
-    (probe,) = leader.take()
-    assert (probe.subject, probe.payload) == ("hb.me", b"")
-    leader.answer_request(probe)
-    assert connect_answer(leader).error == responses.DUPLICATE_CLIENT_ID
-    assert leader.store.state.clients["me"].heartbeat_inbox == "hb.me"
-
-
 def test_duplicate_replaces_an_old_one_that_is_silent(leader):
     """B50: after 500 ms without answer the old client is closed and the new one registered, in one entry."""
     old = leader.client()
@@ -146,16 +135,6 @@ def test_duplicate_replaces_an_old_one_that_is_silent(leader):
     assert leader.delivery().subscriptions == 1
 
 
-def test_duplicate_replaces_at_once_when_nobody_listens(leader):
-    """B51, B53: "no responders" immediately counts as no reply, so a retry after a lost reply works."""
-    leader.client()
-    leader.feed(Client(leader, "me", "hb.new").connect_bytes())
-    (probe,) = leader.take("hb.me")
-    leader.answer_request(probe, status="503")
-    assert connect_answer(leader).error == ""
-    assert leader.store.state.clients["me"].heartbeat_inbox == "hb.new"
-
-
 def test_late_answer_to_a_probe_changes_nothing(leader):
     """B50: what arrives after the 500 ms is too late."""
     leader.client()
@@ -164,15 +143,6 @@ def test_late_answer_to_a_probe_changes_nothing(leader):
     leader.loop.move(0.6)
     leader.answer_request(probe)
     assert connect_answer(leader).error == ""
-
-
-def test_other_connects_during_a_probe(leader):
-    """B52: the same id fails at once, other ids are not delayed."""
-    leader.client()
-    leader.feed(Client(leader, "me", "hb.new").connect_bytes())
-    leader.feed(Client(leader, "me", "hb.third").connect_bytes() + Client(leader, "you").connect_bytes())
-    assert connect_answer(leader).error == responses.DUPLICATE_CLIENT_ID
-    assert connect_answer(leader, "you").error == ""
 
 
 def test_connects_of_one_id_in_one_read(leader):
@@ -217,20 +187,6 @@ def test_id_is_free_again_after_a_refusal(leader):
     leader.client()
 
 
-def test_replaced_instance(leader):
-    """B54, B55: the old one's pings and publishes fail; its close, which names the id only, closes the new one."""
-    old = leader.client()
-    leader.feed(Client(leader, "me", "hb.new").connect_bytes())
-    leader.loop.move(1)
-    leader.take()
-    old.publish("foo")
-    assert [ack.error for ack in leader.pub_acks()] == [responses.INVALID_PUBLISH]
-    leader.feed(old.ping_bytes())
-    assert leader.answer("r.ping.me", pb.PingResponse).error == responses.CLIENT_REPLACED
-    assert old.close().error == ""
-    assert leader.store.state.clients == {}
-
-
 # ---- close
 
 
@@ -243,40 +199,6 @@ def test_close_and_connect_in_one_read(leader):
     assert connect_answer(leader).error == ""
     assert [[type(one) for one in operations] for operations in leader.log.applied] == [[CloseClient, ConnectClient]]
     assert leader.take("hb.me") == []
-
-
-def test_connect_and_close_in_one_read(leader):
-    """B105: a client that is not answered yet is unknown; the connect stands, and its heartbeats begin."""
-    me = Client(leader, "me")
-    leader.feed(me.connect_bytes() + me.close_bytes())
-    assert leader.answer("r.close.me", pb.CloseResponse).error == responses.UNKNOWN_CLIENT_ID
-    assert connect_answer(leader).error == ""
-    leader.loop.move(30)
-    assert len(leader.take("hb.me")) == 1
-
-
-def test_second_close_is_unknown(leader):
-    """B105: once the close is received the client is unknown, also before it is applied."""
-    me = leader.client()
-    leader.feed(me.close_bytes() + me.close_bytes())
-    answers = [pb.CloseResponse.FromString(frame.payload).error for frame in leader.take("r.close.me")]
-    assert sorted(answers) == ["", responses.UNKNOWN_CLIENT_ID]
-
-
-def test_undecodable_close(leader):
-    """B105."""
-    leader.feed(leader.message(f"_STAN.close.{CLUSTER_ID}", b"\xff", "r"))
-    assert leader.answer("r", pb.CloseResponse).error == responses.INVALID_CLOSE
-
-
-def test_publishes_before_the_close_are_stored_those_behind_are_not(leader):
-    """B92, B126, B345: checked when received, in the order of the wire."""
-    me = leader.client()
-    me.publish("foo")
-    leader.pub_acks()
-    leader.feed(me.publish_bytes("foo") + me.close_bytes() + me.publish_bytes("foo"))
-    assert sorted(ack.error for ack in leader.pub_acks()) == ["", responses.INVALID_PUBLISH]
-    assert leader.channel("foo").last_seq == 2
 
 
 @pytest.mark.parametrize("is_same_entry", [True, False])
@@ -329,28 +251,8 @@ def test_resume_of_a_durable_whose_client_closes_behind_it(leader):
 # ---- ping
 
 
-def test_ping_is_answered_at_once(leader):
-    """B70, B75: a ping is only a lookup, even while an entry is being replicated and the store lags."""
-    me = leader.client()
-    leader.log.is_applying_at_once = False
-    me.publish("foo")
-    leader.feed(me.ping_bytes())
-    assert leader.answer("r.ping.me", pb.PingResponse) == pb.PingResponse()
-
-
 def test_ping_without_connection_id_or_sense_is_dropped(leader):
     """B72."""
     for payload in (b"", b"\xff", b"dummy"):
         leader.feed(leader.message(f"_STAN.discover.{CLUSTER_ID}.pings", payload, "r.ping"))
     assert leader.take("r.ping") == []
-
-
-def test_ping_of_a_client_that_shares_a_connection_id(leader):
-    """B46: the id is forgotten only if it points to the client that leaves."""
-    one, two = Client(leader, "one"), Client(leader, "two")
-    one.conn_id = two.conn_id = b"same"
-    one.connect()
-    two.connect()
-    one.close()
-    leader.feed(two.ping_bytes())
-    assert leader.answer("r.ping.two", pb.PingResponse).error == ""

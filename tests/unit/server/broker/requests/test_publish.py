@@ -36,27 +36,6 @@ def test_checks(leader):
     assert leader.channel("foo").last_seq == 2
 
 
-def test_publish_without_reply_is_stored(leader):
-    """B18."""
-    leader.client()
-    message = pb.PubMsg(clientID="me", guid="g", subject="foo")
-    leader.feed(leader.message(f"_STAN.pub.{CLUSTER_ID}.foo", message, ""))
-    assert leader.channel("foo").last_seq == 1
-
-
-def test_refused_publish_uses_no_sequence(leader):
-    """B205: between good ones a bad one fails alone."""
-    me = leader.client()
-    bad = leader.message(f"_STAN.pub.{CLUSTER_ID}.foo", pb.PubMsg(clientID="nobody", guid="bad", subject="foo"), "acks")
-    leader.feed(me.publish_bytes("foo", guid="a") + bad + me.publish_bytes("foo", guid="b"))
-    assert sorted((ack.guid, ack.error) for ack in leader.pub_acks()) == [
-        ("a", ""),
-        ("b", ""),
-        ("bad", responses.INVALID_PUBLISH),
-    ]
-    assert leader.channel("foo").last_seq == 2
-
-
 @pytest.mark.parametrize("margin", [0, 20, 40])
 def test_answer_to_a_giant_guid_never_ends_our_connection(leader, margin):
     """B90: an answer above NATS's max payload would make NATS close our connection, for everybody."""

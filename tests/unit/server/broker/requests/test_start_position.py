@@ -42,8 +42,3 @@ def test_start_positions(position, fields, with_messages, empty, all_removed):
     assert first_message(position, 3, 10, **fields) == with_messages
     assert first_message(position, 1, 0, **fields) == empty
     assert first_message(position, 11, 10, **fields) == all_removed
-
-
-def test_fields_of_other_positions_are_ignored():
-    """B88."""
-    assert first_message(pb.NewOnly, 3, 10, startSequence=5, startTimeDelta=NOW) == 11

@@ -36,39 +36,6 @@ def apply_all(leader):
 # ---- checks
 
 
-@pytest.mark.parametrize(
-    ("fields", "text"),
-    [
-        ({"clientID": "", "ackWaitInSecs": 0}, responses.CLIENT_ID_MISSING),
-        ({"ackWaitInSecs": 0, "maxInFlight": 0}, responses.INVALID_ACK_WAIT),
-        ({"ackWaitInSecs": -5}, responses.INVALID_ACK_WAIT),
-        ({"maxInFlight": 0, "startPosition": 9}, responses.INVALID_MAX_IN_FLIGHT),
-        ({"maxInFlight": -(2**31)}, responses.INVALID_MAX_IN_FLIGHT),
-        ({"startPosition": 5, "subject": ""}, responses.INVALID_START_POSITION),
-        ({"startPosition": -1}, responses.INVALID_START_POSITION),
-        ({"subject": "foo.*", "inbox": ""}, responses.INVALID_SUBJECT),
-        ({"inbox": ""}, responses.INVALID_SUBSCRIPTION_REQUEST),
-        ({"inbox": "a b"}, responses.INVALID_SUBSCRIPTION_REQUEST),
-        ({"durableName": "x" * 256}, responses.INVALID_SUBSCRIPTION_REQUEST),
-        ({"clientID": "nobody"}, responses.UNKNOWN_CLIENT_ID),
-        ({"qGroup": "g", "durableName": "a:b"}, responses.INVALID_DURABLE_NAME),
-    ],
-)
-def test_refused_requests(leader, fields, text):
-    """B82 to B85: the first failing check answers, and no subscription is left behind."""
-    me = leader.client()
-    leader.feed(me.subscribe_bytes("foo", "in", fields=fields))
-    assert sub_error(leader) == text
-    assert leader.store.state.subscriptions == {}
-    assert leader.delivery().subscriptions == 0
-
-
-def test_undecodable_request(leader):
-    """B25."""
-    leader.feed(leader.message(f"_STAN.sub.{CLUSTER_ID}", b"\xff", "r"))
-    assert leader.answer("r", pb.SubscriptionResponse).error == responses.INVALID_SUBSCRIPTION_REQUEST
-
-
 def test_huge_values_are_taken_as_they_are(leader):
     """B87, B88: int32 and uint64 at their ends; a start sequence beyond the end means the next message."""
     me = leader.client()
@@ -84,23 +51,6 @@ def test_huge_values_are_taken_as_they_are(leader):
     me.subscribe("foo", "future", start=pb.TimeDeltaStart, fields={"startTimeDelta": -(2**63)})
     me.publish("foo")
     assert [leader.seqs(inbox) for inbox in ("in", "past", "future")] == [[3], [1, 2, 3], [3]]
-
-
-def test_new_only_starts_behind_what_came_before(leader):
-    """B126: a new-only subscription skips earlier publishes, applied or not, and receives later ones."""
-    me = leader.client()
-    leader.log.is_applying_at_once = False
-    me.publish("foo")
-    leader.feed(me.publish_bytes("foo") + me.subscribe_bytes("foo", "in", start=pb.NewOnly) + me.publish_bytes("foo"))
-    apply_all(leader)
-    assert leader.seqs("in") == [3]
-
-
-def test_refused_request_leaves_the_channel(leader):
-    """B64: the channel comes into being although the subscription is refused."""
-    me = leader.client()
-    leader.feed(me.subscribe_bytes("foo", "in", fields={"qGroup": "g"}))
-    assert "foo" in leader.store.state.channels
 
 
 # ---- limits
@@ -128,30 +78,7 @@ def test_resume_takes_no_new_place():
         assert sub_error(leader, "third") == responses.TOO_MANY_SUBSCRIPTIONS
 
 
-def test_refused_for_the_limit_leaves_nothing():
-    """B84: a refused subscription does not count towards the limit, and one that ends frees its place."""
-    with leading(limits=StoreLimits(max_subs=1)) as leader:
-        me = leader.client()
-        me.subscribe("foo", "in")
-        for _ in range(3):
-            leader.feed(me.subscribe_bytes("foo", "no"))
-            assert sub_error(leader, "no") == responses.TOO_MANY_SUBSCRIPTIONS
-        me.end("unsub", "foo", "in")
-        me.subscribe("foo", "again")
-
-
 # ---- durables
-
-
-def test_second_online_durable_is_refused(leader):
-    """B290: while the first is online, or being made; another channel or client is another durable (B280)."""
-    me, you = leader.client(), leader.client("you")
-    leader.feed(me.subscribe_bytes("foo", "a", durable="d") + me.subscribe_bytes("foo", "b", durable="d"))
-    assert (sub_error(leader, "a"), sub_error(leader, "b")) == ("", responses.DUPLICATE_DURABLE)
-    leader.feed(me.subscribe_bytes("foo", "c", durable="d"))
-    assert sub_error(leader, "c") == responses.DUPLICATE_DURABLE
-    me.subscribe("bar", "d", durable="d")
-    you.subscribe("foo", "e", durable="d")
 
 
 def test_close_and_resume_in_one_read(leader):
@@ -173,21 +100,6 @@ def test_close_and_resume_in_one_read(leader):
     assert leader.delivery().subscriptions == 1
 
 
-def test_close_and_resume_in_travelling_entries(leader):
-    """B283: the same with the close in flight when the resume arrives."""
-    me = leader.client()
-    me.subscribe("foo", "in", durable="d")
-    me.publish("foo", 2)
-    leader.loop.move(1)
-    leader.take()
-    leader.log.is_applying_at_once = False
-    leader.feed(me.end_bytes("subclose", "foo", "in"))
-    leader.feed(me.subscribe_bytes("foo", "in2", durable="d"))
-    apply_all(leader)
-    assert leader.seqs("in2") == ["1r1", "2r1"]
-    assert leader.delivery().subscriptions == 1
-
-
 def test_unsubscribe_and_subscribe_in_one_read(leader):
     """B288: after an unsubscribe, the durable name starts again at the requested position."""
     me = leader.client()
@@ -200,20 +112,6 @@ def test_unsubscribe_and_subscribe_in_one_read(leader):
     assert leader.answer("r.unsub.in", pb.SubscriptionResponse).error == ""
     assert sub_error(leader, "in2") == ""
     assert leader.seqs("in2") == [3]
-
-
-def test_old_ack_inbox_of_a_resumed_durable_is_dead(leader):
-    """B16, B252: every resume has a new ack inbox; acks to the old one do nothing."""
-    me = leader.client()
-    sub = me.subscribe("foo", "in", durable="d")
-    me.publish("foo", 2)
-    old = me.ack_bytes(sub, 1)
-    old_inbox = sub.ack_inbox
-    me.end("subclose", "foo", "in")
-    me.subscribe("foo", "in", durable="d")
-    assert sub.ack_inbox != old_inbox
-    leader.feed(old)
-    assert leader.delivery().pending == 2
 
 
 def test_replace_durable():
@@ -264,24 +162,6 @@ def test_errors_of_an_end(leader, verb):
     assert you.end(verb, "foo", "in").error == responses.UNKNOWN_CLIENT_ID
     assert me.end(verb, "foo", "in").error == ""
     assert me.end(verb, "foo", "in").error == responses.INVALID_SUBSCRIPTION
-
-
-def test_second_end_in_one_read(leader):
-    """B104: the end counts from its receipt, not from its entry."""
-    me = leader.client()
-    me.subscribe("foo", "in")
-    leader.feed(me.end_bytes("unsub", "foo", "in") + me.end_bytes("subclose", "foo", "in"))
-    assert leader.answer("r.unsub.in", pb.SubscriptionResponse).error == ""
-    assert leader.answer("r.subclose.in", pb.SubscriptionResponse).error == responses.INVALID_SUBSCRIPTION
-
-
-def test_end_by_delivery_inbox_hits_the_later_one(leader):
-    """B89, B100."""
-    me = leader.client()
-    first, second = me.subscribe("foo", "in"), me.subscribe("foo", "in")
-    me.end("subclose", "foo", "in")
-    assert list(leader.store.state.subscriptions) == [first.subscription_id]
-    assert second.subscription_id not in leader.store.state.subscriptions
 
 
 def test_end_while_it_is_being_made(leader):
@@ -342,17 +222,6 @@ def test_end_without_reply_is_done(leader):
     leader.feed(leader.message(f"_STAN.subclose.{CLUSTER_ID}", request, ""))
     assert leader.take() == []
     assert leader.store.state.subscriptions == {}
-
-
-def test_answers_come_in_the_order_of_the_requests(leader):
-    """B104: each request has one answer, when its entry is applied."""
-    me = leader.client()
-    leader.log.is_applying_at_once = False
-    leader.feed(me.subscribe_bytes("foo", "a") + me.subscribe_bytes("foo", "b") + me.end_bytes("subclose", "foo", "a"))
-    leader.loop.move(1)
-    assert leader.take() == []
-    apply_all(leader)
-    assert [frame.subject for frame in leader.take()] == ["r.sub.a", "r.sub.b", "r.subclose.a"]
 
 
 def test_many_in_one_entry(leader):

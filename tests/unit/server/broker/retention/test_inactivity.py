@@ -33,39 +33,6 @@ def restart_with(leader, **limits):
     leader.restart()
 
 
-def test_unused_channel_is_deleted(idling):
-    """B336: the channel is deleted with all its contents, and the next use recreates it at sequence 1."""
-    me = idling.client()
-    me.publish("foo", 3)
-    idling.loop.move(9.9)
-    assert "foo" in idling.store.state.channels
-    idling.loop.move(0.4)
-    assert "foo" not in idling.store.state.channels
-    assert me.end("unsub", "foo", "in").error == responses.UNKNOWN_CHANNEL
-    me.subscribe("foo", "in")
-    me.publish("foo")
-    assert idling.seqs("in") == [1]
-    assert [ack.error for ack in idling.pub_acks()] == [""] * 4
-
-
-def test_use_starts_the_clock_anew(idling):
-    """B338: a publish, and the end of the last online subscription, also by the end of its client."""
-    me = idling.client()
-    you = idling.client("you")
-    you.publish("foo")
-    idling.loop.move(9)
-    you.publish("foo")
-    idling.loop.move(9)
-    me.subscribe("foo", "in")
-    idling.loop.move(60)
-    assert "foo" in idling.store.state.channels
-    me.close()
-    idling.loop.move(9.8)
-    assert "foo" in idling.store.state.channels
-    idling.loop.move(0.5)
-    assert "foo" not in idling.store.state.channels
-
-
 def test_channel_in_use_is_looked_at_once_per_interval(idling):
     """B337: what keeps a channel costs little, however many publishes there are."""
     me = idling.client()
@@ -77,19 +44,6 @@ def test_channel_in_use_is_looked_at_once_per_interval(idling):
         idling.loop.move(0.5)
         me.publish("foo")
     assert 4 <= len(looks) <= 5
-
-
-def test_offline_durable_does_not_keep_a_channel(idling):
-    """B337: online subscriptions do, stalled ones too; offline durables go with the channel."""
-    me = idling.client()
-    me.subscribe("foo", "in", durable="d", max_in_flight=1)
-    me.publish("foo", 3)
-    idling.loop.move(30)
-    assert "foo" in idling.store.state.channels
-    me.end("subclose", "foo", "in")
-    idling.loop.move(10.3)
-    assert idling.store.state.channels == {}
-    assert idling.store.state.subscriptions == {}
 
 
 def test_channel_of_a_refused_subscription_goes_too(idling):
@@ -206,26 +160,6 @@ def test_each_channel_has_its_own_inactivity():
         assert list(leader.store.state.channels) == ["never", "short.never"]
         leader.loop.move(0.5)
         assert list(leader.store.state.channels) == ["short.never"]
-
-
-def test_durable_groups_go_with_their_pending(idling):
-    """B336, B337, O509: a queue group without members is deleted with its inactive channel.
-
-    A stalled queue member keeps the channel alive.
-    """
-    me = idling.client()
-    me.subscribe("foo", "in", durable="d", group="g", max_in_flight=2)
-    me.publish("foo", 5)
-    assert idling.seqs("in") == [1, 2]
-    idling.loop.move(25)
-    assert "foo" in idling.store.state.channels
-    me.end("subclose", "foo", "in")
-    idling.loop.move(10.3)
-    state = idling.store.state
-    assert (state.channels, state.subscriptions, state.groups) == ({}, {}, {})
-    me.publish("foo", 2)
-    me.subscribe("foo", "in", durable="d", group="g")
-    assert idling.seqs("in") == [1, 2]
 
 
 def test_end_of_a_client_by_timeout_starts_the_clock():

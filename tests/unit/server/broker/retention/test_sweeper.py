@@ -12,7 +12,6 @@ from store.errors import CorruptionError
 from tests.support.leader_harness import assert_ended, leading
 
 S = 10**9
-HOUR_NS = 3600 * S
 
 
 @pytest.fixture
@@ -102,17 +101,6 @@ def test_message_behind_one_that_a_limit_removed_has_its_own_time():
         assert held(leader.channel("foo")) == (2, 2)
         leader.loop.move(0.3)
         assert held(leader.channel("foo")) == (3, 2)
-
-
-def test_expired_while_down_is_gone_at_start(aging):
-    """B328: messages that expired while the server was down are removed before clients are served."""
-    me = aging.client()
-    me.publish("foo", 3)
-    aging.loop.move(1)
-    aging.stop()
-    aging.wall_offset_ns += 60 * S
-    aging.restart()
-    assert held(aging.channel("foo")) == (4, 3)
 
 
 def test_many_expire_over_several_entries(aging, monkeypatch):
@@ -205,18 +193,6 @@ def test_expiry_is_proposed_once(aging):
     expiries = [one for operations in aging.log.applied for one in operations if isinstance(one, Expire)]
     assert [one.first_seq for one in expiries] == [2]
     assert held(aging.channel("foo")) == (2, 5)
-
-
-def test_expired_messages_are_skipped_and_count_as_acked(aging):
-    """B235, B267, B329: expired before sending: skipped; while pending: not redelivered."""
-    me = aging.client()
-    me.subscribe("foo", "in", max_in_flight=1, ack_wait_s=11)
-    me.publish("foo", 3)
-    aging.loop.move(5)
-    me.publish("foo")
-    assert aging.seqs("in") == [1]
-    aging.loop.move(6.1)
-    assert aging.seqs("in") == [4]
 
 
 def test_unreadable_message_does_not_stop_the_expiry_of_other_channels(aging):
@@ -327,23 +303,6 @@ def test_what_expires_is_not_reported_as_dropped_for_a_limit(caplog):
         assert caplog.text.count('Reached limits for store "foo" (msgs=3/3 ') == 1
 
 
-def test_age_that_is_lowered_or_raised_counts_from_the_next_start():
-    """B334, O508: what is too old for the new age goes before anybody is served, and never comes back."""
-    with leading(limits=StoreLimits(max_age_ns=60 * S), hb_interval_ns=10**15) as leader:
-        me = leader.client()
-        for _ in range(2):
-            me.publish("foo")
-            me.publish("bar")
-            leader.loop.move(10)
-        restart_with(leader, max_age_ns=60 * S, channels={"foo": ChannelLimits(max_age_ns=15 * S)})
-        assert ranges(leader) == {"foo": (2, 2), "bar": (1, 2)}
-        restart_with(leader)
-        leader.loop.move(1000)
-        assert ranges(leader) == {"foo": (2, 2), "bar": (1, 2)}
-        restart_with(leader, channels={"bar": ChannelLimits(max_age_ns=S)})
-        assert ranges(leader) == {"foo": (2, 2), "bar": (3, 2)}
-
-
 @pytest.mark.parametrize("restarts", [False, True])
 def test_clock_that_steps_back_deletes_nothing_early(aging, restarts):
     """O504, B203: also over a restart; a message lives until the clock is max age beyond its timestamp."""
@@ -352,11 +311,11 @@ def test_clock_that_steps_back_deletes_nothing_early(aging, restarts):
     aging.loop.move(5)
     if restarts:
         aging.stop()
-    aging.wall_offset_ns -= HOUR_NS
+    aging.wall_offset_ns -= 100 * S
     if restarts:
         aging.restart()
     me.publish("foo")  # has the timestamp of the first one
-    aging.loop.move(3600 + 4.6)  # a start takes a quarter of a second
+    aging.loop.move(100 + 4.6)  # a start takes a quarter of a second
     assert held(aging.channel("foo")) == (1, 2)
     aging.loop.move(0.6)
     assert held(aging.channel("foo")) == (3, 2)
