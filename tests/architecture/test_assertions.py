@@ -4,6 +4,8 @@ import ast
 import functools
 import re
 
+import pytest
+
 from tests.architecture.checkout import ROOT, files, relative
 
 CHECK = re.compile(r"raises|warns|fail|assert.*|check.*|wait_.*|until|logged|run_state_machine_as_test")
@@ -56,6 +58,7 @@ def idle_tests(tree: ast.Module) -> list[str]:
     return [name for name, function in own.items() if name.startswith("test_") and not checks(function, 2)]
 
 
+@pytest.mark.slow
 def test_every_test_asserts() -> None:
     """A test that only runs code passes whatever that code does, short of raising."""
     paths = [path for path in files("tests", suffix=".py") if path.name.startswith("test_")]

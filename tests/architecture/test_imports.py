@@ -49,6 +49,7 @@ def test_every_module_is_imported_by_another() -> None:
     assert unused - ENTRY_POINTS == set()
 
 
+@pytest.mark.slow
 def test_nobody_pays_for_what_he_does_not_use() -> None:
     """The SQL and monitoring libraries take a third of a second to import, so they are imported only when used."""
     code = "import sys, server.node.app, server.node.launch, server.cli.serve_command; print(*sys.modules)"

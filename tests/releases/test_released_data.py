@@ -112,6 +112,7 @@ async def test_folder(release: str, name: str, options: Sequence[str], tmp_path:
         await check_served(server.url)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @each_release
 async def test_backup(release: str, options: Sequence[str], tmp_path: Path) -> None:
@@ -140,6 +141,7 @@ async def test_cluster(release: str, tmp_path: Path) -> None:
         assert bad_lines(nodes.nodes.values(), allowed=('Reached limits for store "limited"',)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @since_second_release
 async def test_operated(release: str, tmp_path: Path) -> None:
@@ -156,6 +158,7 @@ async def test_operated(release: str, tmp_path: Path) -> None:
         await check_served(server.url)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @since_second_release
 async def test_groups(release: str, tmp_path: Path) -> None:

@@ -139,6 +139,7 @@ def test_malformed_options_are_named(argv: list[str], message: str) -> None:
     assert str(caught.value) == message
 
 
+@pytest.mark.slow
 @given(st.lists(st.text(max_size=8), max_size=6))
 def test_any_command_line_is_answered(argv: list[str]) -> None:
     """Whatever the words are, they are read or refused as malformed."""

@@ -245,6 +245,7 @@ def start(number: signal.Signals, *options: str, wrapper: Sequence[str] = ()) ->
     return subprocess.run(command, cwd=ROOT, check=False, timeout=60).returncode
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
 @pytest.mark.parametrize("is_first_process", [False, *slow([True])])
 def test_stop_before_the_handlers_are_installed(number: signal.Signals, status: int, is_first_process: bool) -> None:

@@ -97,6 +97,7 @@ def old_nats() -> Iterator[NatsProcess]:
         yield process
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", [">", "_STAN.raft.>", "_STAN.raft.*.*"])
 @pytest.mark.parametrize("reply", [None, b"", b'{"stream":"all","seq":1}'], ids=["silent", "empty", "json"])
 @pytest.mark.asyncio

@@ -35,6 +35,7 @@ def read(channel, **options):
     return found, reader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"decrypt": lambda payload: payload}, {"is_salvaging": True}])
 @pytest.mark.parametrize("left", [bytes(1), bytes(5000), INTACT, INTACT[:-1], INTACT + bytes(9), b"torn"])
 def test_what_was_not_finished_is_passed_over(channel, left, options):

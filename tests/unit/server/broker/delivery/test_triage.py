@@ -6,6 +6,7 @@ import pytest
 
 from server.config.model import StoreLimits
 from tests.support.leader_harness import leading
+from tests.support.tiers import slow
 from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, letters, limits
 
 KINDS = pytest.mark.parametrize("group", ["", "g"])
@@ -72,7 +73,7 @@ def test_delivery_before_our_own_reconnect_is_no_attempt(leader, group):
 
 
 @pytest.mark.parametrize(("group", "is_new_id"), [("", False), ("g", False), ("g", True)])
-@pytest.mark.parametrize("poison", [{1}, {50}, {100}, {7, 8, 90}])
+@pytest.mark.parametrize("poison", [{50}, *slow([{1}, {100}, {7, 8, 90}])])
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_exactly_the_poison_is_given_up(leader, group, is_new_id, poison, is_restarted):
     """B454, B455, B279: the worker crashes on poison, and loses the acks of the messages that came with it."""

@@ -416,6 +416,7 @@ def test_close_of_many_members_leaves_its_entry_nothing_to_reassign(
         assert sum(counts.values()) == leader.delivery().pending >= PENDING - 900
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interruption", ["leader changes", "last other member leaves"])
 def test_interrupted_passing_on_loses_nothing(interruption: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """B445: every message has a holder at all times."""
