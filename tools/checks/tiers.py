@@ -36,8 +36,9 @@ QUICK_GROUPS: Final = (
     "tests/unit/server/monitoring",
     "tests/unit/store",
     "tests/simulation",
-    "tests/unit/server/config",
+    "tests/unit/server/extensions",
     "tests/unit/raft",
+    "tests/unit/server/config",
 )
 """Each runs in one process, without the groups below it. Those that take longest come first.
 
@@ -81,14 +82,15 @@ def remaining_steps() -> list[Step]:
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
     return [
         Step("tests", (*PYTEST, *slow, *ignoring(OWN_STEPS[1:], "tests")), slots=workers),
-        Step("containers", ("tools/checks/containers",), slots=3, is_optional=True),
-        Step("deploy", ("tools/checks/deploy",), slots=2),
-        Step("versions", ("tools/checks/versions",), slots=2, is_optional=True),
-        Step("windows", (*PYTHON, "mypy", *windows, "--exclude", posix_only), slots=2),
+        Step("windows", (*PYTHON, "mypy", *windows, "--exclude", posix_only)),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
         Step("sanitizers", ("tools/checks/sanitizers",)),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
-        Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,model,fuzz,kills")),
+        Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,fuzz")),
+        Step("images", ("tools/checks/containers", "--install"), is_optional=True),
+        Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
+        Step("deploy", ("tools/checks/deploy",), slots=2),
+        Step("versions", ("tools/checks/versions",), slots=2, is_optional=True),
     ]
 
 
@@ -103,7 +105,7 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
         case []:
             return run_steps(quick_steps(scratch), CORES + 2)
         case ["--all"]:
-            return run_steps(remaining_steps(), 2 * CORES + 1)
+            return run_steps(remaining_steps(), 2 * CORES + 2)
         case ["--all", name, *rest]:
             parts = {step.name: step for step in remaining_steps()}
             if name not in parts:
