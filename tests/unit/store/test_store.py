@@ -429,7 +429,7 @@ def test_full_disk_is_named():
     """LMDB itself knows only of an input/output error."""
     host = Host()
     with (
-        TemporaryDirectory(dir=run_directory()) as parent,
+        TemporaryDirectory(dir=(run := run_directory())) as parent,
         closing(ImageDisk(Path(parent) / "disk", DISK_BYTES)) as disk,
     ):
         store = host.open(disk.path)
@@ -439,6 +439,7 @@ def test_full_disk_is_named():
         fill(store, 20, per_block=1, size=100_000)
         host.run_until(lambda: bool(host.fatal))
         store.close()
+    run.rmdir()
     assert str(host.fatal[0]).endswith("data.mdb failed: [Errno 28] No space left on device")
 
 
