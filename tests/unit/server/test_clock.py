@@ -31,6 +31,6 @@ def test_uptime_goes_on_while_the_machine_is_suspended() -> None:
     """In a name space of its own, whose machine seems to have slept for an hour."""
     slept = ("unshare", "--time", "--boottime", "3600", "--fork")
     if shutil.which("unshare") is None or subprocess.run([*slept, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("name spaces of time need root, and unshare")
+        pytest.skip("time namespaces require root and unshare")
     shown = subprocess.run([*slept, sys.executable, "-c", SHOW_SUSPENDED], capture_output=True, check=True).stdout
     assert int(shown) > 3590e9

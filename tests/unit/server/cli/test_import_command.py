@@ -42,7 +42,8 @@ def test_report_for_people(old, tmp_path, capsys):
         capsys, old.directory, "--dir", tmp_path / "new", "--clustered", "--node-id", "a", "--log-path", log
     )
     assert status == 0
-    assert output.splitlines()[-3:] == [
+    lines = [line for line in output.splitlines() if "cannot always detect" not in line]  # depends on the file system
+    assert lines[-3:] == [
         "cluster test-cluster: 1 channels, 3 messages, 0 clients",
         (
             'changed: channel "foo", subscription 1, client "gone": dropped: it is not durable, '
