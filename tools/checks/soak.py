@@ -51,14 +51,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0, help="start no round after this time (default: 10)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**8), help="the first seed (default: random)")
-    parser.add_argument("--only", default=",".join(KINDS), metavar="KINDS", help=f"some of: {','.join(KINDS)}")
+    parser.add_argument("--only", default=",".join(KINDS), metavar="KINDS", help=f"some of: {', '.join(KINDS)}")
     options = parser.parse_args()
     kinds = list(dict.fromkeys(options.only.split(",")))
     if unknown := [kind for kind in kinds if kind not in KINDS]:
         parser.error(f"--only: unknown kind {unknown[0]!r}, allowed: {', '.join(KINDS)}")
     for name in ("minutes", "seed"):
         if not 0 <= getattr(options, name) < math.inf:
-            parser.error(f"--{name}: 0 or more is required, got {getattr(options, name)}")
+            parser.error(f"--{name}: must be at least 0, got {getattr(options, name):g}")
     steps = rounds(kinds, options.seed, time.monotonic() + options.minutes * 60)
     verdicts = run_steps(steps, len(os.sched_getaffinity(0)))
     failed = [name.split() for name, verdict in verdicts.items() if verdict != "passed"]

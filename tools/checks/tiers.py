@@ -112,7 +112,8 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
                 sys.exit(f"tools/check: unknown part {name!r} after --all, allowed: {', '.join(parts)}")
             return run_in_foreground(parts[name], rest)
         case _:
-            return run_steps(STATIC, CORES) | run_in_foreground(Step("tests", (*PYTHON, "pytest")), arguments)
+            verdicts = run_in_foreground(Step("tests", (*PYTHON, "pytest")), arguments)
+            return verdicts if "FAILED" in verdicts.values() else verdicts | run_steps(STATIC, CORES)
 
 
 def summary(verdicts: Mapping[str, str], seconds: float) -> str:
@@ -129,7 +130,7 @@ def main(arguments: Sequence[str]) -> int:
     with scratch_directory(gigabytes=12 if "--all" in arguments else 2) as scratch:
         verdicts = check(arguments, scratch)
         has_failed = "FAILED" in verdicts.values()
-        if has_failed:
+        if has_failed and any(path.is_file() for path in scratch.rglob("*") if not path.is_symlink()):
             kept = tempfile.mkdtemp(prefix="check-", dir=disk)
             subprocess.call(["cp", "-a", f"{scratch}/.", kept])  # keeps the holes of sparse files
             print(f"The files of the failed tests have been moved from {scratch} to {kept}.")
@@ -145,4 +146,5 @@ if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:
+        print("\nInterrupted.")
         sys.exit(130)
