@@ -71,16 +71,17 @@ def test_live_member_gets_the_share_of_a_killed_one(
     program: ClientProgram, server: ServerProcess, client: ClientWorker, names: str
 ) -> None:
     """B451, B452: what was sent to the killed queue member moves to the live one, which then gets every new message."""
-    client.subscribe("member", names, group=GROUP, ack_wait_s=LONG_S)
+    channel = f"limited.{names}"
+    client.subscribe("member", channel, group=GROUP, ack_wait_s=LONG_S)
     with ClientWorker(program, "killed") as killed:
         killed.connect(server.url, f"{names}-killed")
-        killed.subscribe("member", names, group=GROUP, ack_wait_s=LONG_S)
+        killed.subscribe("member", channel, group=GROUP, ack_wait_s=LONG_S)
         killed.kill()
     payloads = numbered(20)
-    publish_all(client, names, *payloads[:10])
+    publish_all(client, channel, *payloads[:10])
     wait_data(client, "member", payloads[:10])
     assert any(event["redelivered"] for event in client.messages("member"))
-    publish_all(client, names, *payloads[10:])
+    publish_all(client, channel, *payloads[10:])
     later = client.wait_messages("member", 20)[10:]
     assert [(event["data"], event["redelivered"]) for event in later] == [(data, False) for data in payloads[10:]]
 
@@ -153,14 +154,14 @@ def test_only_poison_messages_become_dead_letters(
 def test_full_window_that_was_lost_is_sent_again_after_a_reconnect(
     program: ClientProgram, server: ServerProcess, client: ClientWorker, names: str
 ) -> None:
-    """B450, B452: the library receives every message after a reconnect.
+    """B268, B450: the library receives every message after a reconnect, when the ack wait has expired.
 
     The connection drops a whole window and a probe before it is cut.
     """
     payloads = numbered(10)
     with TcpLine(server.port) as line, ClientWorker(program, "subscriber") as subscriber:
         subscriber.connect(f"nats://{HOST}:{line.entrance}", f"{names}-subscriber")
-        subscriber.subscribe("in", names, max_in_flight=4, ack_wait_s=LONG_S)
+        subscriber.subscribe("in", names, max_in_flight=4, ack_wait_s=2)
         line.lose()
         publish_all(client, names, *payloads)
         line.wait_lost(FIRST_PROBE_END, EVENT_TIMEOUT_S)

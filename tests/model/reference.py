@@ -118,7 +118,7 @@ class Model:
         if (client := self._probed(client_id)) is not None:
             self._note_unreachable()
             if client.unanswered > 1:
-                self._recall(client)
+                self._note_outage(client)
             client.forget_probes(self.now_ns)
             client.set_failures(self.now_ns, 0)
 
@@ -126,19 +126,17 @@ class Model:
         """Record a probe that got "no responders"."""
         if (client := self._probed(client_id)) is not None and not client.absent_ns:
             client.absent_ns = self.now_ns
-            self._recall(client)
+            self._note_outage(client)
 
     def _probed(self, client_id: str) -> Client | None:
         """Return the probed client, or None if its last subscription has ended in the meantime."""
         return self.clients[client_id] if any(one.client_id == client_id for one in self.online()) else None
 
-    def _recall(self, client: Client) -> None:
-        """B452: allow the client's pending messages to become due at once."""
+    def _note_outage(self, client: Client) -> None:
+        """B452: the deadlines stay. Only with `max_deliveries` can NATS prove that a delivery was lost."""
         for one in self.online():
             if one.client_id == client.client_id:
                 self.disturb(self.place(one))
-                for pending in one.pending.values():
-                    pending.low = min(pending.low, self.now_ns)
 
     def _note_unreachable(self) -> None:
         """Note what follows from the clients that are silent or absent up to now."""

@@ -126,17 +126,12 @@ class Dispatcher(ABC):
     def has_available(self) -> bool:
         """Return whether messages may be sent to at least one subscriber."""
 
-    @abstractmethod
-    def refresh(self, subscriber: Subscriber) -> None:
+    def refresh(self, subscriber: Subscriber) -> None:  # noqa: B027  only a queue group has such a record
         """Update any cached record of which subscribers can receive messages, after this one may have changed."""
 
     @abstractmethod
     def postpone(self, seqs: list[int], due_ns: int) -> None:
         """Schedule pending messages for redelivery at `due_ns`. `seqs` must ascend and have no deadline yet."""
-
-    @abstractmethod
-    def recall(self, subscriber: Subscriber, since_ns: int) -> None:
-        """Schedule redelivery now of the messages sent since the subscriber last responded, as probably lost (B452)."""
 
     @abstractmethod
     def cap_deadlines(self, longest_backoff_ns: int) -> Iterator[None]:
@@ -228,11 +223,6 @@ class Dispatcher(ABC):
 
     def reconsider(self, subscriber: Subscriber) -> None:
         """Adjust delivery after the subscriber's client has answered a liveness probe or has become unreachable."""
-        if subscriber.outages != subscriber.contact.outages:
-            subscriber.outages = subscriber.contact.outages
-            if subscriber.quiet_since_ns is not None:
-                self.recall(subscriber, subscriber.quiet_since_ns)
-                subscriber.quiet_since_ns = None
         if subscriber.contact.is_silent and self.limits.max_deliveries:
             self.context.probes.request_probe(subscriber)  # no delivery would prompt a probe
         self.refresh(subscriber)

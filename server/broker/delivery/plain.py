@@ -22,10 +22,6 @@ ENTRY_MIN: Final = 4
 """The minimum work, in messages, that is counted for redelivering one range of sequences. It keeps a `redeliver` call
 short when there are many tiny ranges, each of which needs its own store read."""
 
-IN_TRANSIT_NS: Final = 250_000_000
-"""The assumed transit time of a delivery, in nanoseconds. Messages sent this long before a subscriber's last sign of
-life may have been lost when its connection broke."""
-
 
 class PlainDispatcher(Dispatcher):
     """The dispatcher of one online plain subscription. It tracks unacknowledged messages and their deadlines."""
@@ -57,9 +53,6 @@ class PlainDispatcher(Dispatcher):
 
     def has_available(self) -> bool:
         return self.is_available(self.subscriber)
-
-    def refresh(self, subscriber: Subscriber) -> None:
-        """Do nothing, because a plain dispatcher does not cache its subscriber's availability."""
 
     def capacity(self) -> int:
         if not self.is_available(self.subscriber) or (self.triage is not None and self.triage.blocks_new):
@@ -202,10 +195,6 @@ class PlainDispatcher(Dispatcher):
             else:
                 runs.append((seq, seq))
         return runs
-
-    def recall(self, subscriber: Subscriber, since_ns: int) -> None:  # noqa: ARG002  there is only one subscriber
-        """Schedule immediate redelivery of the messages sent since just before `since_ns`, which may have been lost."""
-        self.schedule.recall(since_ns - IN_TRANSIT_NS, self.context.monotonic_ns())
 
     def cap_deadlines(self, longest_backoff_ns: int) -> Iterator[None]:
         return self.schedule.cap(self.context.monotonic_ns() + max(longest_backoff_ns, self.schedule.ack_wait_ns))

@@ -110,7 +110,7 @@ class Probes:
                 self._contact_count, client.client_id, client.heartbeat_inbox, self.is_failing(client.client_id)
             )
         ack_wait_ns = record.ack_wait_s * 1_000_000_000
-        subscriber = Subscriber(record, contact, ack_wait_ns, self.shell.monotonic_ns(), outages=contact.outages)
+        subscriber = Subscriber(record, contact, ack_wait_ns, self.shell.monotonic_ns())
         self.subscribers[record.subscription_id] = contact.subscribers[record.subscription_id] = subscriber
         if not contact.is_reachable:
             self._notify({record.subscription_id: subscriber})
@@ -226,6 +226,8 @@ class Probes:
                 subscriber.bounced_ns = self.shell.monotonic_ns()
                 subscriber.unbounced -= 1
                 self.request_probe(subscriber)
+                if subscriber.contact.is_absent and not subscriber.unbounced:
+                    self._notify({int(first): subscriber})
         elif token.startswith(PROBE) and second.isdigit() and int(first) in self._unanswered:
             contact, _ = self._unanswered[int(first)]
             if int(second) < contact.first_unanswered:
@@ -234,7 +236,6 @@ class Probes:
                 self._answered(contact, has_skipped=int(second) > contact.first_unanswered)
             elif not contact.is_absent:
                 contact.is_absent = True
-                contact.outages += 1
                 self._notify(contact.subscribers)
 
     def _answered(self, contact: Contact, *, has_skipped: bool) -> None:
@@ -242,7 +243,6 @@ class Probes:
         contact.last_seen_ns = self.shell.monotonic_ns()
         if has_skipped:
             contact.returned_ns = contact.last_seen_ns
-            contact.outages += not contact.is_absent
         contact.is_silent = contact.is_absent = False
         contact.first_unanswered = 0
         del self._unanswered[contact.number]

@@ -54,9 +54,6 @@ class QueueMember(Candidate):
     ack_wait_ns: int
     resent: set[int] = field(default_factory=set)
     """The sequences that were redelivered to the queue member since it last acked or answered a liveness probe."""
-    has_missed_all: bool = False
-    """True if NATS reported "no responders" for every delivery since the queue member last responded. Those deliveries
-    then do not count towards `max_deliveries`."""
 
 
 class QueueGroupDispatcher(Dispatcher):
@@ -82,7 +79,7 @@ class QueueGroupDispatcher(Dispatcher):
         suspected of crashing subscribers. Redelivery pauses while the set is empty."""
         self._recalled: dict[int, range] = {}
         """For each disconnected queue member, by member number, the range of sequences that has yet to be searched for
-        its unacknowledged messages, which may be lost and must be redelivered."""
+        its unacknowledged messages, which never arrived and must be redelivered."""
         self._ack_waits: Counter[int] = Counter()
         """For each ack wait in use, in nanoseconds, the number of active queue members that have it."""
         self._owners = {slot: member.subscription_id for slot, member in record.members.items()}
@@ -443,16 +440,21 @@ class QueueGroupDispatcher(Dispatcher):
         if seqs:
             self._schedule.add(due_ns, array("Q", seqs), array("H", map(self.window.holders.at, seqs)))
 
-    def recall(self, subscriber: Subscriber, since_ns: int) -> None:  # noqa: ARG002  messages are found by sequence
-        """Schedule redelivery of the messages sent to a queue member since it last responded, as they may be lost.
+    def reconsider(self, subscriber: Subscriber) -> None:
+        if subscriber.contact.is_absent and subscriber.quiet_since_ns is not None and not subscriber.unbounced:
+            self._recall(subscriber)
+        super().reconsider(subscriber)
 
+    def _recall(self, subscriber: Subscriber) -> None:
+        """Redeliver the messages sent to a queue member since it last responded, all of which NATS bounced (B452).
+
+        A failed probe alone is no reason to do so, because the member may have received them and be processing them.
         Members that fail at the same time share one scan of the pending messages.
         """
         slot = subscriber.record.slot
         if self.subscribers.get(slot) is not subscriber:
             return
-        member = self._members[slot]
-        member.has_missed_all = subscriber.unbounced <= 0
+        member, subscriber.quiet_since_ns = self._members[slot], None
         if member.resent:
             self._reschedule_in_steps(self._recall_resent(slot, member.resent))
             member.resent = set()
@@ -478,12 +480,8 @@ class QueueGroupDispatcher(Dispatcher):
     def _make_due(self, seqs: list[int]) -> None:
         if seqs:
             self._schedule.cancel(seqs)
-            if self.triage is not None:
-                self.triage.unpark(seqs)
-            for seq in seqs if self.limits.max_deliveries else ():
-                member = self._members.get(self.window.holders.at(seq))
-                if member is not None and member.has_missed_all:
-                    self._triage().undelivered(seq, member.slot)
+            for seq in seqs:
+                self._triage().undelivered(seq, self.window.holders.at(seq))
             self.postpone(seqs, self.context.monotonic_ns())
 
     def cap_deadlines(self, longest_backoff_ns: int) -> Iterator[None]:

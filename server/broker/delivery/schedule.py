@@ -8,7 +8,7 @@ An entry covers a range of sequences that were sent together. Acks do not modify
 subscription's `AckWindow` records which sequences of a range are still unacknowledged.
 """
 
-from bisect import bisect_left, insort
+from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple
@@ -111,17 +111,6 @@ class Schedule:
     def wait(self, first: int, last: int, due_ns: int) -> None:
         """Schedule the sequences `first..last` for a deadline that is not one ack wait away, such as a backoff."""
         heappush(self._others, Due(due_ns, first, last))
-
-    def recall(self, sent_since_ns: int, due_ns: int) -> None:
-        """Bring forward the redelivery of messages that may have been lost in transit.
-
-        Messages sent since `sent_since_ns` become due at `due_ns` at the latest. Those in a backoff delay are
-        unchanged.
-        """
-        start = bisect_left(self._entries, (max(sent_since_ns + self.ack_wait_ns, due_ns),))
-        self._entries[start:] = [Due(due_ns, first, last) for _, first, last in self._entries[start:]]
-        self._entries.sort()
-        self._merge_end_ns = 0
 
     def cap(self, due_ns: int) -> Iterator[None]:
         """Shorten redelivery backoff delays, so that no message in a backoff is due later than `due_ns`.

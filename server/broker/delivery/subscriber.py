@@ -31,8 +31,6 @@ class Contact:
     """The time at which the client last answered a liveness probe."""
     returned_ns: int = LONG_AGO_NS
     """The time at which the client last answered after an outage. Earlier deliveries may have been lost."""
-    outages: int = 0
-    """The number of times that a liveness probe failed to reach the client after it had been reachable."""
     probes: int = 0
     """The serial number of the latest liveness probe sent to the client."""
     first_unanswered: int = 0
@@ -75,17 +73,11 @@ class Subscriber:
     """The time at which the subscriber last acknowledged a message, or subscribed."""
     bounced_ns: int = LONG_AGO_NS
     """The time at which NATS last reported no responders for a delivery to the subscriber."""
-    outages: int = 0
-    """The number of times that the client was unreachable and this subscriber's possibly lost messages were then
-    redelivered. A redelivery is outstanding while this is below `Contact.outages`."""
     quiet_since_ns: int | None = None
     """The time of the first delivery since the subscriber last acked or answered a liveness probe, or None if there was
     none."""
     quiet_from_seq: int = 0
-    """The sequence of the first new message sent since the subscriber last acked or answered a liveness probe.
-
-    Deliveries from this sequence on may have been lost if the client turns out to be unreachable.
-    """
+    """The sequence of the first new message sent since the subscriber last acked or answered a liveness probe."""
     quiet_tick_ns: int = LONG_AGO_NS
     """The end of the latest interval in which the subscriber was listed for a liveness probe (see `Probes._quiet`)."""
     unbounced: int = 0

@@ -3,6 +3,8 @@
 import pytest
 
 from server.broker.delivery.probes import REPEATS_PER_TICK
+from server.config.model import StoreLimits
+from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import leading
 
 NEVER_NS = 10**18
@@ -40,16 +42,16 @@ def test_slow_subscriber_is_probed_once_and_keeps_its_messages(leader, group):
 
 
 def test_dead_member_gets_nothing_and_stays_registered(leader):
-    """B451, B452: not even while the live member is full. What it was sent after its death goes to the other one."""
+    """B451, B452: not even while the live member is full."""
     live, dead = leader.client("live"), leader.client("dead")
     sub = live.subscribe("foo", "a", group="g", max_in_flight=2)
     dead.subscribe("foo", "b", group="g")
     leader.absent.add("hb.dead")
     live.publish("foo", 2)
     leader.loop.move(0.6)
-    assert (leader.seqs("a"), leader.seqs("b")) == ([1, "2r1"], [2])
+    assert (leader.seqs("a"), leader.seqs("b")) == ([1], [2])
     live.publish("foo", 2)
-    live.ack(sub, 1, 2)
+    live.ack(sub, 1)
     leader.loop.move(25)
     assert (leader.seqs("a"), leader.seqs("b")) == ([3, 4], [])
     assert "dead" in leader.store.state.clients
@@ -59,33 +61,49 @@ def test_dead_member_gets_nothing_and_stays_registered(leader):
     assert leader.seqs("b") == [5]
 
 
-def test_member_keeps_what_it_has_received_until_the_ack_wait_ends(leader):
-    """B452: it may only be reconnecting, and still work on message 2."""
-    live, away = leader.client("live"), leader.client("away")
-    sub = live.subscribe("foo", "a", group="g")
-    away.subscribe("foo", "b", group="g")
-    live.publish("foo", 2)
-    leader.loop.move(1)
-    leader.absent.add("hb.away")
-    live.publish("foo", 2)
-    leader.loop.move(28)
-    assert (leader.seqs("a"), leader.seqs("b")) == ([1, 3, "4r1"], [2, 4])
-    live.ack(sub, 1, 3, 4)
-    leader.loop.move(1)
-    assert leader.seqs("a") == ["2r1"]
+@pytest.mark.parametrize("max_deliveries", [0, 3])
+@pytest.mark.parametrize("state", ["absent", "silent"])
+@KINDS
+def test_received_message_keeps_its_deadline(group, state, max_deliveries):
+    """B452: a NATS route drops a probe while the subscriber is processing the message."""
+    with leading(limits=StoreLimits(max_deliveries=max_deliveries), hb_interval_ns=NEVER_NS) as leader:
+        leader.client("far").subscribe("foo", "a", group=group)
+        near = leader.client("near")
+        near.publish("foo")
+        near.subscribe("foo", "b", group="g", start=pb.NewOnly)
+        getattr(leader, state).add("hb.far")
+        leader.loop.move(2)
+        getattr(leader, state).clear()
+        leader.loop.move(27)
+        assert (leader.seqs("a"), leader.seqs("b")) == ([1], [])
+        leader.loop.move(1.1)
+        assert leader.seqs("a") + leader.seqs("b") == ["1r1"]
+
+
+@pytest.mark.parametrize(("received", "moved"), [(0, ["1r1", "2r1"]), (1, [])])
+def test_message_moves_early_only_with_proof_that_it_never_arrived(received, moved):
+    """B452: NATS must have bounced every delivery since the queue member's last sign of life."""
+    with leading(limits=StoreLimits(max_deliveries=3), hb_interval_ns=NEVER_NS) as leader:
+        leader.client("dead").subscribe("foo", "a", group="g")
+        live = leader.client("live")
+        live.publish("foo", received)
+        leader.absent |= {"hb.dead", "a"}
+        live.publish("foo", 2 - received)
+        live.subscribe("foo", "b", group="g")
+        leader.loop.move(29)
+        assert leader.seqs("b") == moved
 
 
 @KINDS
-@pytest.mark.parametrize("state", ["absent", "silent"])
-def test_full_window_is_served_as_soon_as_the_client_answers(leader, group, state):
-    """B452: once, and from then on with a whole ack wait."""
+def test_overdue_window_is_served_as_soon_as_the_client_answers(leader, group):
+    """B268: once, and from then on with a whole ack wait."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, max_in_flight=2)
-    getattr(leader, state).add("hb.me")
+    leader.absent.add("hb.me")
     me.publish("foo", 3)
-    leader.loop.move(5)
+    leader.loop.move(35)
     assert leader.seqs("in") == [1, 2]
-    getattr(leader, state).clear()
+    leader.absent.clear()
     leader.loop.move(0.5)
     assert leader.seqs("in") == ["1r1", "2r1"]
     leader.loop.move(29)
