@@ -1,7 +1,8 @@
 """Workers that crash on poison messages and keep restarting, run against the real core (B454 to B456).
 
-A worker processes its messages in arrival order, each in a few milliseconds, and acknowledges each one afterwards. For
-any subscriptions, timing and server restarts, exactly the poison messages must become dead letters.
+A worker processes its messages one at a time in arrival order, and acknowledges each one afterwards. Its buffer may
+hold several ack waits of work. For any subscriptions, timing and server restarts, exactly the poison messages must
+become dead letters.
 """
 
 from collections import Counter, deque
@@ -19,7 +20,6 @@ from tests.model.rules import Condition, DisagreementError
 from tests.support.moved_loop import NS
 
 TICK_MS: Final = 20
-"""How long a worker takes for a message."""
 
 MESSAGES_MAX: Final = 24
 TICKS_MAX: Final = 7500
@@ -38,6 +38,9 @@ class Scenario:
     count: int
     poison: frozenset[tuple[str, int]]
     """Channels and sequences."""
+    is_fatal: bool
+    """Whether a poison message crashes the worker. Otherwise the worker only leaves it unacknowledged."""
+    handler_ticks: int
     down_ticks: tuple[int, ...]
     """For each worker, how long it takes to come back."""
     restarts: dict[int, bool]
@@ -52,6 +55,8 @@ scenarios = st.builds(
     max_in_flight=st.sampled_from([1, 3, 1024]),
     count=st.integers(1, MESSAGES_MAX),
     poison=st.frozensets(st.tuples(st.sampled_from(["foo", "foo", "bar"]), st.integers(1, 12)), min_size=1, max_size=4),
+    is_fatal=st.sampled_from([True, True, False]),
+    handler_ticks=st.sampled_from([1, 1, 10]),
     down_ticks=st.lists(st.integers(1, 120), min_size=1, max_size=3).map(tuple),
     restarts=st.dictionaries(st.integers(1, 400), st.booleans(), max_size=3),
 )
@@ -110,7 +115,7 @@ class Run:
         for worker in self.workers.values():
             if tick == worker.starts_at:
                 self._start(worker, tick)
-            elif worker.queue:
+            elif worker.queue and not tick % self.scenario.handler_ticks:
                 self._process(worker, tick)
             self._take_events()
         self.core.move(TICK_MS / 1000)
@@ -156,6 +161,8 @@ class Run:
 
     def _process(self, worker: Worker, tick: int) -> None:
         inbox, message = worker.queue.popleft()
+        if message.data == POISON and not self.scenario.is_fatal:
+            return
         if message.data == POISON:
             self.core.change(worker.client_id, Condition.CRASHED)
             worker.queue.clear()

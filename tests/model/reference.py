@@ -307,6 +307,8 @@ class Model:
         subscription.active_ns = self.now_ns
         self.attempts.acked(subscription.key, seq, self.now_ns)
         self._note_progress(self.place(subscription))
+        for pending in subscription.pending.values() if self.rules.max_deliveries else ():  # B458
+            pending.high = max(pending.high, self.now_ns + subscription.ack_wait_ns)
         if subscription.group_name:
             self.group_of(subscription).ack(seq, self.now_ns)
             return
@@ -397,7 +399,8 @@ class Model:
         pending.count = count
 
     def _count_delivery(self, place: Subscription | Group, pending: Pending, shown: str) -> None:
-        if pending.may_move(self.rules.max_deliveries) and not place.disturbed_ns:
+        pending.is_excused |= len(place.pending) > 1
+        if pending.may_move(self.rules.max_deliveries) and not (place.disturbed_ns or pending.is_excused):
             raise DisagreementError(f"B276 {shown}: came {pending.deliveries} times before")
         pending.deliveries += 1
         pending.sent_ns, pending.is_old = self.now_ns, False

@@ -201,6 +201,8 @@ class Pending:
     """When it was last sent; 0 if that was before a restart or resume."""
     deliveries: int = 1
     """The number of deliveries since the server started."""
+    is_excused: bool = False
+    """A delivery may not have been an attempt, because other messages were pending too (B458)."""
     is_old: bool = False
     """It has not been sent since the server started."""
     inherited_ns: int = -1

@@ -65,6 +65,7 @@ def never_blame(self, seq, slot, history, _subscriber):
         pytest.param(Triage, "_end", blame_everything_in_flight, random_operations, "B453", id="interruptions count"),
         pytest.param(Attempts, "settle", count_twice, random_operations, "B453", id="attempts count twice"),
         pytest.param(Probes, "reserve", lambda *_: True, poisoned_workers, "B45[35]", id="trials share a client"),
+        pytest.param(Triage, "_is_passed", lambda *_: True, poisoned_workers, "B455", id="buffered messages count"),
         pytest.param(Triage, "_interrupt", never_blame, poisoned_workers, "never finished", id="trials do not count"),
     ],
 )

@@ -35,6 +35,11 @@ class History:
     SUSPECT_AT. It is used to detect messages that crash their subscribers, and is reset when a subscriber stays
     reachable for a whole ack wait after receiving the message."""
     sent_ns: int
+    followed_by: int
+    """The lowest sequence that was first sent after the latest delivery. A subscriber that acknowledges it, or a higher
+    one, has got past this delivery in its buffer."""
+    excused: int = 0
+    """The number of deliveries that did not count because they may have been in a stalled subscriber's buffer."""
     idle_at: int = IN_FLIGHT
     """The subscriber that the message is assigned to while it awaits redelivery: a queue member's number, or 0 outside
     a queue group. It is IN_FLIGHT while the outcome of the latest delivery is unknown."""
@@ -78,7 +83,7 @@ class Attempts:
         history = self.histories.get(seq)
         if history is None:
             attempts, interruptions = divmod(self._tally_of(seq), 4)
-            history = self.histories[seq] = History(attempts, interruptions, sent_ns)
+            history = self.histories[seq] = History(attempts, interruptions, sent_ns, seq + 1)
             self._counts.setdefault(seq, attempts)
         return history
 
@@ -104,12 +109,12 @@ class Attempts:
         if (history.attempts, history.interruptions) != before:
             self._changed[seq] = None
 
-    def sent(self, seq: int, now_ns: int) -> History:
-        """Record that the message was redelivered, and return its history."""
+    def sent(self, seq: int, next_seq: int, now_ns: int) -> None:
+        """Record that the message was redelivered, ahead of the new message `next_seq`."""
         history = self.history_of(seq, now_ns)
         self._uncount(history)
         history.idle_at, history.sent_ns, history.is_parked = IN_FLIGHT, now_ns, False
-        return history
+        history.followed_by = next_seq
 
     def forget(self, seq: int) -> None:
         """Discard the history of a message that is acknowledged or treated as acknowledged."""

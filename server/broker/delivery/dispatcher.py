@@ -208,14 +208,14 @@ class Dispatcher(ABC):
         return not (contact.is_absent or (contact.is_silent and self.limits.max_deliveries))
 
     def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        """Return how many messages the subscriber may still be processing: 0 once its latest ack wait has passed."""
-        if now_ns + SLACK_NS >= subscriber.sent_ns + subscriber.ack_wait_ns:
+        """Return how many messages the subscriber may still be processing: 0 once it has been idle for an ack wait."""
+        if now_ns + SLACK_NS >= subscriber.busy_until_ns:
             return 0
         slot = subscriber.record.slot
         return self.held(slot) - (0 if self.triage is None else self.triage.attempts.idle[slot])
 
-    def acked(self, subscriber: Subscriber, now_ns: int) -> None:
-        subscriber.active_ns = now_ns
+    def acked(self, subscriber: Subscriber, highest_acked: int, now_ns: int) -> None:
+        subscriber.active_ns, subscriber.highest_acked = now_ns, highest_acked
         if not subscriber.contact.first_unanswered:  # otherwise the probe has yet to show whether deliveries were lost
             subscriber.quiet_since_ns = None
         if self.triage is not None and self.triage.acked(subscriber, now_ns):
@@ -239,12 +239,13 @@ class Dispatcher(ABC):
             self.last_inherited_seq, self.inherited_interruptions = self.next_seq - 1, 0
             for subscriber in tuple(self.subscribers.values()):
                 self._set_frame_head(subscriber)
+                self.context.probes.release(subscriber)
                 self.reconsider(subscriber)
                 yield
 
     def _set_frame_head(self, subscriber: Subscriber) -> None:
-        has_receipt = self.limits.max_deliveries > 0
-        subscriber.frame_head = self.context.probes.frame_head(subscriber.record, has_receipt=has_receipt)
+        subscriber.has_limit = self.limits.max_deliveries > 0
+        subscriber.frame_head = self.context.probes.frame_head(subscriber.record, has_receipt=subscriber.has_limit)
 
     def _reschedule_in_steps(self, steps: Iterator[None]) -> None:
         if self._rescheduling is None:
@@ -471,7 +472,7 @@ class Dispatcher(ABC):
         done, seqs, messages = self.read_pending(pending)
         if self.triage is not None:
             for seq in seqs:
-                self.triage.attempts.sent(seq, now_ns)
+                self.triage.attempts.sent(seq, self.next_seq, now_ns)
             for seq in set(pending[:done]).difference(seqs):  # an unreadable suspect must not block the dispatcher
                 self.triage.clear_suspicion(seq)
         counts = self.counts

@@ -82,7 +82,8 @@ class Engine:
             return
         dispatcher, is_new = self._add(record, channel)
         subscriber = self.context.probes.subscribers[record.subscription_id]
-        subscriber.active_ns, subscriber.sent_ns = self.context.monotonic_ns(), LONG_AGO_NS
+        subscriber.active_ns = subscriber.subscribed_ns = self.context.monotonic_ns()
+        subscriber.sent_ns = LONG_AGO_NS
         if is_new and (is_resumed or record.queue_group):
             dispatcher.resend_pending()
 
@@ -325,7 +326,7 @@ class Engine:
         for window in touched:
             if (known := self._by_subscription.get(window.subscription_id)) is not None:
                 dispatcher = known[1]
-                dispatcher.acked(subscribers[window.subscription_id], now_ns)
+                dispatcher.acked(subscribers[window.subscription_id], window.highest_acked, now_ns)
                 acked[dispatcher.key] = dispatcher
         scheduler.changed.update(acked)
         for dispatcher in acked.values():

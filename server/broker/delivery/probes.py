@@ -180,10 +180,10 @@ class Probes:
             self._send(contact)
 
     def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Pause deliveries to the client's other subscriptions, to isolate a message suspected of crashing clients.
+        """Pause the client's other subscriptions on channels with `max_deliveries`, to isolate a suspect message.
 
         If the client crashes after `subscriber` receives that message, the message is to blame. Return whether the
-        other subscriptions are known to have no messages in flight.
+        paused subscriptions are known to have no messages in flight.
         """
         contact = subscriber.contact
         if contact.reserved_by is None:
@@ -193,7 +193,11 @@ class Probes:
                 self._notify(contact.subscribers)
         for _ in range(min(len(contact.unchecked), CHECKS_PER_STEP)):
             other = contact.unchecked[-1]
-            if other is not subscriber and self.subscribers.get(other.record.subscription_id) is other:
+            if (
+                other is not subscriber
+                and other.has_limit
+                and self.subscribers.get(other.record.subscription_id) is other
+            ):
                 self.dispatchers.reconsider(other)  # its notification may still be queued
                 if self.dispatchers.in_flight(other, now_ns):
                     return False

@@ -45,7 +45,7 @@ class Contact:
     """The subscriber that has exclusive use of this client, to test whether a suspect message crashes it (see
     `triage`).
 
-    The client's other subscribers receive nothing meanwhile, because a crash would affect them too (B455).
+    The client's other subscribers on channels with `max_deliveries` receive nothing meanwhile (B455).
     """
     unchecked: "list[Subscriber]" = field(default_factory=list)
     """The client's subscribers that may still have unacknowledged messages.
@@ -71,6 +71,15 @@ class Subscriber:
     """The time at which a message was last sent to the subscriber."""
     active_ns: int = LONG_AGO_NS
     """The time at which the subscriber last acknowledged a message, or subscribed."""
+    subscribed_ns: int = LONG_AGO_NS
+    """The time at which it subscribed, if that was during this leadership."""
+    highest_acked: int = 0
+    """The highest sequence that the subscriber has acknowledged during this leadership, or 0."""
+    stalled_before: int = 0
+    """The next new sequence when the subscriber was last found stalled. Until it acknowledges that one, its buffer may
+    start with duplicates, so the server does not know which message it is processing."""
+    has_limit: bool = False
+    """Whether its channel has `max_deliveries`."""
     bounced_ns: int = LONG_AGO_NS
     """The time at which NATS last reported no responders for a delivery to the subscriber."""
     quiet_since_ns: int | None = None
@@ -94,7 +103,12 @@ class Subscriber:
     @property
     def must_yield(self) -> bool:
         """Whether deliveries are paused to test if a message sent to another subscription crashes the same client."""
-        return self.contact.reserved_by is not None and self.contact.reserved_by is not self
+        return self.has_limit and self.contact.reserved_by not in (None, self)
+
+    @property
+    def busy_until_ns(self) -> int:
+        """The time until which it may be processing a message: one ack wait after its latest delivery or ack."""
+        return max(self.sent_ns, self.active_ns) + self.ack_wait_ns
 
     @property
     def last_seen_ns(self) -> int:

@@ -1,9 +1,10 @@
 """Decides whether a due message on a channel with `max_deliveries` is resent, delayed or given up (B453 to B456).
 
-A delivery is a failed *attempt* only if its subscriber shows a sign of life after the deadline. If the subscriber is
-lost instead, the delivery was *interrupted*, and any of the messages in flight may be to blame. Repeated interruptions
-make a message a *suspect*. While suspects are waiting, the dispatcher sends nothing else. Each suspect is sent to a
-client that has nothing in flight, and losing the client during such a *trial* also counts as an attempt.
+A delivery is a failed *attempt* only if it has left the subscriber's buffer, and the subscriber shows a sign of life
+after the deadline. If the subscriber is lost instead, the delivery was *interrupted*, and any of the messages in flight
+may be to blame. Repeated interruptions make a message a *suspect*. While suspects are waiting, the dispatcher sends
+nothing else. Each suspect is sent to a client that has nothing in flight, and losing the client during such a *trial*
+also counts as an attempt.
 
 Invariant: a pending message either has a deadline in its dispatcher's schedule, or is *parked* in one of the queues
 here. The queues may also contain stale entries, which are skipped.
@@ -30,6 +31,9 @@ DRAIN_POLL_NS: Final = 50_000_000
 """The interval, in nanoseconds, between checks of whether a client's other subscriptions have become idle, so that a
 message suspected of crashing subscribers can be sent to it in isolation."""
 
+UNPROVEN_ROUNDS: Final = 10
+"""The most ack waits that a subscriber is given to reach a message in its buffer if it has never acknowledged one."""
+
 WIDTH_MAX: Final = 2**31
 """A value above every possible MaxInflight. It removes the limit on how many messages that are suspected of crashing
 subscribers may be in flight at once."""
@@ -43,6 +47,11 @@ class TriageTarget(Protocol):
     """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
     last_inherited_seq: int
     inherited_interruptions: int
+
+    @property
+    def next_seq(self) -> int: ...
+
+    def held(self, slot: int) -> int: ...
 
     def in_flight(self, subscriber: Subscriber, now_ns: int) -> int: ...
 
@@ -117,7 +126,7 @@ class Triage:
         The other messages are held back for later, dropped or dead-lettered.
         """
         dispatcher, histories = self._dispatcher, self.attempts.histories
-        due = [one for one in due if self._settle(*one)]
+        due = [one for one in self._postpone_buffered(due, now_ns) if self._settle(*one)]
         max_deliveries = dispatcher.limits.max_deliveries
         if exhausted := {seq: due_ns for seq, _, due_ns in due if histories[seq].attempts >= max_deliveries}:
             for seq in exhausted:
@@ -133,6 +142,53 @@ class Triage:
                 self._recheck_all()
             heappush(self._suspects if history.is_suspect else self._deferred, seq)
         return []
+
+    def _postpone_buffered(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
+        """Restart the ack wait of messages whose subscriber is still acknowledging earlier ones. Return the others."""
+        dispatcher, overdue, buffered = self._dispatcher, list[Deadline](), dict[int, list[int]]()
+        for one in due:
+            seq, slot, due_ns = one
+            subscriber = dispatcher.subscribers.get(slot)
+            is_tracked = seq > dispatcher.last_inherited_seq or seq in self.attempts.histories
+            if (
+                subscriber is not None
+                and is_tracked
+                and subscriber.active_ns + subscriber.ack_wait_ns > now_ns + SLACK_NS
+            ):
+                history = self.attempts.history_of(seq, due_ns - subscriber.ack_wait_ns)
+                is_acking = history.idle_at == IN_FLIGHT and subscriber.active_ns > history.sent_ns
+                if is_acking and not self._is_passed(seq, history, subscriber):
+                    buffered.setdefault(subscriber.active_ns + subscriber.ack_wait_ns, []).append(seq)
+                    continue
+            overdue.append(one)
+        for due_ns, seqs in buffered.items():
+            dispatcher.postpone(seqs, due_ns)
+        return overdue
+
+    def _is_passed(self, seq: int, history: History, subscriber: Subscriber) -> bool:
+        """Return whether the subscriber has acknowledged a message that was behind this one in its buffer.
+
+        An excused delivery is still in the buffer, unless another queue member may have received it.
+        """
+        has_first_copy = history.excused and not history.attempts and len(self._dispatcher.subscribers) == 1
+        return subscriber.highest_acked >= (seq + 1 if has_first_copy else history.followed_by)
+
+    def _is_attempted(self, seq: int, history: History, subscriber: Subscriber) -> bool:
+        """Return whether an overdue message can be assumed to have reached the handler of its live subscriber.
+
+        That holds for the first message in the buffer of a subscriber that has stopped acknowledging. It may be failing
+        on all the others too, or be stuck on the first. The two look alike, so it gets one ack wait for each message.
+        """
+        if self._is_passed(seq, history, subscriber):
+            return True
+        is_first = subscriber.highest_acked >= subscriber.stalled_before
+        subscriber.stalled_before = self._dispatcher.next_seq
+        if is_first or history.attempts or subscriber.trial == seq:
+            return True
+        if subscriber.active_ns >= history.sent_ns:  # this is a new stall
+            history.excused = min(history.excused, 1)
+        held = self._dispatcher.held(subscriber.record.slot)
+        return history.excused + 1 >= (held if subscriber.highest_acked else min(held, UNPROVEN_ROUNDS))
 
     def _settle(self, seq: int, slot: int, due_ns: int) -> bool:
         """Determine why a message missed its ack deadline, and update its failure counts for `max_deliveries`.
@@ -162,7 +218,9 @@ class Triage:
         else:
             if history.is_suspect:  # with a subscriber that never acks, each trial would take a whole ack wait
                 self._width = WIDTH_MAX
-            attempts.settle(seq, slot, attempts=1, interruptions=-SUSPECT_AT)
+            is_attempt = self._is_attempted(seq, history, subscriber)
+            history.excused += not is_attempt
+            attempts.settle(seq, slot, attempts=is_attempt, interruptions=-SUSPECT_AT)
         self._end_trial(seq)
         if subscriber is not None:
             self.consider(subscriber)
@@ -339,7 +397,7 @@ class Triage:
         if self._suspects and dispatcher.is_available(subscriber):
             capacity = min(width, subscriber.record.max_in_flight) - dispatcher.in_flight(subscriber, now_ns)
             if capacity <= 0:
-                self._recheck_ns = min(self._recheck_ns, subscriber.sent_ns + subscriber.ack_wait_ns)
+                self._recheck_ns = min(self._recheck_ns, subscriber.busy_until_ns)
         if capacity <= 0 or width > 1:
             self._probes.release(subscriber)
         if capacity <= 0 or (width == 1 and not self._is_ready_for_trial(subscriber, now_ns)):
@@ -357,13 +415,14 @@ class Triage:
     def _is_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
         """Return whether the subscriber can be sent a message on its own, to test whether that message crashes it.
 
-        Its client must have nothing in flight on any subscription, and must have responded recently. If it is not
+        Its client must have nothing in flight on channels with `max_deliveries`, and must have responded recently.
+        Other channels are never paused, so it must first have survived their redeliveries at its start. If it is not
         ready, another check is scheduled.
         """
-        if not self._probes.reserve(subscriber, now_ns):
+        if not self._probes.reserve(subscriber, now_ns) or now_ns < subscriber.subscribed_ns + QUIET_NS:
             self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
             return False
-        if subscriber.last_seen_ns < now_ns - QUIET_NS:
+        if subscriber.last_seen_ns <= now_ns - QUIET_NS:
             self._probes.request_probe(subscriber)
             return False
         return True

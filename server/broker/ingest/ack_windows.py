@@ -36,6 +36,8 @@ class AckWindow:
         acked out of order. Flags below `floor` have no meaning."""
         self.ahead: int = 0
         """The number of sequences above `floor` that are acked."""
+        self.highest_acked: int = 0
+        """The highest sequence that this subscriber has acked itself, or 0."""
         self.counts: dict[int, int] = {}
         """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
@@ -99,13 +101,15 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        """Record the acks of `seqs`, in that order."""
+        """Record the subscriber's acks of `seqs`, in that order."""
         end = self.floor + len(seqs)
         if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
-            self.floor = end
+            self.floor, self.highest_acked = end, end - 1
         else:
-            for seq in seqs:
-                self.ack(seq)
+            self._ack_each(seqs)
+
+    def _ack_each(self, seqs: list[int]) -> None:
+        self.highest_acked = max([self.highest_acked, *filter(self.ack, seqs)])
 
     def skip_acked(self) -> None:
         """Advance `floor`, the lowest unacknowledged sequence, past those that were already acked out of order."""
@@ -187,9 +191,10 @@ class MemberWindow(AckWindow):
             group.held[slot] -= taken
             group.changed.add(slot)
             group.acked += seqs[:taken]
+            if seqs[taken - 1] > self.highest_acked:  # noqa: PLR1730  `max` is several times slower
+                self.highest_acked = seqs[taken - 1]
         if taken < len(seqs):  # redeliveries and duplicate acks
-            for seq in seqs[taken:]:
-                self.ack(seq)
+            self._ack_each(seqs[taken:])
 
 
 class GroupWindow:

@@ -290,5 +290,6 @@ class Core(LineParser):
         except DecodeError:
             ack = Ack()  # matches no channel
         self._observer.acked(window.subscription_id, ack.subject, ack.sequence)
-        if ack.subject == window.channel.name and window.ack(ack.sequence):
+        if ack.subject == window.channel.name:
+            window.ack_all([ack.sequence])
             self.touched[window] = None

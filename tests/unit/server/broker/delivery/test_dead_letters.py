@@ -14,6 +14,12 @@ from tests.support.timeline import Timeline
 NEVER_NS = 10**18
 
 
+@pytest.fixture(autouse=True)
+def _every_delivery_is_an_attempt(monkeypatch):
+    """The subscribers here acknowledge nothing. test_triage.py covers how long their buffered messages are excused."""
+    monkeypatch.setattr("server.broker.delivery.triage.UNPROVEN_ROUNDS", 1)
+
+
 def limits(max_deliveries=3, dead_letters="dead.{channel}", **others):
     """Messages of foo are given up."""
     policy = ChannelLimits(max_deliveries=max_deliveries, dead_letters=dead_letters)

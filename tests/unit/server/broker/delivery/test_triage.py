@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from server.broker.delivery.triage import UNPROVEN_ROUNDS
 from server.config.model import StoreLimits
 from tests.support.leader_harness import leading
 from tests.support.tiers import slow
@@ -40,13 +41,13 @@ def test_nothing_is_given_up_while_nobody_listens(leader, group, state):
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     getattr(leader, state).add("hb.me")
-    me.publish("foo", 2)
+    me.publish("foo")
     leader.loop.move(100)
-    assert (leader.seqs("in"), given_up(leader)) == ([1, 2], [])
+    assert (leader.seqs("in"), given_up(leader)) == ([1], [])
     getattr(leader, state).clear()
     leader.loop.move(10)
-    assert leader.seqs("in") == ["1r1", "2r1", "1r2", "2r2", "1r3", "2r3"]
-    assert given_up(leader) == [1, 2]
+    assert leader.seqs("in") == ["1r1", "1r2", "1r3"]
+    assert given_up(leader) == [1]
 
 
 @KINDS
@@ -83,15 +84,15 @@ def test_exactly_the_poison_is_given_up(leader, group, is_new_id, poison, is_res
         life += 1
         assert life <= 3 + 3 * len(poison)
         worker, inbox = leader.client(f"w{life if is_new_id else ''}"), f"in{life}"
-        sub = worker.subscribe("foo", inbox, durable="d", group=group)
-        leader.loop.move(0.2)
+        sub = worker.subscribe("foo", inbox, durable="d", group=group, ack_wait_s=2)
+        leader.loop.move(0.7)
         while (seqs := [one.sequence for one in leader.received(inbox)]) and not poison.intersection(seqs):
             done.update(seqs)
             worker.ack(sub, *seqs)
         crashes.update(poison.intersection(seqs))
         if is_new_id:
             leader.absent |= {worker.heartbeat_inbox, inbox}
-            leader.loop.move(1)
+            leader.loop.move(2.5)
         else:
             worker.close()
         if is_restarted and not is_new_id:
@@ -101,13 +102,57 @@ def test_exactly_the_poison_is_given_up(leader, group, is_new_id, poison, is_res
     assert set(crashes.values()) == {5}
 
 
+@KINDS
+@pytest.mark.parametrize("seconds", [0, 20], ids=["fails at once", "blocks the handler"])
+def test_messages_in_the_buffer_have_not_been_attempted(leader, group, seconds):
+    """B458: the worker needs five ack waits for its window, and never acknowledges message 30."""
+    me = leader.client()
+    sub = me.subscribe("foo", "in", group=group, ack_wait_s=1, max_in_flight=50)
+    me.publish("foo", 120)
+    buffer = [one.sequence for one in leader.received("in")]
+    for seq in buffer:
+        leader.loop.move(seconds if seq == 30 else 0.1 * (buffer.count(seq) == 1))
+        me.ack(sub, *{seq} - {30})
+        buffer += [one.sequence for one in leader.received("in")]
+    leader.loop.move(5)
+    assert (given_up(leader), leader.delivery().pending) == ([30], 0)
+    assert seconds or {seq for seq in buffer if buffer.count(seq) > 1} == {30}
+
+
+@KINDS
+@pytest.mark.parametrize(("acked", "rounds"), [((1,), 49), ((), UNPROVEN_ROUNDS)])
+def test_stalled_subscriber_has_one_ack_wait_for_each_message(leader, group, acked, rounds):
+    """B458: it may be stuck on the first message, or be failing on all of them."""
+    me = leader.client()
+    sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    me.publish("foo", 50 + len(acked))
+    me.ack(sub, *acked)
+    leader.loop.move(rounds + 1.5)
+    assert given_up(leader) == [1 + len(acked)]
+    leader.loop.move(1)
+    assert len(given_up(leader)) == 50
+
+
+def test_channel_without_the_limit_neither_waits_nor_is_waited_for(leader):
+    """B455: a long job runs on channel bar while the suspects of channel foo are tried."""
+    me = interrupt_twice(leader, 2)
+    me.publish("bar")
+    me.subscribe("bar", "reports", ack_wait_s=600)
+    me.subscribe("foo", "in", durable="d")
+    leader.loop.move(0.6)
+    me.publish("bar")
+    assert (leader.seqs("in"), leader.seqs("reports")) == (["1r2"], [1, 2])
+
+
 def test_other_members_get_new_messages_during_a_trial(leader):
     """B455: the member that holds the suspect gets no new messages, and no member does while a suspect waits."""
     me = interrupt_twice(leader, 2, group="g")
     me.subscribe("foo", "a", group="g", durable="d")
     me.publish("foo", 2)
+    leader.loop.move(0.6)
     assert leader.seqs("a") == ["1r2"]
     second = leader.client("you").subscribe("foo", "b", group="g", durable="d")
+    leader.loop.move(0.6)
     assert leader.seqs("b") == ["2r2"]
     me.ack(second, 2)
     assert (leader.seqs("a"), leader.seqs("b")) == ([], [3, 4])
@@ -118,7 +163,7 @@ def test_live_subscriber_that_acknowledges_nothing_gets_all_suspects(leader, gro
     """B456: only the first one costs an ack wait of its own."""
     me = interrupt_twice(leader, 600, group=group)
     me.subscribe("foo", "in", group=group, durable="d", ack_wait_s=1)
-    leader.loop.move(4.5)
+    leader.loop.move(4 + UNPROVEN_ROUNDS)
     assert sorted(given_up(leader)) == list(range(1, 601))
 
 
@@ -127,6 +172,7 @@ def test_slow_handlers_get_more_suspects_at_once(leader, group):
     """B456."""
     me = interrupt_twice(leader, 20, group=group)
     sub = me.subscribe("foo", "in", group=group, durable="d")
+    leader.loop.move(0.6)
     sizes = []
     while seqs := [one.sequence for one in leader.received("in")]:
         sizes.append(len(seqs))
@@ -140,6 +186,7 @@ def test_reload_without_the_limit_releases_suspects(leader, group):
     """B455."""
     me = interrupt_twice(leader, 3, group=group)
     sub = me.subscribe("foo", "in", group=group, durable="d")
+    leader.loop.move(0.6)
     leader.leadership.adopt_limits(StoreLimits())
     me.ack(sub, 1)
     me.publish("foo")
@@ -195,14 +242,15 @@ def test_lost_count_survives_a_departure_and_a_restart(group):
     ("first", "second", "expected"),
     [(("foo", "g"), ("foo", "g"), [1]), (("foo", ""), ("foo", "g"), [1, 1]), (("bar", ""), ("foo", ""), [])],
 )
-def test_crash_costs_the_other_subscriptions_of_the_process_nothing(leader, first, second, expected):
+@pytest.mark.parametrize("order", [1, -1])
+def test_crash_costs_the_other_subscriptions_of_the_process_nothing(leader, first, second, expected, order):
     """B455: message 1 of the first channel kills the process. Channel bar has no limit."""
     app = leader.client("app")
     app.publish("foo", 5)
     app.publish("bar", 5)
     for life in range(15):
         worker = leader.client("worker")
-        places = {f"x{life}": first, f"y{life}": second}
+        places = dict([(f"x{life}", first), (f"y{life}", second)][::order])
         subs = {
             inbox: worker.subscribe(name, inbox, durable="d", group=group) for inbox, (name, group) in places.items()
         }
@@ -223,7 +271,7 @@ def test_trial_ends_when_another_member_takes_or_acknowledges_the_suspect(leader
     me = interrupt_twice(leader, 1, group="g")
     leader.client("tried").subscribe("foo", "a", group="g", durable="d", ack_wait_s=1)
     other = me.subscribe("foo", "b", group="g", durable="d")
-    leader.loop.move(0.5 if is_late_ack else 1.5)
+    leader.loop.move(1 if is_late_ack else 2)
     me.ack(other, 1)
     leader.take()
     me.publish("foo", 4)
