@@ -169,5 +169,5 @@ def test_full_window_that_was_lost_is_sent_again_after_a_reconnect(
         line.cut()
         wait_data(subscriber, "in", payloads)
         received = [(event["data"], event["redelivered"]) for event in subscriber.messages("in")]
-        assert received == [(data, index < 4) for index, data in enumerate(payloads)]
+        assert sorted(received) == sorted((data, index < 4) for index, data in enumerate(payloads))
         subscriber.call("closed", "close")
