@@ -6,7 +6,7 @@ original Go server wherever it has the same check.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Literal, Self
+from typing import Final, Literal, Self, get_args
 
 from pydantic import Field, SecretStr, field_validator, model_validator
 
@@ -26,7 +26,7 @@ from .encryption import EncryptionOptions
 from .file_store import FileOptions
 from .jetstream import JetStreamOptions
 from .nats_checks import check_nats_settings, max_payload
-from .nats_urls import ANY_HOST, DEFAULT_PORT, complete
+from .nats_urls import ANY_HOST, DEFAULT_PORT, QueueGroupMode, complete
 from .option_error import OptionError
 from .option_table import check_ranges, default
 from .sql import SqlOptions
@@ -145,6 +145,8 @@ class Options(Frozen):
     credentials: str = default("credentials")
     """Path of the credentials file with which this server authenticates to NATS (O160)."""
     nkey_seed_file: str = default("nkey_seed_file")
+    nats_queue_groups: QueueGroupMode = default("nats_queue_groups")
+    """Whether the leader subscribes through NATS queue groups, which exclude late copies of requests (O766)."""
     demands_login: bool = True
     """Whether the embedded NATS server is set to require `user` and `password`, or `token`, from all clients.
 
@@ -182,6 +184,14 @@ class Options(Frozen):
         if store in ("FILE", "MEMORY", "SQL"):
             return store
         raise OptionError(f"unsupported store type: {store}", option="--store")
+
+    @field_validator("nats_queue_groups", mode="before")
+    @classmethod
+    def _known_queue_group_mode(cls, value: object) -> object:
+        if value in get_args(QueueGroupMode):
+            return value
+        text = f'nats_queue_groups must be "auto", "always" or "never", got "{value}"'
+        raise OptionError(text, option="nats_queue_groups")
 
     @field_validator("nats_urls", mode="after")
     @classmethod

@@ -7,9 +7,12 @@ case-insensitively, and any other scheme becomes `nats`.
 
 import ipaddress
 import re
-from typing import Final
+from typing import Final, Literal
 
 from .option_error import OptionError
+
+QueueGroupMode = Literal["auto", "always", "never"]
+"""The values of `nats_queue_groups`."""
 
 DEFAULT_PORT: Final = 4222
 """The default client port of a NATS server (O83)."""

@@ -137,6 +137,9 @@ SECTIONS: Final[dict[str, tuple[Option, ...]]] = {
                key="discover_prefix", default=DEFAULT_DISCOVER_PREFIX),
         Option("credentials", STRING, "Credentials file for authenticating to NATS", key="credentials"),
         Option("nkey_seed_file", STRING, "NKey seed file for authenticating to NATS", key="nkey_seed_file"),
+        Option("nats_queue_groups", STRING,
+               "Receive requests through NATS queue groups, which exclude late copies: `always`, `never`, or `auto` "
+               "for wherever a late copy can occur", key="nats_queue_groups", default="auto"),
         Option("partitioning", BOOL,
                "Serve only the channels in `store_limits.channels`; other servers with this cluster ID serve the rest",
                key="partitioning", default="false"),

@@ -154,6 +154,8 @@ class Health:
     """The error with which the NATS server denies traffic to or from clients or other nodes; empty if none."""
     is_nats_unresponsive: bool = False
     """True if the NATS server is late in answering a ping, although the connection is still open."""
+    are_queue_groups_blocked: bool = False
+    """True if the requests of some clients do not reach the leader's NATS queue groups (O767)."""
     is_standby: bool = False
     """True if this server is a standby in an FT group, and so is not expected to serve clients."""
     is_member: bool = True

@@ -19,6 +19,7 @@ from itertools import groupby
 from typing import Any, Final, TypedDict
 
 from server.clock import monotonic_ns
+from server.config.nats_urls import QueueGroupMode
 from server.errors import NatsUnavailableError
 from server.runtime.logs.output import RateLimit
 
@@ -26,6 +27,7 @@ from . import control
 from .address import Address, candidates, discovered, parse
 from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .lines import frame, pub_head, sub_line
+from .queue_groups import QueueGroups
 from .wire import Wire
 
 RECONNECT_WAIT_S: Final = 0.25
@@ -102,6 +104,7 @@ class NatsConnection:
         security: Security | None = None,
         follows_announced: bool = True,
         reply_probe_subject: str = "",
+        queue_groups: QueueGroupMode = "never",
     ) -> None:
         """Create the connection without connecting.
 
@@ -111,6 +114,8 @@ class NatsConnection:
 
         `reply_probe_subject` is a sample of the subjects on which this server sends replies. If publishing to it is not
         permitted, that is treated like a refused subscription.
+
+        `queue_groups` decides whether `only_new` has an effect on subscriptions.
         """
         self.name = name
         self._configured = tuple(parse(url) for url in servers)
@@ -124,6 +129,7 @@ class NatsConnection:
         self._discovered: tuple[Address, ...] = ()
         self._subscriptions: dict[int, str] = {}
         self._only_new: set[int] = set()
+        self._queue_groups = QueueGroups(queue_groups)
         self._has_warned_of_queues = False
         self._last_sid = 0
         self._answers_on = reply_probe_subject
@@ -171,6 +177,10 @@ class NatsConnection:
     def is_writable(self) -> bool:
         """Whether the connection is up and its write buffer is not above the high-water mark."""
         return self._transport is not None and not self._writing_paused
+
+    @property
+    def uses_queue_groups(self) -> bool:
+        return self._queue_groups.are_used
 
     @property
     def max_payload(self) -> int:
@@ -272,7 +282,7 @@ class NatsConnection:
         This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns.
         `sub_line` describes `only_new`. Raises SubjectError.
         """
-        line = sub_line(subject, self._last_sid + 1, only_new=only_new)
+        line = sub_line(subject, self._last_sid + 1, only_new=only_new and self.uses_queue_groups)
         self._last_sid += 1
         self._subscriptions[self._last_sid] = subject
         if only_new:
@@ -423,6 +433,9 @@ class NatsConnection:
         self._dial_result, self._wire, self._transport = result, wire, transport
         self._writing_paused = False
         self._apply_info(result.info)
+        self._queue_groups.connected(
+            result.info, url_count=len(self._configured), is_embedded=not self._follows_announced
+        )
         self._send_subscriptions(self._subscriptions.items())
         self._ping(None)
         self._missed_pings, self._pinged_s = MISSED_PINGS_MAX - 1, None
@@ -479,6 +492,10 @@ class NatsConnection:
 
     def _on_server_error(self, fault: control.ErrorLine) -> None:
         assert self._wire is not None
+        if (sid := fault.revoked_queue_sid) is not None:  # a reload; an ordinary subscription may still be permitted
+            if sid in self._subscriptions:
+                self.write((sub_line(self._subscriptions[sid], sid, only_new=True),))
+            return
         if fault.denies_new_queue:  # `sub_line` has also requested an ordinary subscription, which has its own errors
             if not self._has_warned_of_queues:
                 self._has_warned_of_queues = True
@@ -550,7 +567,8 @@ class NatsConnection:
 
         The check is an empty message to a sample reply subject. The NATS server returns an error if that is denied.
         """
-        lines = [sub_line(subject, sid, only_new=sid in self._only_new) for sid, subject in subscriptions]
+        queued = self._only_new if self.uses_queue_groups else ()
+        lines = [sub_line(subject, sid, only_new=sid in queued) for sid, subject in subscriptions]
         if self._answers_on:
             lines.append(frame(pub_head(self._answers_on), b""))
         self.write(lines)

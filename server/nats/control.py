@@ -19,6 +19,7 @@ HARMLESS_ERRORS: Final = (
 
 _QUOTED: Final = re.compile(r'"([^"]*)"')
 _ENDS_WITH_QUEUE: Final = re.compile(r' using queue "[^"]*"$')
+_ENDS_WITH_QUEUE_AND_SID: Final = re.compile(r' using queue "[^"]*" \(sid "([0-9]{1,20})"\)$')
 
 
 class Verb(Enum):
@@ -58,6 +59,12 @@ class ErrorLine:
     def denies_new_queue(self) -> bool:
         """Whether NATS refused to create a queue subscription. The error for a revoked one ends with its ID instead."""
         return self.denies_subscription and _ENDS_WITH_QUEUE.search(self.text) is not None
+
+    @property
+    def revoked_queue_sid(self) -> int | None:
+        """The ID of the queue subscription that NATS removed when it reloaded its permissions, or None."""
+        found = _ENDS_WITH_QUEUE_AND_SID.search(self.text)
+        return int(found[1]) if found is not None and self.denies_subscription else None
 
     @property
     def denies_publish(self) -> bool:

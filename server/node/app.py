@@ -21,7 +21,7 @@ from server.errors import NatsUnavailableError
 from server.extensions.jetstream.mirrors import JetStreamConnection
 from server.nats.connection import RECONNECT_WAIT_S, NatsConnection
 from server.node import banner
-from server.node.component_options import jetstream_security
+from server.node.component_options import jetstream_security, queue_groups
 from server.node.early_start import EarlyStart
 from server.node.extensions import build_extensions
 from server.node.listeners import HOLD_MAX_S
@@ -96,6 +96,7 @@ class Server:
             cluster_id=options.cluster_id,
             server_id=self._server_id,
             on_fatal=self._fail_all,
+            queue_groups=queue_groups(options),
         )
         nats.connections.append(router.connection)
         self._stops.push_async_callback(router.connection.close)

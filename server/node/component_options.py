@@ -6,7 +6,7 @@ from typing import Final, cast
 from server.config.grammar import PlainValue
 from server.config.model import Options
 from server.config.nats_jetstream import NatsJetStream, default_server_name
-from server.config.nats_urls import PORT_RANDOM
+from server.config.nats_urls import PORT_RANDOM, QueueGroupMode
 from server.nats.address import Login
 from server.nats.dial import Security
 from server.nats.embedded.command import PORT_OFF, ChildConfig
@@ -80,6 +80,12 @@ def security(options: Options) -> Security:
         nkey_seed_file=options.nkey_seed_file,
         own_server=None if options.nats_urls else own_server(options.nats_settings),
     )
+
+
+def queue_groups(options: Options) -> QueueGroupMode:
+    """Return the mode for the client connection. Another server that takes over may use any NATS server (O766)."""
+    is_standalone = options.cluster is None and not options.ft_group and not options.partitioning
+    return "always" if options.nats_queue_groups == "auto" and not is_standalone else options.nats_queue_groups
 
 
 def opens_early(options: Options) -> bool:

@@ -145,6 +145,8 @@ class NodeMonitoringSource:
             is_nats_connected=self._is_connected(),
             nats_refusal="" if self.nats is None else self.nats.refusal,
             is_nats_unresponsive=self.router is not None and self.router.connection.is_unresponsive,
+            are_queue_groups_blocked=self._leadership is not None
+            and self._leadership.listener.queue_group_check.is_failing(),
             is_standby=self._is_standby(),
             is_member=raft is None or raft.is_member,
             store_error="" if self.data is None else self.data.store.write_error,

@@ -7,6 +7,7 @@ from dataclasses import replace
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
 from server.broker.ingest.core import Core
 from server.clock import clock_functions
+from server.config.nats_urls import QueueGroupMode
 from server.monitoring.source import Traffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
 from server.node.leader.leadership import Leadership
@@ -24,6 +25,7 @@ class ClientRouter:
         cluster_id: str,
         server_id: str,
         on_fatal: Callable[[BaseException], None],
+        queue_groups: QueueGroupMode,
     ) -> None:
         """Create the NATS connection for client traffic, without connecting.
 
@@ -49,6 +51,7 @@ class ClientRouter:
             on_disconnected=lambda _reason: None,
             on_writable=self._writable,
             reply_probe_subject=f"_INBOX.{server_id}",
+            queue_groups=queue_groups,
             **dialling,
         )
 

@@ -42,7 +42,7 @@ def listened_to(server: ServerProcess) -> list[dict[str, Any]]:
 
 @pytest.mark.asyncio
 async def test_subjects_of_the_server(server: ServerProcess, clients: Clients) -> None:
-    """B11, B12, B14, B17, B457: those of the cluster id, sharing no queue group, and one inbox pattern for all acks."""
+    """B11, B12, B14, B17, O766: those of the cluster id, in no queue group, and one inbox pattern for all acks."""
     client = await clients.connect(cluster_id="Other_1")
     subscriptions = [await client.subscribe(new_name("channel")) for _ in range(20)]
     (prefix,) = {subscription.ack_inbox.rpartition(".")[0] for subscription in subscriptions}
@@ -54,9 +54,7 @@ async def test_subjects_of_the_server(server: ServerProcess, clients: Clients) -
     assert f"{prefix}.*" in inboxes
     assert all(subject.startswith("_INBOX.") for subject in inboxes)
     assert len(set(subjects)) == len(subjects) < 20
-    queues = {item["subject"].split(".")[1]: item["qgroup"] for item in found if item.get("qgroup")}
-    assert queues.keys() == {"pub", "sub", "unsub", "subclose"}
-    assert len(set(queues.values())) == len(queues)
+    assert not any(item.get("qgroup") for item in found)
 
 
 @pytest.mark.asyncio

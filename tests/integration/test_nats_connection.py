@@ -340,7 +340,7 @@ async def test_close_delivers_what_was_written(nats_server: NatsProcess) -> None
 
 @pytest.mark.asyncio
 async def test_only_new_excludes_what_is_still_on_a_route() -> None:
-    """B457: an ordinary subscription receives a message that another one has drawn to its server earlier."""
+    """B457, O766: an ordinary subscription receives a message that another one has drawn to its server earlier."""
     port = free_port()
 
     async def until_routed(subject: str) -> None:
@@ -356,7 +356,7 @@ async def test_only_new_excludes_what_is_still_on_a_route() -> None:
         TcpLine(port) as route,
         NatsProcess(configuration=cluster(HOST, free_port(), f'"nats://{HOST}:{route.entrance}"')) as second,
     ):
-        recorder = Recorder(second.url)
+        recorder = Recorder(second.url, queue_groups="auto")
         async with recorder as connection, await RawNats.connect(first.url) as sender, asyncio.timeout(60):
             drawing = connection.subscribe("x.*")
             await until_routed("first")
@@ -382,7 +382,7 @@ async def test_only_new_where_queue_groups_are_denied(caplog: pytest.LogCaptureF
     users = f"authorization {{ users: [ {{ user: u, password: p, permissions {{ {permissions} }} }} ] }}"
     subjects = [b"listed", b"denied", b"free"]
     with NatsProcess(configuration=users) as process:
-        recorder = Recorder(process.url, security=Security(login=Login(user="u", password="p")))
+        recorder = Recorder(process.url, security=Security(login=Login(user="u", password="p")), queue_groups="always")
         async with recorder as connection:
             for subject in subjects:
                 connection.subscribe(subject.decode(), only_new=True)
@@ -392,3 +392,29 @@ async def test_only_new_where_queue_groups_are_denied(caplog: pytest.LogCaptureF
     assert [line.split()[1] for line, _ in recorder.messages] == subjects
     (warning,) = (one for one in caplog.records if one.levelname in {"WARNING", "ERROR"})
     assert 'may not use a queue group on "listed"' in warning.getMessage()
+
+
+@pytest.mark.asyncio
+async def test_queue_group_that_a_reload_revokes(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """B457: an ordinary subscription replaces it without waiting for a timer, unless the subject is denied too."""
+    monkeypatch.setattr(connection_module, "FIRST_PONG_S", 3600.0)
+    config = tmp_path / "nats.conf"
+    users = "authorization {{ users: [ {{ user: u, password: p, permissions {{ subscribe {{ deny: [{}] }} }} }} ] }}"
+    config.write_text(users.format("other"))
+    with NatsProcess(options=("-c", str(config))) as process:
+        recorder = Recorder(process.url, security=Security(login=Login(user="u", password="p")), queue_groups="always")
+        async with recorder as connection, asyncio.timeout(20):
+            connection.subscribe("a", only_new=True)
+            connection.subscribe("b", only_new=True)
+            await connection.barrier()
+            config.write_text(users.format('"a *", b'))
+            os.kill(process.pid, signal.SIGHUP)
+            await asyncio.to_thread(process.wait_for_log, "Reloaded server configuration")
+            await connection.barrier()  # the errors precede this PONG
+            connection.write((b"PUB a 0\r\n\r\nPUB b 0\r\n\r\n",))
+            await connection.barrier()
+            assert [line.split()[1] for line, _ in recorder.messages] == [b"a"]
+            assert connection.refusal == 'Permissions Violation for Subscription to "b"'
+    assert "may not use a queue group" in caplog.text

@@ -67,6 +67,7 @@ class RecordingConnection:
         self.events = events
         self.is_connected = True
         self.is_writable = True
+        self.uses_queue_groups = False
         self.max_payload = MAX_PAYLOAD
         self.is_reading = True
         self.is_answering = True

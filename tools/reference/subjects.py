@@ -93,6 +93,7 @@ _PERMISSIONS: Final = f"""\
 If your NATS server enforces permissions, grant the following to this server's user (`--user`, `credentials`, …).
 Replace `{CLUSTER_ID}` with your cluster ID. A standalone server does not need the `_STAN.raft` subjects.
 With `--ft_group`, add the FT group's subject to both lists.
+The user of a [leaf node](../operate/secure.md#leaf-nodes) must also allow queue groups.
 """
 
 _APPLICATIONS: Final = f"""\

@@ -24,6 +24,7 @@ class NodeFacts:
     is_backlog_full: bool = False
     """Whether publishes are refused because the Raft log does not keep up with them."""
     is_nats_unresponsive: bool = False
+    are_queue_groups_blocked: bool = False
     load: float | None = None
     disk_free_bytes: int | None = None
 

@@ -160,6 +160,10 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
     if node.is_nats_unresponsive:
         text = "its NATS server does not answer pings"
         yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")
+    if node.are_queue_groups_blocked:
+        text = "some clients cannot publish or subscribe, because NATS does not deliver their requests to queue groups"
+        advice = "Check the permissions of leaf nodes, or set `nats_queue_groups`: docs/operate/secure.md#leaf-nodes"
+        yield _at_node(node.id, "requests_blocked", ERROR, text, advice)
     if node.shortage:
         kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
         advice = "Free or add space, or purge channels: docs/operate/run.md#disk-space"

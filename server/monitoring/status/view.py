@@ -86,6 +86,7 @@ class StatusView:
             shortage=health.space_shortage,
             is_backlog_full=health.is_backlog_full,
             is_nats_unresponsive=health.is_nats_unresponsive,
+            are_queue_groups_blocked=health.are_queue_groups_blocked,
             load=round(internals.loop_load, 3),
             disk_free_bytes=None if free_bytes < 0 else free_bytes,
         )

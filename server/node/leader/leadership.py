@@ -25,6 +25,7 @@ from server.node.leader import held_requests, preamble
 from server.node.leader.components import Components, NodeServices
 from server.node.leader.duplicate_server import refuse_second_server
 from server.node.leader.listener import Listener
+from server.node.leader.queue_group_check import QueueGroupCheck
 from server.node.leader.shell import LeaderShell
 from store.entries.operations import CleanStop
 
@@ -51,7 +52,7 @@ class Leadership:
             follow_ups=ports.follow_ups,
         )  # fmt: skip
         self.shell.at_end(self._stop_serving)
-        self.listener = Listener(self.shell)
+        self.listener = Listener(self.shell, QueueGroupCheck(ports.monotonic_ns))
         self.components = Components(ports, self.shell, self.listener)
         self.shell.at_end(self._discard_state)
         self.is_serving = False

@@ -13,6 +13,7 @@ from server.broker.ingest.core import Core
 from server.errors import SubjectError
 from server.nats.message import Message
 from server.node.leader.components import Components
+from server.node.leader.queue_group_check import QueueGroupCheck
 from server.node.leader.shell import LeaderShell
 
 logger = logging.getLogger(__name__)
@@ -23,10 +24,13 @@ class Listener:
     """The NATS subscriptions on which this node receives client requests while it is the leader, and their handlers."""
 
     shell: LeaderShell
+    queue_group_check: QueueGroupCheck
     connect_sid: int = 0
     """The ID of the NATS subscription for connect requests. It is set by `open`."""
     _sids: dict[int, None] = field(default_factory=dict)
     _handlers: dict[int, Callable[[Message], None]] = field(default_factory=dict)
+    _checked: dict[int, bool] = field(default_factory=dict)
+    """The NATS subscriptions whose messages `queue_group_check` compares, and whether each is in a queue group."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self.stop)
@@ -50,7 +54,7 @@ class Listener:
     def open(self, core: Core, components: Components) -> None:
         """Subscribe to the NATS subjects on which clients send acks and requests.
 
-        Acks come first and connect requests last (B80, B134). Each subject gets exactly one NATS subscription.
+        Acks come first and connect requests last (B80, B134). Each subject is served from one NATS subscription.
         """
         subjects, subscriptions, clients = components.subjects, components.subscriptions, components.clients
         prefix = f"{subscriptions.ack_inbox_prefix}."
@@ -75,6 +79,9 @@ class Listener:
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
         sids = {one: self.listen(one, handler, only_new=one in only_new) for one, handler in handlers.items()}
         self.connect_sid = sids[subjects.connect]
+        if self.shell.connection.uses_queue_groups:
+            for subject in (subjects.connect, f"{subjects.connect}.pings"):
+                self._checked |= {sids[subject]: False, self.subscribe(subject, only_new=True): True}
         logger.debug("Discover subject: %s", subjects.connect)
         if components.partition is None:
             logger.debug("Publish subject: %s", subjects.publish)
@@ -117,6 +124,8 @@ class Listener:
 
         If the leadership ends first, the request is not answered, because another leader may have received it too.
         """
+        if message.sid in self._checked:
+            self.queue_group_check.received(message.reply, is_queued=self._checked[message.sid])
         if message.sid in self._handlers:
             self.shell.run_or_hold(partial(self._serve, message))
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 
+from server.config.nats_urls import QueueGroupMode
 from server.nats.connection import NatsConnection
 from server.nats.dial import Security
 from tests.support.nats_wire import split
@@ -146,6 +147,7 @@ class Recorder:
         security: Security | None = None,
         on_connected: Callable[[NatsConnection], None] | None = None,
         answers_on: str = "",
+        queue_groups: QueueGroupMode = "never",
     ) -> None:
         self.events: list[str] = []
         self.messages: list[tuple[bytes, bytes]] = []
@@ -163,6 +165,7 @@ class Recorder:
             on_writable=lambda: self._event("writable"),
             security=security,
             reply_probe_subject=answers_on,
+            queue_groups=queue_groups,
         )
 
     async def __aenter__(self) -> NatsConnection:

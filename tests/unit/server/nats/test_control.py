@@ -75,7 +75,9 @@ def test_a_revoked_queue_subscription_is_not_a_denied_new_one() -> None:
     """Only a new one is followed by an ordinary subscription. A revoked one must be retried."""
     text = b'Permissions Violation for Subscription to "a" using queue "q"'
     assert control.fault(b"-ERR '%b'" % text).denies_new_queue
-    assert not control.fault(b"-ERR '%b (sid \"1\")'" % text).denies_new_queue
+    assert control.fault(b"-ERR '%b'" % text).revoked_queue_sid is None
+    revoked = control.fault(b"-ERR '%b (sid \"17\")'" % text)
+    assert (revoked.denies_new_queue, revoked.revoked_queue_sid) == (False, 17)
 
 
 def test_kind_of_error_does_not_depend_on_the_subject() -> None:

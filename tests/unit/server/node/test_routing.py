@@ -29,6 +29,7 @@ def router_of(leader: Leader) -> ClientRouter:
         cluster_id=CLUSTER_ID,
         server_id="me",
         on_fatal=pytest.fail,
+        queue_groups="auto",
     )
     router.core, router.leadership = leader.core, leader.leadership
     return router

@@ -37,6 +37,7 @@ def test_all_is_well():
         ({"a": replace(A, shortage="full")}, "publishes_refused", 'node "a"'),
         ({"a": replace(A, is_backlog_full=True)}, "publishes_refused", 'node "a"'),
         ({"a": replace(A, is_nats_unresponsive=True)}, "nats_unresponsive", 'node "a"'),
+        ({"a": replace(A, are_queue_groups_blocked=True)}, "requests_blocked", 'node "a"'),
         ({"a": replace(A, load=0.71)}, "load", 'node "a"'),
         ({"b": replace(B, shortage="full")}, "disk_low", 'node "b"'),
         ({"b": replace(B, unready="no database")}, "not_ready", 'node "b"'),

@@ -1,0 +1,71 @@
+"""Detects that client requests do not reach the leader's NATS queue groups (O767).
+
+NATS reports nothing if a leaf node's link blocks queue groups. The leader therefore receives connect requests and pings
+twice, through an ordinary subscription and through a queue group, and looks for requests that lack the second copy.
+"""
+
+import logging
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+COPY_WAIT_NS: Final = 1_000_000_000
+"""The time after which the second copy of a request counts as missing, in nanoseconds. NATS sends both at once."""
+
+PERSISTENCE_NS: Final = 3_000_000_000
+"""How long copies must keep missing before that is reported, in nanoseconds.
+
+A late request (B457) lacks its copy too, but late requests arrive only for a moment after the leader has subscribed.
+"""
+
+MEMORY_NS: Final = 60_000_000_000
+"""The time after the last missing copy at which the report ends, in nanoseconds."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class QueueGroupCheck:
+    """Pairs the two copies of each request by their reply subject."""
+
+    _monotonic_ns: Callable[[], int]
+    _unpaired: OrderedDict[bytes, tuple[int, bool]] = field(default_factory=OrderedDict)
+    """The arrival time of each request with one copy so far, and whether that came through the queue group."""
+    _missed_ns: tuple[int, int] | None = None
+    """The arrival times of the first and the last request of the current series with missing copies."""
+
+    def received(self, reply: bytes, *, is_queued: bool) -> None:
+        """Record a copy of a request. `is_queued` says that it came through the queue group."""
+        now_ns = self._monotonic_ns()
+        if self._unpaired.setdefault(reply, (now_ns, is_queued))[1] != is_queued:
+            del self._unpaired[reply]
+        self._expire(now_ns)
+
+    def is_failing(self) -> bool:
+        """Return whether the requests of some clients keep missing the queue groups."""
+        self._expire(self._monotonic_ns())
+        return self._is_persistent()
+
+    def _is_persistent(self) -> bool:
+        return self._missed_ns is not None and self._missed_ns[1] - self._missed_ns[0] >= PERSISTENCE_NS
+
+    def _expire(self, now_ns: int) -> None:
+        while self._unpaired:
+            arrived_ns, is_queued = next(iter(self._unpaired.values()))
+            if now_ns - arrived_ns < COPY_WAIT_NS:
+                break
+            self._unpaired.popitem(last=False)
+            if not is_queued:
+                self._missed(arrived_ns)
+        if self._missed_ns is not None and now_ns - self._missed_ns[1] > MEMORY_NS:
+            self._missed_ns = None
+
+    def _missed(self, arrived_ns: int) -> None:
+        was_reported = self._is_persistent()
+        self._missed_ns = (arrived_ns if self._missed_ns is None else self._missed_ns[0], arrived_ns)
+        if self._is_persistent() and not was_reported:
+            logger.warning(
+                "NATS does not deliver the requests of some clients to queue groups, so they cannot publish or "
+                'subscribe: allow queue groups on every leaf node connection, or set nats_queue_groups: "never"'
+            )
