@@ -214,8 +214,10 @@ class Dispatcher(ABC):
         slot = subscriber.record.slot
         return self.held(slot) - (0 if self.triage is None else self.triage.attempts.idle[slot])
 
-    def acked(self, subscriber: Subscriber, highest_acked: int, now_ns: int) -> None:
-        subscriber.active_ns, subscriber.highest_acked = now_ns, highest_acked
+    def acked(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> None:
+        subscriber.active_ns = now_ns
+        if subscriber.has_limit:
+            subscriber.note_acks(seqs, self.next_seq, now_ns)
         if not subscriber.contact.first_unanswered:  # otherwise the probe has yet to show whether deliveries were lost
             subscriber.quiet_since_ns = None
         if self.triage is not None and self.triage.acked(subscriber, now_ns):

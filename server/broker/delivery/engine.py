@@ -315,18 +315,18 @@ class Engine:
                     break
                 budget -= size
 
-    def take_acks(self, touched: Iterable[AckWindow]) -> None:
+    def take_acks(self, touched: dict[AckWindow, list[int]]) -> None:
         """React to newly received acks: schedule their replication, and further deliveries (B232, B249).
 
-        `touched` has one record of unacknowledged messages for each subscription that received acks.
+        `touched` has the acknowledged sequences of each subscription that received acks.
         """
         scheduler, subscribers = self.context.scheduler, self.context.probes.subscribers
         now_ns = self.context.monotonic_ns()
         acked: dict[int, Dispatcher] = {}
-        for window in touched:
+        for window, seqs in touched.items():
             if (known := self._by_subscription.get(window.subscription_id)) is not None:
                 dispatcher = known[1]
-                dispatcher.acked(subscribers[window.subscription_id], window.highest_acked, now_ns)
+                dispatcher.acked(subscribers[window.subscription_id], seqs, now_ns)
                 acked[dispatcher.key] = dispatcher
         scheduler.changed.update(acked)
         for dispatcher in acked.values():

@@ -4,12 +4,16 @@ A *sign of life* is an ack, a subscribe request, or the answer to a liveness pro
 in nanoseconds on the monotonic clock.
 """
 
+from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import Final
 
 from store.machine.state import Subscription
 
 LONG_AGO_NS: Final = -(2**62)
+
+ACK_SLOTS: Final = 16
+"""The number of time slots per ack wait in which a subscriber's acks are summarised."""
 
 
 @dataclass(slots=True, eq=False)
@@ -74,7 +78,9 @@ class Subscriber:
     subscribed_ns: int = LONG_AGO_NS
     """The time at which it subscribed, if that was during this leadership."""
     highest_acked: int = 0
-    """The highest sequence that the subscriber has acknowledged during this leadership, or 0."""
+    """The highest sequence that the subscriber has acknowledged since its attempts have been counted, or 0."""
+    recent_acks: tuple[tuple[int, int], ...] = ()
+    """The lowest acknowledged sequence and the last ack's time in each of the latest time slots. Both ascend."""
     stalled_before: int = 0
     """The next new sequence when the subscriber was last found stalled. Until it acknowledges that one, its buffer may
     start with duplicates, so the server does not know which message it is processing."""
@@ -99,6 +105,21 @@ class Subscriber:
     """The sequence of the message that is being delivered to this subscriber in isolation, to test whether it crashes
     the client, or 0 if there is none (B455)."""
     frame_head: bytes = b""
+
+    def note_acks(self, seqs: list[int], next_seq: int, now_ns: int) -> None:
+        """Record how far the subscriber has got in its buffer. Sequences that were never sent are ignored."""
+        if not (seqs := [seq for seq in seqs if 0 < seq < next_seq]):
+            return
+        self.highest_acked = max(self.highest_acked, *seqs)
+        lowest, recent, slot_ns = min(seqs), self.recent_acks, self.ack_wait_ns // ACK_SLOTS
+        if recent and recent[-1][1] // slot_ns == now_ns // slot_ns:
+            lowest = min(lowest, recent[-1][0])
+        self.recent_acks = (*recent[: bisect_left(recent, (lowest,))][-ACK_SLOTS:], (lowest, now_ns))
+
+    def acked_below_ns(self, seq: int) -> int:
+        """Return when it last acknowledged a sequence below `seq`. The result may be up to one time slot late."""
+        index = bisect_left(self.recent_acks, (seq,))
+        return self.recent_acks[index - 1][1] if index else LONG_AGO_NS
 
     @property
     def must_yield(self) -> bool:

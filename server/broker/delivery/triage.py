@@ -34,6 +34,9 @@ message suspected of crashing subscribers can be sent to it in isolation."""
 UNPROVEN_ROUNDS: Final = 10
 """The most ack waits that a subscriber is given to reach a message in its buffer if it has never acknowledged one."""
 
+ROUNDS_PER_COPY: Final = 5
+"""The number of ack waits that a handler may spend on each copy of a poison message before later ones count."""
+
 WIDTH_MAX: Final = 2**31
 """A value above every possible MaxInflight. It removes the limit on how many messages that are suspected of crashing
 subscribers may be in flight at once."""
@@ -150,15 +153,12 @@ class Triage:
             seq, slot, due_ns = one
             subscriber = dispatcher.subscribers.get(slot)
             is_tracked = seq > dispatcher.last_inherited_seq or seq in self.attempts.histories
-            if (
-                subscriber is not None
-                and is_tracked
-                and subscriber.active_ns + subscriber.ack_wait_ns > now_ns + SLACK_NS
-            ):
+            if subscriber is not None and subscriber.recent_acks and is_tracked:
                 history = self.attempts.history_of(seq, due_ns - subscriber.ack_wait_ns)
-                is_acking = history.idle_at == IN_FLIGHT and subscriber.active_ns > history.sent_ns
-                if is_acking and not self._is_passed(seq, history, subscriber):
-                    buffered.setdefault(subscriber.active_ns + subscriber.ack_wait_ns, []).append(seq)
+                acked_ns = subscriber.acked_below_ns(history.followed_by)
+                later_ns = acked_ns + subscriber.ack_wait_ns
+                if history.idle_at == IN_FLIGHT and acked_ns > history.sent_ns and later_ns > now_ns + SLACK_NS:
+                    buffered.setdefault(later_ns, []).append(seq)
                     continue
             overdue.append(one)
         for due_ns, seqs in buffered.items():
@@ -177,7 +177,7 @@ class Triage:
         """Return whether an overdue message can be assumed to have reached the handler of its live subscriber.
 
         That holds for the first message in the buffer of a subscriber that has stopped acknowledging. It may be failing
-        on all the others too, or be stuck on the first. The two look alike, so it gets one ack wait for each message.
+        on all the others too, or be stuck on the first. The two look alike, so the others have a grace period.
         """
         if self._is_passed(seq, history, subscriber):
             return True
@@ -188,7 +188,8 @@ class Triage:
         if subscriber.active_ns >= history.sent_ns:  # this is a new stall
             history.excused = min(history.excused, 1)
         held = self._dispatcher.held(subscriber.record.slot)
-        return history.excused + 1 >= (held if subscriber.highest_acked else min(held, UNPROVEN_ROUNDS))
+        least = ROUNDS_PER_COPY * self._dispatcher.limits.max_deliveries
+        return history.excused + 1 >= (max(held, least) if subscriber.highest_acked else min(held, UNPROVEN_ROUNDS))
 
     def _settle(self, seq: int, slot: int, due_ns: int) -> bool:
         """Determine why a message missed its ack deadline, and update its failure counts for `max_deliveries`.

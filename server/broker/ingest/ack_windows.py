@@ -36,8 +36,6 @@ class AckWindow:
         acked out of order. Flags below `floor` have no meaning."""
         self.ahead: int = 0
         """The number of sequences above `floor` that are acked."""
-        self.highest_acked: int = 0
-        """The highest sequence that this subscriber has acked itself, or 0."""
         self.counts: dict[int, int] = {}
         """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
@@ -101,15 +99,13 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        """Record the subscriber's acks of `seqs`, in that order."""
+        """Record the acks of `seqs`, in that order."""
         end = self.floor + len(seqs)
         if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
-            self.floor, self.highest_acked = end, end - 1
+            self.floor = end
         else:
-            self._ack_each(seqs)
-
-    def _ack_each(self, seqs: list[int]) -> None:
-        self.highest_acked = max([self.highest_acked, *filter(self.ack, seqs)])
+            for seq in seqs:
+                self.ack(seq)
 
     def skip_acked(self) -> None:
         """Advance `floor`, the lowest unacknowledged sequence, past those that were already acked out of order."""
@@ -191,10 +187,9 @@ class MemberWindow(AckWindow):
             group.held[slot] -= taken
             group.changed.add(slot)
             group.acked += seqs[:taken]
-            if seqs[taken - 1] > self.highest_acked:  # noqa: PLR1730  `max` is several times slower
-                self.highest_acked = seqs[taken - 1]
         if taken < len(seqs):  # redeliveries and duplicate acks
-            self._ack_each(seqs[taken:])
+            for seq in seqs[taken:]:
+                self.ack(seq)
 
 
 class GroupWindow:

@@ -5,7 +5,7 @@ frame at which `scan` stops takes the *general path* in this module, which uses 
 decisions, and caches them for `scan`. Messages that are neither publishes nor acks are passed to a callback.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -83,7 +83,7 @@ class Core(LineParser):
         # Output for the caller of `feed`: other control lines, error PubAcks and windows that have received acks.
         self.control: list[bytes] = []
         self.replies: list[bytes] = []
-        self.touched: dict[AckWindow, None] = {}
+        self.touched: dict[AckWindow, list[int]] = {}
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
         self.received_bytes: int = 0
@@ -156,7 +156,7 @@ class Core(LineParser):
         replies, self.replies = self.replies, []
         return replies
 
-    def take_touched(self) -> Collection[AckWindow]:
+    def take_touched(self) -> dict[AckWindow, list[int]]:
         """Remove and return the windows that have received acks."""
         touched, self.touched = self.touched, {}
         return touched
@@ -201,7 +201,10 @@ class Core(LineParser):
                 self.received_bytes += size
                 for window, seqs in acked.items():
                     window.ack_all(seqs)
-                    self.touched[window] = None
+                    if window in self.touched:
+                        self.touched[window] += seqs
+                    else:
+                        self.touched[window] = seqs
                 if pos == end:
                     return
             if self.work_left <= 0:
@@ -291,5 +294,5 @@ class Core(LineParser):
             ack = Ack()  # matches no channel
         self._observer.acked(window.subscription_id, ack.subject, ack.sequence)
         if ack.subject == window.channel.name:
-            window.ack_all([ack.sequence])
-            self.touched[window] = None
+            window.ack(ack.sequence)
+            self.touched.setdefault(window, []).append(ack.sequence)

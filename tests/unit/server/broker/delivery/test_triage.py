@@ -103,11 +103,11 @@ def test_exactly_the_poison_is_given_up(leader, group, is_new_id, poison, is_res
 
 
 @KINDS
-@pytest.mark.parametrize("seconds", [0, 20], ids=["fails at once", "blocks the handler"])
-def test_messages_in_the_buffer_have_not_been_attempted(leader, group, seconds):
-    """B458: the worker needs five ack waits for its window, and never acknowledges message 30."""
+@pytest.mark.parametrize(("seconds", "window"), [(0, 50), (20, 50), (5, 1)])
+def test_messages_in_the_buffer_have_not_been_attempted(leader, group, seconds, window):
+    """B458: the worker needs five ack waits for 50 messages. It fails on message 30, at once or after some seconds."""
     me = leader.client()
-    sub = me.subscribe("foo", "in", group=group, ack_wait_s=1, max_in_flight=50)
+    sub = me.subscribe("foo", "in", group=group, ack_wait_s=1, max_in_flight=window)
     me.publish("foo", 120)
     buffer = [one.sequence for one in leader.received("in")]
     for seq in buffer:
@@ -117,6 +117,19 @@ def test_messages_in_the_buffer_have_not_been_attempted(leader, group, seconds):
     leader.loop.move(5)
     assert (given_up(leader), leader.delivery().pending) == ([30], 0)
     assert seconds or {seq for seq in buffer if buffer.count(seq) > 1} == {30}
+
+
+@KINDS
+def test_slow_lane_of_a_worker_is_not_given_up(leader, group):
+    """B458: acks of later messages are no proof while the subscriber also acknowledges earlier ones."""
+    me = leader.client()
+    sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    me.publish("foo", 40)
+    me.ack(sub, *range(2, 41, 2))
+    for seq in range(1, 41, 2):
+        leader.loop.move(0.4)
+        me.ack(sub, seq)
+    assert leader.seqs("in") == list(range(1, 41))
 
 
 @KINDS
