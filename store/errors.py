@@ -13,6 +13,7 @@
     ├── EncryptedSourceError          operator: messages to import are encrypted, and no key matches
     ├── CorruptionError               operator: stored data is damaged
     │   └── UnreadableError           retry: the database is not responding
+    ├── NotLoadedError                retry: the messages are still being read from the database
     ├── SourceError                   operator: the SQL data source name is invalid
     ├── DatabaseError                 the SQL database rejected a statement
     │   ├── DatabaseConflictError     retry: conflict with a concurrent transaction
@@ -26,8 +27,9 @@
 A refused operation is not an exception but a result: see `store.machine.state.Refusal`.
 """
 
+from collections.abc import Callable
 from textwrap import shorten
-from typing import Final
+from typing import Final, Protocol
 
 from store.go_text import quote
 
@@ -149,6 +151,21 @@ class UnreadableError(CorruptionError):
 
     def __str__(self) -> str:
         return f"{self.where} cannot be read: {self.reason}"
+
+
+class Load(Protocol):
+    """One background read. A block that it has fetched stays in memory for as long as this object is referenced."""
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """Call `callback` on the store's thread once the read has succeeded or failed."""
+
+
+class NotLoadedError(StoreError):
+    """A read must be repeated when `load` is done. It can then raise this error again, for other messages."""
+
+    def __init__(self, load: Load) -> None:
+        super().__init__()
+        self.load = load
 
 
 class SourceError(StoreError):

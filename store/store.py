@@ -47,6 +47,7 @@ from store.machine.reading import ChannelReader
 from store.machine.state import Channel, Result, State
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
+from store.persistence.loader import Loader, SlowReader
 from store.persistence.writer import Writer
 
 logger = logging.getLogger(__name__)
@@ -123,6 +124,8 @@ class Store:
         self._broken: BaseException | None = None
         self._is_closed = False
         self._thread_id: int | None = None
+        self._slow_reader: SlowReader | None = None
+        self._loader: Loader | None = None
         self._start_from(backend, *backend.load())
 
     def _start_from(self, backend: Backend, state: State, index: int, term: int) -> None:
@@ -135,7 +138,7 @@ class Store:
         self._is_collecting = False
         """True if a callback is already scheduled to encode more state changes for the next backend transaction."""
         self._backend = backend
-        self._reading = ChannelReader(backend)
+        self._start_reading()
         guard = None if self._directory is None else self._directory.guard
         delay_s = WRITE_DELAY_S if isinstance(backend, LmdbBackend) else 0.0
         self._writer = Writer(
@@ -279,6 +282,18 @@ class Store:
 
     # ---- reading
 
+    def read_in_background(self, reader: SlowReader) -> None:
+        """Read the backend through `reader` on a thread. From now on, the reads below can raise NotLoadedError."""
+        self._slow_reader = reader
+        self._start_reading()
+
+    def _start_reading(self) -> None:
+        if self._loader is not None:
+            self._loader.close()
+        if self._slow_reader is not None:
+            self._loader = Loader(self._slow_reader, self._callbacks.post)
+        self._reading = ChannelReader(self._loader or self._backend)
+
     @property
     def pending_bytes(self) -> int:
         """The size of the messages that are applied in memory but not yet written to the backend, in bytes."""
@@ -300,10 +315,12 @@ class Store:
         """
         recent = channel.tail.oldest()
         end = channel.last_seq + 1 if recent is None or recent.first_seq <= seq else recent.first_seq
-        return min(self._backend.next_block(channel.channel_id, seq) or end, end)
+        return min((self._loader or self._backend).next_block(channel.channel_id, seq) or end, end)
 
     def first_message_at_or_after(self, channel: Channel, timestamp_ns: int) -> int:
         """Return the first sequence with a timestamp >= `timestamp_ns`, or `last_seq + 1` if none (B220, B221)."""
+        if self._loader is not None:
+            return self._loader.first_at_or_after(self._reading, channel, timestamp_ns)
         return self._reading.first_at_or_after(channel, timestamp_ns)
 
     def timestamp_of(self, channel: Channel, seq: int) -> int:
@@ -393,6 +410,8 @@ class Store:
         finally:
             self._is_closed = True
             self._writer.stop()
+            if self._loader is not None:
+                self._loader.close()
             self._backend.close()
             if self._directory is not None:
                 self._directory.unlock()

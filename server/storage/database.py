@@ -24,6 +24,7 @@ from store.sql.database import Database
 from store.sql.keys import wrapped_keys
 from store.sql.lock_keeper import LockKeeper
 from store.sql.opening import StoredInfo, find
+from store.sql.outage import repeat_if_lost
 from store.store import Callbacks, Store, open_store
 
 logger = logging.getLogger(__name__)
@@ -49,10 +50,9 @@ class LockedDatabase:
 
 def connect(options: SqlOptions) -> Database:
     """Connect to the configured database. Raises StoreError if it is unreachable (O565)."""
-    return Database.connect(
-        options.data_source(),
-        bulk_insert_limit=options.insert_rows_max,
-        max_open_conns=options.max_open_conns,
+    source, rows_max = options.data_source(), options.insert_rows_max
+    return repeat_if_lost(
+        lambda: Database.connect(source, bulk_insert_limit=rows_max, max_open_conns=options.max_open_conns)
     )
 
 
@@ -76,15 +76,9 @@ def open_standalone(
     except BaseException:
         close_locked(database, keeper)
         raise
-    store = open_store(
-        None,
-        identity,
-        callbacks,
-        database=SqlBackend(
-            database, identity, keeper, is_caching=not options.sql.no_caching, operator_key=operator_key
-        ),
-        is_commit_point=True,
-    )
+    backend = SqlBackend(database, identity, keeper, is_caching=not options.sql.no_caching, operator_key=operator_key)
+    store = open_store(None, identity, callbacks, database=backend, is_commit_point=True)
+    store.read_in_background(backend.reader)
     return SqlData(identity, found is None, _log_after(*store.last_applied()), store)
 
 

@@ -213,14 +213,17 @@ def _open_files(
         is_encrypted = keyring is not None and keyring.is_sealing
         archiving = Archiving.of(options, directory.path, is_encrypted=is_encrypted)
         identity = StoreIdentity(journal.identity.cluster_id, journal.identity.node_id, journal.identity.incarnation)
+        backend = None if tables is None else tables.backend(identity, operator_key)
         store = open_store(
             directory,
             identity,
             callbacks,
             operator_key=operator_key,
-            database=None if tables is None else tables.backend(identity, operator_key),
+            database=backend,
             archiver=None if archiving is None else archiving.archiver,
         )
+        if backend is not None:
+            store.read_in_background(backend.reader)
         undo.pop_all()
     data = Data(
         node_id=identity.node_id,

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 
-class BlockReader(Protocol):
+class BlockSource(Protocol):
     """Reads blocks (consecutive messages of one channel, stored together) from LMDB or the SQL database."""
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
@@ -14,6 +14,10 @@ class BlockReader(Protocol):
             CorruptionError: the block is damaged or missing.
         """
         ...
+
+
+class BlockReader(BlockSource, Protocol):
+    """Also reads the sizes of stored messages, which applying an entry needs. It never raises NotLoadedError."""
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
         """Yield (message count, message bytes) for a channel's consecutive stored blocks, starting at `seq`.

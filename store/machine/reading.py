@@ -6,14 +6,16 @@ messages. The cache is limited in bytes and evicts the least recently used block
 
 from bisect import bisect_left
 from collections import OrderedDict
+from collections.abc import Callable
+from functools import partial
 from itertools import accumulate
 from typing import Final
 
 from store.constants import READ_CACHE_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
-from store.errors import CorruptionError, InvariantError
-from store.machine.ports import BlockReader
+from store.errors import CorruptionError, InvariantError, NotLoadedError
+from store.machine.ports import BlockSource
 from store.machine.state import Channel
 
 SPLIT_OVERHEAD_BYTES: Final = 64
@@ -23,10 +25,23 @@ Split = tuple[int, list[bytes], int]
 """A cached block: its first sequence, its messages, and its estimated memory use in bytes."""
 
 
+def search(seqs: range, time_ns: int, timestamp_of: Callable[[int], int]) -> int:
+    """Return the first of `seqs` with a timestamp >= `time_ns`, or the end of `seqs` if there is none.
+
+    The search is exponential from the oldest message. Expiry searches for a message near the start, so it reads only
+    one or two blocks, however long the channel is.
+    """
+    low, step = seqs.start, 1
+    while low + step < seqs.stop and timestamp_of(low + step - 1) < time_ns:
+        low += step
+        step *= 2
+    return low + bisect_left(range(low, min(low + step, seqs.stop)), time_ns, key=timestamp_of)
+
+
 class ChannelReader:
     """Reads a channel's messages from the recent blocks in memory, the read cache or the backend."""
 
-    def __init__(self, reader: BlockReader, cache_max_bytes: int = READ_CACHE_MAX_BYTES) -> None:
+    def __init__(self, reader: BlockSource, cache_max_bytes: int = READ_CACHE_MAX_BYTES) -> None:
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
@@ -53,7 +68,7 @@ class ChannelReader:
         while position <= last:
             try:
                 taken = self._from_block(channel, position, last)
-            except CorruptionError:
+            except (CorruptionError, NotLoadedError):
                 if found:
                     break
                 raise
@@ -99,18 +114,12 @@ class ChannelReader:
     def first_at_or_after(self, channel: Channel, time_ns: int) -> int:
         """Return the first sequence with a timestamp >= `time_ns`, or `last_seq + 1` if there is none (B221).
 
-        Timestamps never decrease within a channel (B203). The search is exponential from the oldest message. Expiry
-        searches for a message near the start, so it reads only one or two blocks, however long the channel is.
+        Timestamps never decrease within a channel (B203).
         """
-        low, end = channel.first_seq, channel.last_seq + 1
+        end = channel.last_seq + 1
         if channel.last_timestamp_ns < time_ns:
             return end
-        step = 1
-        while low + step < end and self.timestamp_ns(channel, low + step - 1) < time_ns:
-            low += step
-            step *= 2
-        high = min(low + step, end)
-        return low + bisect_left(range(low, high), time_ns, key=lambda seq: self.timestamp_ns(channel, seq))
+        return search(range(channel.first_seq, end), time_ns, partial(self.timestamp_ns, channel))
 
     def _split_at(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from store.constants import WAIT_MAX_S
 from store.encryption.keyring import Keyring, received_keyring
 from store.encryption.operator_key import OperatorKey
-from store.errors import IdentityError, UnreadableError, WriteError
+from store.errors import CorruptionError, IdentityError, WriteError
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.snapshot import PreparedCopy, prepare_copy
 from store.machine.state import State
@@ -21,7 +21,7 @@ from store.sql.database import Connection, Database
 from store.sql.dialect import Row
 from store.sql.keys import Encryption, open_encryption
 from store.sql.lock_keeper import LockKeeper
-from store.sql.outage import Outage
+from store.sql.outage import Outage, repeat_if_lost
 from store.sql.purge import Purge
 from store.sql.reader import TableReader
 from store.sql.rows import VERSION, new_info, set_node_id
@@ -73,7 +73,7 @@ class SqlBackend:
         They are kept from the time this server opens such a database until its first write. See store/sql/sessions.py.
         """
         self._purge = Purge(database)
-        self._reader = TableReader(database)
+        self.reader = TableReader(database, lambda: keeper.last_error)
         self._tables: Tables | None = None
         self._sizes: Sizes | None = None
         self.message_max_bytes = self.cluster_record_max_bytes = 0
@@ -91,6 +91,9 @@ class SqlBackend:
         Raises IdentityError if the tables belong to another server, and EncryptionKeyError if they are encrypted with
         another key. Also raises CorruptionError and DatabaseError.
         """
+        return repeat_if_lost(self._load)
+
+    def _load(self) -> tuple[State, int, int]:
         with self._database.transaction() as connection:
             found = opening.read_info(connection, self.place) or self._initialize(connection)
             self._check_identity(found)
@@ -128,7 +131,7 @@ class SqlBackend:
         self._encryption = open_encryption(
             found.info, self._operator_key, lambda: opening.original_messages(connection)
         )
-        self._reader.cipher = self._row_cipher
+        self.reader.cipher = self._row_cipher
         info_bytes = found.info.SerializeToString()
         if self._encryption is None or info_bytes == found.info_bytes:
             return found
@@ -183,20 +186,15 @@ class SqlBackend:
             self._purge.add(channel_id)
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """Return `seq` and a block that starts with that message. Raises CorruptionError.
-
-        If the database is known to be unreachable, this raises UnreadableError without querying it. Otherwise every
-        subscriber's read would wait for the database and stall the whole server.
-        """
-        if self._keeper.last_error:
-            raise UnreadableError(f"channel {channel_id}, sequence {seq}", self._keeper.last_error)
-        return self._reader.block_at(channel_id, seq)
+        """Return `seq` and a block that starts with that message. Raises CorruptionError."""
+        first_seq, data = self.reader.block_from(channel_id, seq)
+        if first_seq != seq:
+            raise CorruptionError(f"channel {channel_id}, sequence {seq}", "a message", "none")
+        return seq, data
 
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first stored sequence after `seq`, or 0 if there is none. Raises the same errors as `block_at`."""
-        if self._keeper.last_error:
-            raise UnreadableError(f"channel {channel_id}, sequence {seq}", self._keeper.last_error)
-        return self._reader.next_block(channel_id, seq)
+        return self.reader.next_block(channel_id, seq)
 
     def sizes_from(self, _channel_id: int, _seq: int) -> Iterator[tuple[int, int]]:
         """Yield nothing: this backend does not offer the optional shortcut of listing message sizes per block.

@@ -18,6 +18,7 @@ from typing import Final
 from store.errors import DatabaseConflictError, DatabaseError, DirectoryInUseError, LockLostError
 from store.sql.database import Database
 from store.sql.lock_row import RENEWAL_S, LockRow
+from store.sql.outage import repeat_if_lost
 
 logger = logging.getLogger(__name__)
 
@@ -73,14 +74,17 @@ class LockKeeper:
 
         Raises DirectoryInUseError if another server holds it (O459), and DatabaseError.
         """
+        if not repeat_if_lost(self._acquire):
+            raise DirectoryInUseError(self._database.place)
+        self._thread.start()
+
+    def _acquire(self) -> bool:
         with self._database.transaction() as connection:
             owners = [str(owner) for (owner,) in connection.rows("SELECT id FROM StoreLock") if owner]
         for owner in owners:
             if has_exited(owner):
                 LockRow(self._database, owner).release()
-        if not self.lock_row.acquire():
-            raise DirectoryInUseError(self._database.place)
-        self._thread.start()
+        return self.lock_row.acquire()
 
     def release(self) -> None:
         self._stopped.set()

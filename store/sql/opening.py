@@ -17,6 +17,7 @@ from store.sql.chunked import message_stats
 from store.sql.database import Connection, Database
 from store.sql.dialect import Row
 from store.sql.load import StoredRows
+from store.sql.outage import repeat_if_lost
 from store.sql.pending import PendingRow
 from store.sql.rows import VERSION, node_id_of
 from store.sql.sessions import activity_markers, detect_original
@@ -91,6 +92,10 @@ def find(database: Database) -> StoredInfo | None:
 
     Raises StoreError if the database is unusable or the original Go server is using it.
     """
+    return repeat_if_lost(lambda: _find(database))
+
+
+def _find(database: Database) -> StoredInfo | None:
     _check_tables(database)
     with database.transaction() as connection:
         if database.driver == "mysql":

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from time import monotonic, sleep
 from typing import Final, TypeVar
 
-from store.errors import DatabaseError
+from store.errors import DatabaseError, DatabaseLostError, DatabaseUnreachableError
 
 logger = logging.getLogger(__name__)
 
@@ -24,7 +24,30 @@ LOG_INTERVAL_S: Final = 30.0
 STOP_TIMEOUT_S: Final = 3.0
 """Time for which retries continue after shutdown has begun, in seconds."""
 
+START_ATTEMPTS: Final = 5
+"""Number of attempts at each step of the start-up whose connection is lost."""
+
+STALL_MIN_S: Final = 1.0
+"""The shortest connect timeout, in seconds. A connection attempt that fails sooner was refused, not stalled."""
+
 T = TypeVar("T")
+
+
+def repeat_if_lost(step: Callable[[], T]) -> T:
+    """Run a step of the start-up, and repeat it if it loses its connection, possibly after a commit (O565).
+
+    If this process is paused or starved of CPU, the database ends its idle transaction and its own timeouts expire,
+    although the database is healthy. A database that refuses the connection fails the start at once.
+    """
+    for _ in range(START_ATTEMPTS - 1):
+        begin = monotonic()
+        try:
+            return step()
+        except DatabaseLostError as error:
+            if isinstance(error, DatabaseUnreachableError) and monotonic() - begin < STALL_MIN_S:
+                raise
+            logger.warning("retrying during start-up: %s", error)
+    return step()
 
 
 class Outage:

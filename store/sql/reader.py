@@ -4,13 +4,17 @@ The sizes are read first, so that a range is bounded in bytes however large its 
 """
 
 from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from itertools import accumulate
 from typing import Final, cast
 
 from store.entries import block
-from store.entries.message import is_lost
+from store.entries.message import is_lost, timestamp_ns
 from store.errors import CorruptionError, DatabaseError, UnreadableError
+from store.machine.reading import search
 from store.sql.database import Connection, Database
+from store.sql.dialect import Row
 from store.sql.sealing import RowCipher
 
 READ_MAX_COUNT: Final = 2048
@@ -19,45 +23,74 @@ READ_MAX_BYTES: Final = 256 * 1024
 
 
 class TableReader:
-    """Reads blocks of consecutive messages from the Messages table."""
+    """Reads blocks of consecutive messages from the Messages table, on any thread.
 
-    def __init__(self, database: Database) -> None:
-        self._database = database
+    Its methods raise CorruptionError, or its subclass UnreadableError if a query fails.
+    """
+
+    def __init__(self, database: Database, outage: Callable[[], str]) -> None:
+        """Create the reader. While `outage` returns why the database is unreachable, reads fail without a query."""
+        self._database, self._outage = database, outage
         self.cipher: RowCipher | None = None
         """The cipher that decrypts payloads, or None if the database is not encrypted."""
 
-    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """Return `seq` and a block that starts with that message.
-
-        Raises CorruptionError, or its subclass UnreadableError if the query fails.
-        """
-        where = f"channel {channel_id}, sequence {seq}"
-        try:
-            with self._database.transaction() as connection:
-                count = fitting_count(_sizes(connection, channel_id, seq))
-                rows = connection.rows(
-                    "SELECT seq, data FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
-                    (channel_id, seq, seq + count),
-                )
-        except DatabaseError as error:
-            raise UnreadableError(where, str(error)) from error
-        if not rows or len(rows) != count:
-            raise CorruptionError(where, "a message", "none")
-        messages = [bytes(cast("bytes", data)) for _, data in rows]
-        if self.cipher is not None:
-            messages = self.cipher.from_rows(messages)
+    def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        """Return the first stored sequence at or after `seq`, and a block that starts there."""
+        with self._reading(channel_id, seq) as connection:
+            sizes = _sizes(connection, channel_id, seq)
+            if not sizes and (later := _next_seq(connection, channel_id, seq)):
+                seq, sizes = later, _sizes(connection, channel_id, later)
+            rows = connection.rows(
+                "SELECT data FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
+                (channel_id, seq, seq + fitting_count(sizes)),
+            )
+        messages = self._messages(rows, channel_id, seq)
         is_gap = is_lost(messages[0])  # a block never mixes placeholders and real messages
         end = next((number for number, one in enumerate(messages) if is_lost(one) != is_gap), len(messages))
         return seq, block.encode(messages[:end])
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """Return the first stored sequence after `seq`, or 0 if there is none. Raises UnreadableError."""
+        """Return the first stored sequence after `seq`, or 0 if there is none."""
+        with self._reading(channel_id, seq) as connection:
+            return _next_seq(connection, channel_id, seq)
+
+    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> int:
+        """Return the first of `seqs` with a timestamp >= `time_ns`, or the end of `seqs` if there is none.
+
+        The result can be a sequence that a limit has removed meanwhile.
+        """
+        with self._reading(channel_id, seqs.start) as connection:
+
+            def timestamp_of(seq: int) -> int:
+                rows = connection.rows(
+                    "SELECT data FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT 1", (channel_id, seq)
+                )
+                return timestamp_ns(self._messages(rows, channel_id, seq)[0]) if rows else 0
+
+            return search(seqs, time_ns, timestamp_of)
+
+    def _messages(self, rows: list[Row], channel_id: int, seq: int) -> list[bytes]:
+        if not rows:
+            raise CorruptionError(f"channel {channel_id}, sequence {seq}", "a message", "none")
+        messages = [bytes(cast("bytes", data)) for (data,) in rows]
+        return messages if self.cipher is None else self.cipher.from_rows(messages)
+
+    @contextmanager
+    def _reading(self, channel_id: int, seq: int) -> Iterator[Connection]:
+        """Open a snapshot, because the writer may remove rows between two queries."""
+        where = f"channel {channel_id}, sequence {seq}"
+        if reason := self._outage():
+            raise UnreadableError(where, reason)
         try:
-            with self._database.transaction() as connection:
-                ((found,),) = connection.rows("SELECT MIN(seq) FROM Messages WHERE id=%s AND seq>%s", (channel_id, seq))
+            with self._database.transaction(is_snapshot=True) as connection:
+                yield connection
         except DatabaseError as error:
-            raise UnreadableError(f"channel {channel_id}, sequence {seq}", str(error)) from error
-        return cast("int | None", found) or 0
+            raise UnreadableError(where, str(error)) from error
+
+
+def _next_seq(connection: Connection, channel_id: int, seq: int) -> int:
+    ((found,),) = connection.rows("SELECT MIN(seq) FROM Messages WHERE id=%s AND seq>%s", (channel_id, seq))
+    return cast("int | None", found) or 0
 
 
 def _sizes(connection: Connection, channel_id: int, seq: int) -> list[int]:

@@ -27,7 +27,7 @@ from server.config.channel_limits import EffectiveLimits
 from store.constants import SEND_AHEAD_MAX
 from store.entries.message import redelivered, timestamp_ns
 from store.entries.operations import GroupProgress, Progress
-from store.errors import CorruptionError
+from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Group, Subscription
 
 logger = logging.getLogger(__name__)
@@ -372,6 +372,9 @@ class Dispatcher(ABC):
             count = min(capacity, ahead, last_seq - next_seq + 1, STEP_MAX_MESSAGES)
             try:
                 first, messages = context.read(channel, next_seq, count, STEP_MAX_BYTES)
+            except NotLoadedError as missing:
+                scheduler.wake_after(missing.load, self)
+                break
             except CorruptionError as error:
                 self._read_failed(next_seq, error)
                 break
@@ -432,7 +435,7 @@ class Dispatcher(ABC):
         self.send_again([(seq, 0, now_ns) for seq in seqs], now_ns, subscriber)
 
     def read_pending(self, pending: list[int]) -> tuple[int, list[int], list[bytes]]:
-        """Read as many of the `pending` sequences from the store as STEP_MAX_BYTES allows.
+        """Read as many of the `pending` sequences from the store as STEP_MAX_BYTES allows, possibly none.
 
         Return the number of sequences processed, the sequences found, and their messages. Messages that a limit removed
         or that are too large (B97) are dropped. Unreadable messages wait for their next deadline (B273).
@@ -446,6 +449,10 @@ class Dispatcher(ABC):
         while done < total and budget > 0:
             try:
                 first, messages = self.context.read(self.channel, pending[done], _span(pending, done), budget)
+            except NotLoadedError as missing:
+                self.context.scheduler.wake_after(missing.load, self)
+                self._step_budget = 0
+                break
             except CorruptionError as error:
                 if is_readable:
                     self._log_unreadable(pending[done], error)
@@ -530,6 +537,10 @@ class Dispatcher(ABC):
                 first, messages = self.context.store.read_messages(
                     self.channel, pending[index], _span(pending, index), STEP_MAX_BYTES
                 )
+            except NotLoadedError as missing:
+                self.context.scheduler.wake_after(missing.load, self)
+                yield []
+                continue
             except CorruptionError as error:
                 if is_readable:
                     self._log_unreadable(pending[index], error)

@@ -168,7 +168,7 @@ class PlainDispatcher(Dispatcher):
             self.note_redelivered(frames)
         if done < len(pending):
             self.postpone(pending[done:], due_ns)
-        if not (self.limits.redelivery_backoff_ns or self.triage):
+        if done and not (self.limits.redelivery_backoff_ns or self.triage):
             self.schedule.add(self.next_periodic_deadline(due_ns, ack_wait_ns, now_ns), pending[0], pending[done - 1])
             return
         for wait_ns, same_wait in groupby(pending[:done], lambda seq: self.own_wait_ns(seq, ack_wait_ns)):

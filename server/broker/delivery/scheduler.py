@@ -11,8 +11,10 @@ from dataclasses import dataclass, field
 from typing import Final, Generic, Protocol, TypeVar
 
 from server.broker.delivery.alarms import Alarms
+from server.broker.loading import after_load
 from server.broker.shell import Shell
 from server.runtime.time_slices import run_jobs, run_slice
+from store.errors import Load
 
 BACKLOG_MIN_NS: Final = 1_000_000
 """The minimum time per event loop iteration that is given to the backlog queue (dispatchers that are catching up or
@@ -63,6 +65,8 @@ class Scheduler(Generic[S]):
 
     It holds every dispatcher with work that is not in `_acked`, and is served round robin.
     """
+    _loading: dict[int, S] = field(default_factory=dict)
+    """The dispatchers that wait for an SQL store to read messages. They join the backlog queue afterwards."""
     _is_scheduled: bool = False
     _backlog_paused_ns: int = 0
     """The monotonic time at which the scheduler last did catch-up or redelivery work, in nanoseconds.
@@ -87,7 +91,7 @@ class Scheduler(Generic[S]):
 
         It joins the backlog queue, which is served round robin.
         """
-        if not self.is_stopped:
+        if not self.is_stopped and dispatcher.key not in self._loading:
             self._backlog[dispatcher.key] = dispatcher
             self._acked.pop(dispatcher.key, None)
             self._run_soon()
@@ -97,9 +101,22 @@ class Scheduler(Generic[S]):
 
         It goes into the priority queue, unless it already waits in the queue for catching up and redelivery.
         """
-        if not self.is_stopped and dispatcher.key not in self._backlog:
+        if not self.is_stopped and dispatcher.key not in self._backlog and dispatcher.key not in self._loading:
             self._acked[dispatcher.key] = dispatcher
             self._run_soon()
+
+    def wake_after(self, load: Load, dispatcher: S) -> None:
+        """Keep the dispatcher out of the queues until `load`, which it needs to continue, is done."""
+
+        def wake() -> None:
+            if self._loading.get(dispatcher.key) is dispatcher:
+                self.wake(self._loading.pop(dispatcher.key))
+
+        if dispatcher.key not in self._loading:
+            self._loading[dispatcher.key] = dispatcher
+            self._acked.pop(dispatcher.key, None)
+            self._backlog.pop(dispatcher.key, None)
+            after_load(self.shell, load, wake)
 
     def note_change(self, dispatcher: S) -> None:
         """Note that the dispatcher has new deliveries or acks, which must be recorded in the Raft log."""
@@ -107,12 +124,12 @@ class Scheduler(Generic[S]):
 
     def forget(self, dispatcher: S) -> None:
         """Remove a dispatcher from all queues, because its subscription or queue group no longer receives messages."""
-        for waiting in (self.changed, self._acked, self._backlog):
+        for waiting in (self.changed, self._acked, self._backlog, self._loading):
             waiting.pop(dispatcher.key, None)
 
     def is_waiting(self, dispatcher: S) -> bool:
         """Return whether the dispatcher, which sends one subscription's or queue group's messages, is queued to run."""
-        return dispatcher.key in self._backlog or dispatcher.key in self._acked
+        return dispatcher.key in self._backlog or dispatcher.key in self._acked or dispatcher.key in self._loading
 
     # ---- running it
 

@@ -12,6 +12,7 @@ from server.broker.delivery.engine import Engine
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.loading import after_load
 from server.broker.requests import subscription_log
 from server.broker.requests.abandoned import AbandonedInboxes
 from server.broker.requests.channels import Channels
@@ -20,6 +21,7 @@ from server.broker.requests.refusal_log import RefusedRequests
 from server.broker.requests.start_position import last_sent_for
 from server.broker.requests.unapplied import AnySubscription, Unapplied
 from server.broker.retention.sweeper import Sweeper
+from server.broker.shell import Cancellable
 from server.errors import RequestError
 from server.nats.message import Message
 from server.nats.outbox import Outbox
@@ -28,7 +30,7 @@ from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, 
 from server.protocol.tokens import new_token
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseSubscription, Subscribe, Unsubscribe
-from store.errors import CorruptionError
+from store.errors import CorruptionError, Load, NotLoadedError
 from store.machine.state import Client, DurableKey, Refusal, Result, State
 from store.store import Store
 
@@ -66,15 +68,39 @@ class Subscriptions:
     """The prefix of the subjects to which subscribers send acks, `_INBOX.<token>` (B17). The token is a part of the
     replicated state, so the prefix is the same under every leader."""
     _abandoned: AbandonedInboxes = field(default_factory=AbandonedInboxes)
+    _searching: dict[tuple[str, str], Cancellable] = field(default_factory=dict)
+    """The timeouts of the requests whose start position an SQL store is searching for, by client ID and inbox."""
 
     # ---- subscribe
 
-    def subscribe(self, message: Message) -> None:
-        """Handle a client's subscribe request: register the subscription, or reply with an error (B82, B83)."""
+    def subscribe(self, message: Message, received_ns: int = 0) -> None:
+        """Handle a client's subscribe request: register the subscription, or reply with an error (B82, B83).
+
+        `received_ns` is the wall clock time at which the request arrived, if it had to wait for the store.
+        """
+        received_ns = received_ns or self.wall_ns()
         try:
-            self._subscribe(message)
+            self._subscribe(message, received_ns)
+        except NotLoadedError as missing:
+            self._repeat_after(missing.load, message, received_ns)
         except RequestError as error:
             self._refuse(message, error.wire_text)
+
+    def _repeat_after(self, load: Load, message: Message, received_ns: int) -> None:
+        """Handle a subscribe request again when `load` is done, or refuse it after WAIT_MAX_S (B81)."""
+        shell, request = self.batches.shell, SubscriptionRequest.FromString(message.payload)
+        key = (request.clientID, request.inbox)
+
+        def end(*, is_loaded: bool) -> None:
+            if self._searching.get(key) is timeout:
+                self._searching.pop(key).cancel()
+                if is_loaded:
+                    self.subscribe(message, received_ns)
+                else:
+                    self._refuse(message, responses.WAITED_TOO_LONG)
+
+        timeout = self._searching[key] = shell.call_later(WAIT_MAX_S, lambda: end(is_loaded=False))
+        after_load(shell, load, lambda: end(is_loaded=True))
 
     def _refuse(self, message: Message, text: str) -> None:
         self.refused.subscribe(message, text)
@@ -84,7 +110,7 @@ class Subscriptions:
         self.refused.early_subscribe(request)
         self._answer(message.reply, responses.INVALID_SUBSCRIPTION_REQUEST)
 
-    def _subscribe(self, message: Message) -> None:
+    def _subscribe(self, message: Message, received_ns: int) -> None:
         request = _validated(message.payload, self.store.state)
         if not self._handles(message, request):
             return
@@ -105,7 +131,7 @@ class Subscriptions:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
         channel = self.channels.find_or_create(request.subject)
         if not self._is_late_copy(request, client, channel):
-            self._admit(request, message, channel)
+            self._admit(request, message, channel, received_ns)
 
     def _is_late_copy(self, request: SubscriptionRequest, client: Client, channel: LiveChannel) -> bool:
         """Return whether another copy of the request has created a subscription during a channel move (O770)."""
@@ -118,7 +144,7 @@ class Subscriptions:
             )
         )
 
-    def _admit(self, request: SubscriptionRequest, message: Message, channel: LiveChannel) -> None:
+    def _admit(self, request: SubscriptionRequest, message: Message, channel: LiveChannel, received_ns: int) -> None:
         """Create or resume a subscription, if its durable name and the channel's limit allow it."""
         durable = None
         is_resumed = False
@@ -133,7 +159,9 @@ class Subscriptions:
             max_subs = self.channels.limits_of(channel.name).max_subs
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
-        self._register(request, message, channel, durable)
+        is_joining = self.unapplied.will_exist((channel.channel_id, request.durableName, request.qGroup))
+        last_sent = 0 if is_joining or durable is not None else self.resolve_start(request, channel, received_ns)
+        self._register(request, message, channel, durable, last_sent)
 
     def _handles(self, message: Message, request: SubscriptionRequest) -> bool:
         """Return whether this server handles a subscribe request. Raises RequestError if its client has given it up."""
@@ -175,14 +203,14 @@ class Subscriptions:
         return durable
 
     def _register(
-        self, request: SubscriptionRequest, message: Message, channel: LiveChannel, durable: AnySubscription | None
+        self,
+        request: SubscriptionRequest,
+        message: Message,
+        channel: LiveChannel,
+        durable: AnySubscription | None,
+        last_sent: int,
     ) -> None:
-        if durable is None:
-            subscription_id = self.unapplied.new_subscription_id()
-            is_joining = self.unapplied.will_exist((channel.channel_id, request.durableName, request.qGroup))
-            last_sent = 0 if is_joining else self.resolve_start(request, channel)
-        else:
-            subscription_id, last_sent = durable.subscription_id, 0
+        subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
         operation = Subscribe(
             subscription_id=subscription_id,
             channel_id=channel.channel_id,
@@ -216,10 +244,11 @@ class Subscriptions:
 
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
 
-    def resolve_start(self, request: SubscriptionRequest, channel: LiveChannel) -> int:
+    def resolve_start(self, request: SubscriptionRequest, channel: LiveChannel, now_ns: int = 0) -> int:
         """Return the sequence before a new subscription's first message (B220).
 
-        Messages that are accepted but not yet applied count as part of the channel (B126).
+        Messages that are accepted but not yet applied count as part of the channel (B126). A time delta counts from
+        `now_ns`, by default the current time, and can raise NotLoadedError.
         """
         record = self.store.state.channels_by_id.get(channel.channel_id)
 
@@ -242,7 +271,7 @@ class Subscriptions:
                 request,
                 first_seq=1 if record is None else record.first_seq,
                 last_seq=channel.seq,
-                now_ns=self.wall_ns(),
+                now_ns=now_ns or self.wall_ns(),
                 first_at_or_after=first_at_or_after,
             )
         except CorruptionError as error:
@@ -289,6 +318,8 @@ class Subscriptions:
             request = UnsubscribeRequest.FromString(message.payload)
         except DecodeError:
             raise RequestError(responses.INVALID_UNSUBSCRIBE, field="payload", value=message.payload[:64]) from None
+        if (timeout := self._searching.pop((request.clientID, request.inbox), None)) is not None:
+            timeout.cancel()  # the client has given up its subscribe request
         channel_request = ChannelRequest(kind, message.reply, message.payload)
         if self.partition is not None:
             is_local = self.partition.handles_locally(request.subject, channel_request)

@@ -9,6 +9,7 @@ from typing import Final
 
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.loading import after_load
 from server.broker.retention import removal_steps
 from server.broker.retention.dead_letter_search import DeadLetterSearch, Finding
 from server.broker.retention.deadlines import DueChannels
@@ -17,7 +18,7 @@ from server.broker.shell import Cancellable, Shell
 from server.config.channel_limits import EffectiveLimits
 from server.runtime.time_slices import run_slice
 from store.entries.operations import Expire
-from store.errors import CorruptionError
+from store.errors import CorruptionError, Load, NotLoadedError
 from store.machine.state import Channel, Result
 from store.store import Store
 
@@ -29,6 +30,10 @@ number of Raft log entries. A slightly late removal is allowed (B328)."""
 
 RETRY_NS: Final = 10_000_000_000
 """Delay before a channel is checked again after a message could not be read, in nanoseconds."""
+
+RECOVERY_POLL_S: Final = 0.01
+RECOVERY_WAIT_NS: Final = 5_000_000_000
+"""Maximum time for which a new leader delays serving until it has found the expired messages, in nanoseconds."""
 
 
 @dataclass(slots=True)
@@ -52,6 +57,8 @@ class Sweeper:
     """Returns whether the channel has a subscription that is online or being created."""
     _ages: DueChannels = field(default_factory=DueChannels)
     _expiring: set[int] = field(default_factory=set)
+    _loading: set[int] = field(default_factory=set)
+    """The IDs of the channels whose expiry waits for an SQL store to read messages."""
     _inactive: DueChannels = field(default_factory=DueChannels)
     _active_ns: dict[int, int] = field(default_factory=dict)
     _search: DeadLetterSearch = field(init=False)
@@ -71,6 +78,17 @@ class Sweeper:
             self.note_messages(channel.channel_id)
             yield
         yield from self._sweep_ages()
+
+    async def wait_for_reads(self) -> None:
+        """After `recover`, wait up to RECOVERY_WAIT_NS for an SQL store to find the messages that have expired."""
+
+        def pause(done: Callable[[None], None]) -> None:
+            self.shell.call_later(RECOVERY_POLL_S, partial(done, None))
+
+        end_ns = self.shell.monotonic_ns() + RECOVERY_WAIT_NS
+        while self._loading and self.shell.monotonic_ns() < end_ns:
+            await self.shell.wait(pause)
+            await self.shell.run_in_slices(self._sweep_ages())
 
     # ---- notifications from other components
 
@@ -152,9 +170,11 @@ class Sweeper:
         if channel is None or self.shell.is_stopping or channel_id in self._ages or channel_id in self._expiring:
             return
         age_ns = self.limits_of(channel.name).max_age_ns
-        if age_ns and channel.first_seq <= channel.last_seq:
+        if age_ns and channel.first_seq <= channel.last_seq and channel_id not in self._loading:
             try:
                 oldest_ns = self.store.timestamp_of(channel, channel.first_seq)
+            except NotLoadedError as missing:
+                self._repeat_after(missing.load, channel_id, partial(self._schedule_age, channel_id))
             except CorruptionError as error:
                 self._unreadable(channel, error)
             else:
@@ -166,7 +186,7 @@ class Sweeper:
         now_ns = self.shell.wall_ns()
         for channel_id in self._ages.take_due(now_ns):
             channel = self.store.state.channels_by_id.get(channel_id)
-            if channel is not None:
+            if channel is not None and channel_id not in self._loading:
                 self._expire(channel, now_ns)
             yield
 
@@ -177,6 +197,9 @@ class Sweeper:
         oldest_kept_ns = now_ns - age_ns + 1
         try:
             first_seq = self.store.first_message_at_or_after(channel, oldest_kept_ns)
+        except NotLoadedError as missing:
+            self._repeat_after(missing.load, channel.channel_id, partial(self._expire, channel, now_ns))
+            return
         except CorruptionError as error:
             self._unreadable(channel, error)
             return
@@ -184,6 +207,15 @@ class Sweeper:
             self.remove(channel, removal_steps.first_seq_steps(channel, first_seq), lambda _result: None)
         else:
             self._schedule_age(channel.channel_id)
+
+    def _repeat_after(self, load: Load, channel_id: int, step: Callable[[], None]) -> None:
+        def repeat() -> None:
+            self._loading.remove(channel_id)
+            if channel_id in self.store.state.channels_by_id and not self.shell.is_stopping:
+                step()
+
+        self._loading.add(channel_id)
+        after_load(self.shell, load, repeat)
 
     def remove(self, channel: Channel, ends: Iterator[int], done: Callable[[Result], None]) -> None:
         """Remove the channel's oldest messages in steps, so that no Raft log entry stalls the event loop.
@@ -232,6 +264,9 @@ class Sweeper:
             return
         try:
             finding = self._search.step(channel)
+        except NotLoadedError:
+            self._inactive.schedule(channel.channel_id, now_ns + 1)  # in the next sweep
+            return
         except CorruptionError as error:
             logger.error(  # noqa: TRY400  the error identifies the corrupt data, so no traceback is needed
                 'Inactive channel "%s" is not deleted: it cannot be searched for dead letters (%s)', channel.name, error

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from server.broker.loading import after_load
 from server.broker.retention.removal_steps import first_seq_steps
 from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
@@ -25,7 +26,7 @@ from server.protocol.data_requests import (
     ReadChannels,
 )
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
-from store.errors import CorruptionError
+from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Refusal
 
 REPLY_MAX_CHANNELS: Final = 500
@@ -51,10 +52,11 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
     wanted = _candidates(port, name, after=request.after)
     first_kept = _first_kept(port, request)
 
-    def steps() -> Iterator[None]:
+    found: list[ChannelInfo] = []
+
+    def steps(start: int) -> Iterator[None]:
         pattern = Sublist((name,))
-        found: list[ChannelInfo] = []
-        for channel in wanted:
+        for number, channel in enumerate(wanted[start:], start):
             yield
             is_match = channel.name == name or pattern.entry_of(channel.name) is not None
             if not is_match or channel.channel_id not in port.store.state.channels_by_id:
@@ -64,6 +66,9 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
                 return
             try:
                 found.append(_describe(port, channel, first_kept(channel)))
+            except NotLoadedError as missing:
+                after_load(port.shell, missing.load, partial(port.shell.schedule_in_slices, steps(number)))
+                return
             except CorruptionError as error:
                 done(Refusal(f"channel {format_value(channel.name)} cannot be searched: {error}"))
                 return
@@ -72,7 +77,7 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
                 return
         done(ChannelPage(channels=found, is_cut=False))
 
-    port.shell.schedule_in_slices(steps())
+    port.shell.schedule_in_slices(steps(0))
 
 
 def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:

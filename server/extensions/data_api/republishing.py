@@ -13,6 +13,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from server.broker.loading import after_load
 from server.errors import RequestError
 from server.extensions.data_api.messages import sequence
 from server.extensions.port import BrokerPort, Handlers, Respond
@@ -29,7 +30,7 @@ from server.protocol.data_requests import (
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
-from store.errors import CorruptionError, UnreadableError
+from store.errors import CorruptionError, Load, NotLoadedError, UnreadableError
 from store.machine.state import Channel, Refusal, Result
 
 REQUEST_BUDGET_NS: Final = 1_000_000_000
@@ -173,7 +174,11 @@ class Republisher:
         is_budget_spent = self.port.shell.monotonic_ns() >= self._deadline_ns or len(self._damage) >= DAMAGE_MAX
         is_over = self._reason or is_budget_spent or begin > self.last_seq or not self.port.serves(self.source.name)
         self._must_wait = not is_over and self.port.is_frozen(self.source.name)
-        count = 0 if is_over or self._must_wait else self._add_chunk()
+        try:
+            count = 0 if is_over or self._must_wait else self._add_chunk()
+        except NotLoadedError as missing:
+            self._advance_after(missing.load)
+            return
         next_position = self._position
         if next_position == begin and self._must_wait:
             shell.call_later(POLL_INTERVAL_S, self.advance)
@@ -199,6 +204,18 @@ class Republisher:
         self.port.admin.remove_before(self.source, next_position if self.is_replay else 0, applied)
         if self._chunks_in_flight < CHUNKS_IN_FLIGHT_MAX:
             shell.call_soon(self.advance)
+
+    def _advance_after(self, load: Load) -> None:
+        """Continue when `load` is done, or at the next poll, so that a slow database does not delay the reply."""
+        calls = [self.advance]
+
+        def advance_once() -> None:
+            timer.cancel()
+            if calls:
+                calls.pop()()
+
+        timer = self.port.shell.call_later(POLL_INTERVAL_S, advance_once)
+        after_load(self.port.shell, load, advance_once)
 
     def _stop_reason(self) -> str:
         if self.port.shell.is_stopping:

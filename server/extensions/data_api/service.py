@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, TypeGuard
 
+from server.broker.loading import after_load
 from server.clock import local_to_unix_times
 from server.config.channel_limits import is_literal
 from server.config.units import quote
@@ -13,6 +14,7 @@ from server.errors import RequestError
 from server.extensions.data_api import channels, clients, durables, groups, messages, republishing
 from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.message import Message
+from server.protocol import responses
 from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
 from server.protocol.data_requests import (
     BeginComparison,
@@ -33,6 +35,7 @@ from server.protocol.owner_requests import AssignChannel, CopyRequest, DiscardSt
 from server.protocol.tokens import new_token
 from server.runtime.logs.output import RateLimit
 from server.runtime.loop_load import IDLE, LoadMeter
+from store.errors import Load, NotLoadedError
 from store.machine.state import Refusal
 
 logger = logging.getLogger(__name__)
@@ -48,6 +51,9 @@ MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
 
 `stan-admin` polls a move several times a second.
 """
+
+LOAD_WAIT_MAX_NS: Final = 5_000_000_000
+"""Maximum time for which a request may have waited for an SQL database and still be carried out, in nanoseconds."""
 
 _NO_JETSTREAM: Final = "no JetStream mirror or source is configured: see `jetstream` in the configuration"
 
@@ -99,7 +105,7 @@ class DataApi(Extension):
     def listen(self) -> None:
         self._port.listen(subject(self._port.options.cluster_id, ">"), self._handle)
 
-    def _handle(self, message: Message) -> None:
+    def _handle(self, message: Message, received_ns: int = 0) -> None:
         port = self._port
         verb = message.subject.decode(errors="replace").removeprefix(subject(port.options.cluster_id, ""))
         fields: dict[str, object] = {}
@@ -124,8 +130,21 @@ class DataApi(Extension):
             request = kind.parse(fields)
             if not port.options.partitioning or getattr(request, "server", None) in (None, self._name):
                 handler(request, done)
+        except NotLoadedError as missing:  # handlers read messages before they change anything
+            self._repeat_after(missing.load, message, received_ns or port.shell.monotonic_ns(), done)
         except RequestError as error:
             done(Refusal(error.wire_text))
+
+    def _repeat_after(self, load: Load, message: Message, received_ns: int, done: Respond[object]) -> None:
+        """Handle a request again when `load` is done, unless its sender may have given up by then."""
+
+        def repeat() -> None:
+            if self._port.shell.monotonic_ns() < received_ns + LOAD_WAIT_MAX_NS:
+                self._handle(message, received_ns)
+            else:
+                done(Refusal(responses.WAITED_TOO_LONG))
+
+        after_load(self._port.shell, load, repeat)
 
     def _log(self, verb: str, fields: dict[str, object], reply: Mapping[str, object], *, is_poll: bool) -> None:
         sender = str(fields.get("from", ""))[:SENDER_MAX_CHARS]

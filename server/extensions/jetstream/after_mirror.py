@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from server.broker.loading import read_loaded, until_loaded
 from server.errors import ServerError
 from server.extensions.jetstream import names, stream_search
 from server.extensions.jetstream.after_source import past_copies
@@ -102,8 +103,9 @@ class Reversal:
         if was_mirrored and self.stream in names.candidates(self.channel.name):
             return True
         oldest = await probe(self.jetstream, self.stream, 1)
-        return oldest is not None and is_mirrored_from(
-            self.port.store, self.channel, self.stream, oldest, has_copied=False
+        return oldest is not None and await read_loaded(
+            self.port.shell,
+            partial(is_mirrored_from, self.port.store, self.channel, self.stream, oldest, has_copied=False),
         )
 
     async def _mirrored_end(self, info: Info, binding: Binding) -> tuple[int, bool]:
@@ -113,7 +115,8 @@ class Reversal:
             self.jetstream, info, self.port.shell.wall_ns(), lambda seq: len(message(seq - binding.offset))
         )
         last = self.channel.last_seq
-        found = await resume(binding, stream, ChannelView(last, lambda seq: timestamp_ns(message(seq)), last))
+        channel = ChannelView(last, lambda seq: timestamp_ns(message(seq)), last)
+        found = await until_loaded(self.port.shell, partial(resume, binding, stream, channel))
         end = found.blocked_at or stream.last_seq + 1 - found.offset
         is_writable = not found.blocked_at and found.offset == binding.offset
         return max(end, binding.start, binding.origin - binding.offset), is_writable

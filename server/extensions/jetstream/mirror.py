@@ -14,8 +14,10 @@ import math
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
+from server.broker.loading import until_loaded, wait_for_load
 from server.config.channel_limits import EffectiveLimits
 from server.errors import ServerError
 from server.extensions.jetstream import streams
@@ -35,7 +37,7 @@ from server.nats.link import new_inbox
 from server.nats.reader import Received
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
-from store.errors import CorruptionError
+from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Refusal
 
 logger = logging.getLogger(__name__)
@@ -341,7 +343,7 @@ class Mirror:
         window, last = self._window, stream.last_seq
         written = max(self._written, window.written(last) - before.offset)
         channel = ChannelView(self._channel.last_seq, self._timestamp_of, written, self._sole_writer_ns)
-        binding = await resume(before, stream, channel)
+        binding = await until_loaded(self._port.shell, partial(resume, before, stream, channel))
         if before.is_new and 0 < last < (lost_to := self._shared.unverified_ends.get(stream.name, 0)):
             # The stream has lost the deleted channel's last messages. Keeping their sequences reports them.
             binding = binding if binding.blocked_at else replace(binding, offset=lost_to)
@@ -349,7 +351,8 @@ class Mirror:
         # The last sequence that holds one of the channel's messages at the earlier offset.
         end = (binding.blocked_at or binding.start) - 1 + before.offset if is_shifted or binding.blocked_at else last
         rejected_below = max(window.confirmed, default=0) if window.is_rejected else 0
-        for seq in await displaced(before, stream, channel, window.suspects(end), rejected_below):
+        find_displaced = partial(displaced, before, stream, channel, list(window.suspects(end)), rejected_below)
+        for seq in await until_loaded(self._port.shell, find_displaced):
             binding = binding.with_loss(seq, seq)
             logger.warning(
                 'Stream "%s" is missing message %d of channel "%s": another publisher took its sequence, %d',
@@ -466,7 +469,11 @@ class Mirror:
 
     async def _send(self, framer: Framer) -> None:
         """Send the next chunk of frames, unless the stream's size must be checked first."""
-        outgoing = await self._next_frames(framer)
+        try:
+            outgoing = await self._next_frames(framer)
+        except NotLoadedError as missing:
+            await wait_for_load(self._port.shell, missing.load)
+            return
         size = sum(map(len, outgoing))  # a frame is larger than the record that JetStream stores for it
         if size > self._room:
             self._incoming_bytes = size

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
+from server.broker.loading import read_loaded, until_loaded
 from server.broker.requests.channels import Feed
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel, stream_search
@@ -191,7 +192,9 @@ class Source:
         self._position = (
             self._read_record()
             or self._position
-            or await position_channel.read(self.port, self.jetstream, self.name, self.stream)
+            or await until_loaded(
+                self.port.shell, partial(position_channel.read, self.port, self.jetstream, self.name, self.stream)
+            )
         )
         self._check_owner(owner_of(info["config"]), must_warn=is_first_attempt)
         info = await self._end_mirror(info)
@@ -249,8 +252,11 @@ class Source:
             return replace(position, stream=stream)
         if position.stream != stream:
             return await self._locate(await self._change_stream(position, state), state)
-        last_old, first_new = await stream_search.find_boundary(
-            self.jetstream, stream, state, lambda one: position.has_taken(one) or self._is_mirrored(position, one)
+        last_old, first_new = await until_loaded(
+            self.port.shell,
+            lambda: stream_search.find_boundary(
+                self.jetstream, stream, state, lambda one: position.has_taken(one) or self._is_mirrored(position, one)
+            ),
         )
         found = relocated(position, state, last_old, first_new)
         if is_renumbered(position, state, first_new):
@@ -346,7 +352,8 @@ class Source:
         position, self._storing = self._position, len(messages)
         assert position is not None
         max_bytes = self.port.data_max_bytes(self.name, len(messages))
-        await self._commit(take(position, messages, max_bytes, partial(self._is_mirrored, position)))
+        taking = partial(take, position, messages, max_bytes, partial(self._is_mirrored, position))
+        await self._commit(await read_loaded(self.port.shell, taking))
         self._storing = 0
         self._note_progress()
 

@@ -9,9 +9,11 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 from operator import itemgetter
 from typing import Final
 
+from server.broker.loading import read_loaded, until_loaded
 from server.errors import RequestError
 from server.extensions.jetstream.api import JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.comparison import Copy, Range, StreamState, compare, complete, merged
@@ -93,8 +95,8 @@ class Verification:
             begin = max(first, stream.first)
             found, last = await self._read(channel, name, request.offset, begin, min(last, stream.last))
             stream = await self._state(name, request.offset)
+        is_limited = await read_loaded(self.port.shell, partial(self._is_limited, channel, stream))
         self._check_unchanged(request, mirror)
-        is_limited = self._is_limited(channel, stream)
         ranges = complete(found, first, last, channel_first=channel.first_seq, stream=stream, is_limited=is_limited)
         return [*ranges[:RANGES_MAX]]
 
@@ -133,10 +135,14 @@ class Verification:
         shell = self.port.shell
         end_ns = shell.monotonic_ns() + STEP_NS
         found: list[Range] = []
+
+        async def compare_rest(copies: list[Copy]) -> None:
+            await shell.run_in_slices(self._compare(channel, copies, found))
+
         async with aclosing(read_batches(self.jetstream, stream, first + offset)) as batches:
             async for messages in batches:
                 copies = [(seq - offset, headers, payload) for seq, _, _, headers, payload in messages]
-                await shell.run_in_slices(self._compare(channel, [one for one in copies if one[0] <= last], found))
+                await until_loaded(shell, partial(compare_rest, [one for one in copies if one[0] <= last]))
                 if copies[-1][0] >= last:
                     return found, last
                 found = merged(found)
@@ -145,13 +151,13 @@ class Verification:
         return found, found[-1].last if found else last
 
     def _compare(self, channel: Channel, copies: list[Copy], found: list[Range]) -> Iterator[None]:
-        """Compare `copies` with the channel and add the result to `found`, in steps, unless it is deleted."""
+        """Move `copies` to `found` in steps, as they are compared with the channel. Stop if it is deleted."""
         while copies and channel.channel_id in self.port.store.state.channels_by_id:
             seq = copies[0][0]
             first, stored = (channel.first_seq, []) if seq < channel.first_seq else self._stored(channel, seq)
             last = first - 1 if seq < first else first + len(stored) - 1
             count = min(bisect_right(copies, last, key=itemgetter(0)), READ_MAX)
-            part, copies = copies[:count], copies[count:]
+            part, copies[:count] = copies[:count], []
             is_damaged = channel.first_seq <= seq < first
             found += [Range("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
             yield
@@ -167,7 +173,8 @@ class Verification:
 
     def _is_limited(self, channel: Channel, stream: StreamState) -> bool:
         """Return whether the stream's limits explain why it starts later than the channel."""
-        if not channel.first_seq < stream.first <= channel.last_seq + 1:
+        is_deleted = channel.channel_id not in self.port.store.state.channels_by_id
+        if is_deleted or not channel.first_seq < stream.first <= channel.last_seq + 1:
             return False
         _, stored = self._stored(channel, stream.first - 1)
         return any(stream.limits_exclude(one, self.port.shell.wall_ns()) for one in stored[:1])

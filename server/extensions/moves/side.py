@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from server.broker.loading import until_loaded
 from server.broker.requests.partition import Diversion
 from server.broker.requests.transfer import ChannelTransfer
 from server.broker.shell import Cancellable
@@ -90,8 +91,7 @@ class Side:
                 continue
             event, message, then = self._events.popleft()
             try:
-                if (action := TABLE.get((self.stage, event))) is not None:
-                    await getattr(self, action)(message)
+                await until_loaded(self.port.shell, partial(self._act, event, message))
             except RequestError as error:
                 if self.trouble != error.wire_text:
                     self.trouble = error.wire_text
@@ -102,6 +102,11 @@ class Side:
         if self._timer is not None:
             self._timer.cancel()
         on_over()
+
+    async def _act(self, event: Event, message: pb.Envelope) -> None:
+        """Carry out the action for `event`. An action reads messages before it changes anything."""
+        if (action := TABLE.get((self.stage, event))) is not None:
+            await getattr(self, action)(message)
 
     def set_timer(self, delay_s: float) -> None:
         def fire() -> None:

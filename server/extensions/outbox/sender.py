@@ -6,13 +6,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from server.broker.loading import wait_for_load
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Mark, Receipt
 from server.extensions.outbox.wire import MARK_KEY, VERSION, subject_prefix
 from server.extensions.port import BrokerPort
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import Expire, SetExtensionState
-from store.errors import CorruptionError
+from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Refusal
 
 logger = logging.getLogger(__name__)
@@ -98,6 +99,8 @@ class Sender:
                 return
             try:
                 await self._step()
+            except NotLoadedError as missing:
+                await wait_for_load(port.shell, missing.load)
             except (CorruptionError, RequestError) as error:
                 self._fail(str(error))
                 await asyncio.sleep(TIMEOUTS_S[0])

@@ -95,6 +95,7 @@ class Leadership:
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
         await self.shell.run_in_slices(components.sweeper.recover())
+        await components.sweeper.wait_for_reads()
         await components.proposer.drain()  # messages that expired during downtime must not be delivered (B328)
         self.listener.listen(components.requests.subject, components.requests.handle)
         if not (ports.is_clustered or options.partitioning or options.ft_group):

@@ -1,5 +1,8 @@
 """Covers server/storage/database.py: which databases of the original server are used as they are."""
 
+import threading
+import traceback
+
 import pytest
 from pydantic import SecretStr
 
@@ -9,6 +12,8 @@ from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.database import connect, open_clustered, open_standalone
 from server.storage.location import NOT_CLUSTERED_TEXT
+from store.errors import DatabaseLostError
+from store.sql.database import Connection
 from store.store import Callbacks
 from tests.support.databases import DRIVERS, created
 from tests.support.original_tables import OriginalTables, original_at_work
@@ -60,3 +65,29 @@ def test_database_of_one_server_begins_no_cluster(options):
         open_clustered(options, print)
     assert str(refusal.value) == NOT_CLUSTERED_TEXT
     open_standalone(options, Callbacks(print, print, print), None, None).store.close()
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_start_survives_the_loss_of_any_transaction(options, monkeypatch, is_committed):
+    """O565: each of the start's transactions fails the first time, before or after the database commits it."""
+    commit, seen = Connection.commit, set()
+
+    def failing(connection):
+        place = tuple((one.name, one.lineno) for one in traceback.extract_stack() if "/store/sql/" in one.filename)
+        is_failing = threading.current_thread() is threading.main_thread() and place not in seen
+        if is_committed or not is_failing:
+            commit(connection)
+        if is_failing:
+            seen.add(place)
+            connection._session.close()
+            raise DatabaseLostError("COMMIT", "terminating connection")
+
+    monkeypatch.setattr("store.sql.outage.START_ATTEMPTS", 10)  # one step has several transactions
+    monkeypatch.setattr(Connection, "commit", failing)
+    data = open_standalone(options, Callbacks(print, print, print), None, None)
+    monkeypatch.undo()
+    data.store.close()
+    assert len(seen) > 8
+    again = open_standalone(options, Callbacks(print, print, print), None, None)
+    again.store.close()
+    assert (data.is_new, again.identity) == (True, data.identity)

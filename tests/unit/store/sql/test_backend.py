@@ -122,9 +122,7 @@ def test_hanging_database_is_waited_for_once(monkeypatch):
             with server.paused(), monkeypatch.context() as patch:
                 short = property(lambda _: 0.1, lambda *_: None)  # for open connections too, and only in this phase
                 patch.setattr("store.sql.postgres._Connection.read_timeout_s", short)
-                patch.setattr(
-                    "store.sql.reader.TableReader.block_at", lambda *_: pytest.fail("the database was queried")
-                )
+                patch.setattr("store.sql.reader._sizes", lambda *_: pytest.fail("the database was queried"))
                 wait_until(lambda: store.write_error != "")  # though nobody writes
                 with pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "):
                     store.read_messages(store.state.channels["foo"], 1, 1, 1000)

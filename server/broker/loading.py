@@ -1,0 +1,42 @@
+"""Lets tasks and callbacks wait for messages that an SQL store reads in the background (see `NotLoadedError`)."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeVar
+
+from server.broker.shell import Shell
+from store.errors import Load, NotLoadedError
+
+T = TypeVar("T")
+
+
+def after_load(shell: Shell, load: Load, callback: Callable[[], object]) -> None:
+    """Call `callback` when `load` is done, unless the leadership has ended by then."""
+    load.when_done(partial(shell.call_soon, callback))
+
+
+async def wait_for_load(shell: Shell, load: Load) -> None:
+    def begin(done: Callable[[None], None]) -> None:
+        load.when_done(partial(done, None))
+
+    await shell.wait(begin)
+
+
+async def until_loaded(shell: Shell, work: Callable[[], Awaitable[T]]) -> T:
+    """Repeat `work` until all the messages that it reads are in memory. It must be safe to repeat after any read."""
+    loads: list[Load] = []  # they keep their blocks in memory, so every attempt gets further
+    while True:
+        try:
+            return await work()
+        except NotLoadedError as missing:
+            loads.append(missing.load)
+        await wait_for_load(shell, loads[-1])
+
+
+async def read_loaded(shell: Shell, read: Callable[[], T]) -> T:
+    """Do what `until_loaded` does, for a function that is not a coroutine."""
+
+    async def work() -> T:
+        return read()
+
+    return await until_loaded(shell, work)

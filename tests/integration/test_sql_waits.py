@@ -1,0 +1,83 @@
+"""An SQL server while a table is locked, and while it is paused during start-up."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+import psycopg
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import subject
+from tests.integration.test_sql_store import sql_options
+from tests.support.databases import created, shared_server
+from tests.support.lock_conflicts import wait_until
+from tests.support.pages import page
+from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
+
+HOUR_NS = 3600 * 10**9
+
+
+@contextmanager
+def locked_table(source: str, table: str) -> Iterator[None]:
+    with psycopg.connect(source) as connection:
+        connection.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
+        yield
+
+
+def sessions(source: str, condition: str) -> list[int]:
+    with psycopg.connect(source) as connection:
+        query = f"SELECT pid FROM pg_stat_activity WHERE datname=current_database() AND {condition}"
+        return [pid for (pid,) in connection.execute(query)]
+
+
+@pytest.mark.asyncio
+async def test_locked_table_delays_only_those_who_read_it(names: str) -> None:
+    """O565: pings, monitoring, requests and recent messages are served while old messages cannot be read."""
+    source = created("postgres")
+    old = [b"%d" % number + bytes(100_000) for number in range(8)]  # several blocks
+    options = (*sql_options("postgres", source), "--allow_data_requests")
+    with ServerProcess(store="SQL", monitoring=True, options=options) as server:
+        async with await RawClient.connect(server.url, names) as client:
+            for data in old:
+                await client.publish("old", data)
+        server.restart()
+        async with await RawClient.connect(server.url, names) as client:
+            await client.publish("recent", b"in memory")
+            with locked_table(source, "Messages"):
+                behind = await client.subscribe("old", start=pb.First)
+                wait_until(lambda: sessions(source, "wait_event_type='Lock' AND query LIKE 'SELECT seq, size%'"))
+                request = json.dumps({"channel": "old", "since": 1, "count": 1}).encode()
+                read = asyncio.create_task(client.nats.request(subject(server.cluster_id, "read.messages"), request))
+                assert not (await client.ping()).error
+                assert (await asyncio.to_thread(page, f"{server.monitoring_url}/streaming/storez"))["total_msgs"] == 9
+                current = await client.subscribe("recent", start=pb.TimeDeltaStart, start_time_delta_ns=HOUR_NS)
+                assert (await current.next()).data == b"in memory"
+                assert not behind.received
+                assert not read.done()
+            assert [one.data for one in await behind.take(len(old))] == old
+            assert json.loads((await read).data)["result"]["next"] == 2
+        server.restart()
+        async with await RawClient.connect(server.url, names) as client:
+            by_time = await client.subscribe("old", start=pb.TimeDeltaStart, start_time_delta_ns=HOUR_NS)
+            assert [one.data for one in await by_time.take(len(old))] == old
+        assert "[ERR]" not in server.log
+
+
+def test_server_that_is_paused_during_start_up_starts() -> None:
+    """O565: the database ends the transaction that the paused server has left idle, and the server repeats it."""
+    source = created("postgres")
+    server = ServerProcess(store="SQL", options=sql_options("postgres", source + shared_server("postgres").impatience))
+    with ExitStack() as lock:
+        lock.enter_context(locked_table(source, "Clients"))
+        with server.spawned():
+            wait_until(lambda: sessions(source, "wait_event_type='Lock'"))
+            (session,) = sessions(source, "wait_event_type='Lock'")
+            server.pause()
+            lock.close()
+            wait_until(lambda: not sessions(source, f"pid={session}"))
+            server.resume()
+            server.wait_ready()
+            assert server.is_running

@@ -1,0 +1,141 @@
+"""O565: work that needs old messages waits for the store's background read, and nothing else does."""
+
+import pytest
+
+from server.config.model import StoreLimits
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from store.errors import NotLoadedError
+from tests.support.leader_harness import leading
+
+SECOND_NS = 10**9
+
+
+class SlowReads:
+    """Makes the reads of the channel "foo" raise NotLoadedError until `finish`."""
+
+    def __init__(self, leader):
+        self.leader, self.waiters, self.attempts = leader, [], 0
+        for name in ("read_messages", "timestamp_of", "first_message_at_or_after"):
+            setattr(leader.store, name, self._slow(getattr(leader.store, name)))
+
+    def _slow(self, read):
+        def slow(channel, *arguments):
+            if channel.name == "foo" and self.waiters is not None:
+                self.attempts += 1
+                raise NotLoadedError(self)
+            return read(channel, *arguments)
+
+        return slow
+
+    def when_done(self, callback):
+        self.waiters.append(callback)
+
+    def finish(self):
+        waiters, self.waiters = self.waiters, None
+        for callback in waiters:
+            callback()
+        self.leader.loop.move(0.001)
+
+
+@pytest.mark.parametrize("group", ["", "workers"])
+@pytest.mark.parametrize("work", ["new", "redelivery", "recovery"])
+def test_only_the_reading_subscription_waits(work, group):
+    with leading() as leader:
+        me = leader.client()
+        me.publish("foo", 3)
+        reads = SlowReads(leader) if work == "new" else None
+        me.subscribe("foo", "in", ack_wait_s=10, group=group)
+        reads = reads or SlowReads(leader)
+        leader.loop.move(1)
+        leader.take("in")
+        if work == "recovery":
+            leader.lose()
+            leader.regain()
+        leader.loop.move(11)
+        me.subscribe("bar", "other")
+        me.publish("bar")
+        assert (leader.seqs("other"), leader.seqs("in"), reads.attempts) == ([1], [], 1)
+        reads.finish()
+        assert leader.seqs("in") == ([1, 2, 3] if work == "new" else ["1r1", "2r1", "3r1"])
+        assert leader.unreadable == []
+
+
+def test_closed_subscription_is_not_woken():
+    with leading() as leader:
+        me = leader.client()
+        me.publish("foo")
+        reads = SlowReads(leader)
+        me.end("unsub", "foo", me.subscribe("foo", "in").ack_inbox)
+        reads.finish()
+        assert leader.seqs("in") == []
+
+
+@pytest.mark.parametrize("outcome", ["loaded", "timed out", "given up"])
+def test_start_time_counts_from_the_arrival_of_the_request(outcome):
+    """B81, B221: a request that waits for the search is refused after 2 s, and its client can withdraw it."""
+    with leading() as leader:
+        me = leader.client()
+        for _ in range(3):
+            me.publish("foo")
+            leader.loop.move(1)
+        reads = SlowReads(leader)
+        leader.take()
+        leader.feed(
+            me.subscribe_bytes("foo", "in", start=pb.TimeDeltaStart, fields={"startTimeDelta": 5 * SECOND_NS // 2})
+        )
+        leader.loop.move(3 if outcome == "timed out" else 1)
+        if outcome == "given up":
+            me.end("subclose", "foo", "in")
+        reads.finish()
+        assert leader.seqs("in") == ([2, 3] if outcome == "loaded" else [])
+        assert any(responses.WAITED_TOO_LONG.encode() in one.payload for one in leader.take()) == (
+            outcome == "timed out"
+        )
+
+
+@pytest.mark.parametrize("is_scheduled", [False, True])
+def test_expiry_continues_after_the_read(is_scheduled):
+    with leading(limits=StoreLimits(max_age_ns=SECOND_NS)) as leader:
+        me = leader.client()
+        reads = None if is_scheduled else SlowReads(leader)
+        me.publish("foo")
+        reads = reads or SlowReads(leader)
+        me.publish("bar")
+        leader.loop.move(5)
+        assert (leader.channel("foo").count, leader.channel("bar").count, reads.attempts) == (1, 0, 1)
+        reads.finish()
+        leader.loop.move(0.2)
+        assert leader.channel("foo").count == 0
+
+
+@pytest.mark.parametrize("group", ["", "workers"])
+@pytest.mark.parametrize("deliveries", [1, 2, 3])
+def test_waiting_for_a_read_is_not_a_delivery_attempt(deliveries, group):
+    with leading(limits=StoreLimits(max_deliveries=3)) as leader:
+        me = leader.client()
+        me.publish("foo")
+        me.subscribe("foo", "in", ack_wait_s=1, group=group)
+        leader.loop.move(deliveries - 0.5)
+        reads = SlowReads(leader)
+        leader.loop.move(10)
+        assert len(leader.seqs("in")) == deliveries
+        reads.finish()
+        leader.loop.move(10)
+        assert (len(leader.seqs("in")), leader.delivery().pending) == (3 - deliveries, 0)
+
+
+@pytest.mark.parametrize("read_s", [4, 8])
+def test_new_leader_waits_a_limited_time_to_find_expired_messages(read_s):
+    """B328: what expired during the downtime is removed before clients are served, unless the database is slow."""
+    with leading(limits=StoreLimits(max_age_ns=SECOND_NS)) as leader:
+        leader.client().publish("foo")
+        leader.lose()
+        leader.loop.move(2)
+        reads = SlowReads(leader)
+        begun = leader.begun()
+        leader.loop.move(read_s)
+        assert begun.done() == (read_s > 5)
+        reads.finish()
+        leader.loop.move(2)
+        assert (begun.done(), leader.channel("foo").count) == (True, 0)

@@ -1,0 +1,116 @@
+"""Covers store/persistence/loader.py, and the store's reads through it on real databases (O565)."""
+
+from queue import SimpleQueue
+
+import pytest
+
+from store.entries import block
+from store.entries.operations import Expire
+from store.errors import CorruptionError, NotLoadedError, UnreadableError
+from store.persistence import loader as module
+from store.persistence.loader import Loader
+from tests.support.databases import DRIVERS, created
+from tests.unit.store.builders import SETUP, fill, log_entry, opened
+from tests.unit.store.places import Tables
+
+DEADLINE_S = 60.0
+
+
+class Rows:
+    """A database whose blocks have two messages, and whose messages below `first_seq` are removed."""
+
+    def __init__(self):
+        self.first_seq, self.error, self.queries = 1, None, 0
+        self.posted = SimpleQueue()
+        self.loader = Loader(self, self.posted.put)
+
+    def block_from(self, _channel_id, seq):
+        self.queries += 1
+        if self.error:
+            raise self.error
+        return max(seq, self.first_seq), block.encode([b"a", b"b"])
+
+    def load(self, seq):
+        with pytest.raises(NotLoadedError) as missing:
+            self.loader.block_at(1, seq)
+        woken = []
+        missing.value.load.when_done(lambda: woken.append(seq))
+        self.posted.get(timeout=DEADLINE_S)()
+        assert woken == [seq]
+        return missing.value.load
+
+
+@pytest.fixture
+def rows(monkeypatch):
+    monkeypatch.setattr(module, "monotonic", lambda: 0)
+    rows = Rows()
+    yield rows
+    rows.loader.close()
+
+
+def test_readers_share_one_query(rows):
+    with pytest.raises(NotLoadedError):
+        rows.loader.block_at(1, 5)
+    rows.load(5)
+    assert (rows.loader.block_at(1, 5)[0], rows.loader.block_at(1, 6)[0], rows.queries) == (5, 5, 1)
+
+
+def test_read_that_a_limit_overtakes_returns_the_oldest_remaining_block(rows):
+    rows.first_seq = 7
+    rows.load(5)
+    assert rows.loader.block_at(1, 8)[0] == 7
+    with pytest.raises(CorruptionError, match="channel 1, sequence 5 is damaged"):
+        rows.loader.block_at(1, 5)
+
+
+def test_failure_covers_the_channel_until_it_expires(rows, monkeypatch):
+    rows.error = UnreadableError("channel 1, sequence 5", "timeout")
+    rows.load(5)
+    for seq in (5, 100):
+        with pytest.raises(UnreadableError):
+            rows.loader.block_at(1, seq)
+    rows.error = None
+    monkeypatch.setattr(module, "monotonic", lambda: 1)
+    rows.load(5)
+    assert rows.loader.block_at(1, 5)[0] == 5
+
+
+def test_only_the_newest_and_the_referenced_blocks_outlast_the_size_limit(rows, monkeypatch):
+    monkeypatch.setattr(module, "KEPT_MAX_BYTES", 0)
+    held = rows.load(10)
+    rows.load(20)
+    rows.load(30)
+    assert rows.loader.block_at(1, 10) == held.result
+    assert rows.loader.block_at(1, 30)[0] == 30
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.parametrize("tail_max_bytes", [0, 3000])
+def test_background_reads_agree_with_direct_ones(driver, tail_max_bytes, monkeypatch):
+    monkeypatch.setattr("store.sql.reader.READ_MAX_COUNT", 3)
+    monkeypatch.setattr(module, "KEPT_MAX_BYTES", 0)
+    with opened(Tables(driver, created(driver)), tail_max_bytes=tail_max_bytes) as (store, _):
+        store.apply([log_entry(1, SETUP)])
+        fill(store, 60)
+        store.apply([log_entry(store.last_applied()[0] + 1, [Expire(1, 5)])])
+        store.flush()
+        channel, posted = store.state.channels["foo"], SimpleQueue()
+        times = [0, *(store.timestamp_of(channel, seq) + more for seq in range(5, 61, 5) for more in (0, 1))]
+        reads = [(store.first_message_at_or_after, channel, one) for one in times]
+        reads += [(store.read_messages, channel, seq, 1, 1) for seq in range(1, 62, 4)]
+        reads += [(store.next_block, channel, 7)]
+        expected = [read(*arguments) for read, *arguments in reads]
+        store.read_in_background(store._backend.reader)
+        store._loader._post = posted.put
+
+        def loaded(read, *arguments):
+            while True:
+                try:
+                    return read(*arguments)
+                except NotLoadedError as missing:
+                    while missing.load.result is None:
+                        posted.get(timeout=DEADLINE_S)()
+
+        assert [loaded(*one) for one in reads] == expected
+        assert len({*expected[: len(times)]}) > 5
