@@ -73,6 +73,8 @@ class Dispatcher(ABC):
         """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
         self.triage: Triage | None = None
         """Enforces `max_deliveries`. It is created on first use, and only on channels with that limit."""
+        self.has_acks = False
+        """Whether any subscriber has sent an ack while the channel had `max_deliveries`."""
         self.in_first_pass = False
         """True after a durable resumes (B284) or a restart (B363), while new messages wait for older ones'
         redelivery."""
@@ -218,6 +220,7 @@ class Dispatcher(ABC):
         subscriber.active_ns = now_ns
         if subscriber.has_limit:
             subscriber.note_acks(seqs, self.next_seq, now_ns)
+            self.has_acks = True
         if not subscriber.contact.first_unanswered:  # otherwise the probe has yet to show whether deliveries were lost
             subscriber.quiet_since_ns = None
         if self.triage is not None and self.triage.acked(subscriber, now_ns):

@@ -32,7 +32,7 @@ DRAIN_POLL_NS: Final = 50_000_000
 message suspected of crashing subscribers can be sent to it in isolation."""
 
 UNPROVEN_ROUNDS: Final = 10
-"""The most ack waits that a subscriber is given to reach a message in its buffer if it has never acknowledged one."""
+"""The most ack waits that a subscriber is given to reach a message in its buffer if nothing was ever acknowledged."""
 
 ROUNDS_PER_COPY: Final = 5
 """The number of ack waits that a handler may spend on each copy of a poison message before later ones count."""
@@ -48,6 +48,7 @@ class TriageTarget(Protocol):
     limits: EffectiveLimits
     subscribers: dict[int, Subscriber]
     """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
+    has_acks: bool
     last_inherited_seq: int
     inherited_interruptions: int
 
@@ -189,7 +190,7 @@ class Triage:
             history.excused = min(history.excused, 1)
         held = self._dispatcher.held(subscriber.record.slot)
         least = ROUNDS_PER_COPY * self._dispatcher.limits.max_deliveries
-        return history.excused + 1 >= (max(held, least) if subscriber.highest_acked else min(held, UNPROVEN_ROUNDS))
+        return history.excused + 1 >= (max(held, least) if self._dispatcher.has_acks else min(held, UNPROVEN_ROUNDS))
 
     def _settle(self, seq: int, slot: int, due_ns: int) -> bool:
         """Determine why a message missed its ack deadline, and update its failure counts for `max_deliveries`.

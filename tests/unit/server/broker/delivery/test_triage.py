@@ -146,6 +146,17 @@ def test_stalled_subscriber_has_one_ack_wait_for_each_message(leader, group, ack
     assert len(given_up(leader)) == 50
 
 
+def test_new_member_has_the_grace_period_of_its_queue_group(leader):
+    """B458: the poison message blocks it before it can acknowledge anything."""
+    me = leader.client()
+    sub = me.subscribe("foo", "a", group="g", ack_wait_s=1)
+    me.publish("foo", 5)
+    me.ack(sub, 1)
+    leader.client("new").subscribe("foo", "b", group="g", ack_wait_s=1)
+    leader.loop.move(14)
+    assert given_up(leader) == [2]
+
+
 def test_channel_without_the_limit_neither_waits_nor_is_waited_for(leader):
     """B455: a long job runs on channel bar while the suspects of channel foo are tried."""
     me = interrupt_twice(leader, 2)
