@@ -80,12 +80,16 @@ class Engine:
         """
         if self.context.scheduler.is_stopped:
             return
+        joined = self._groups.get(group_key(record))
+        is_busy = joined is not None and self.context.scheduler.is_waiting(joined)
         dispatcher, is_new = self._add(record, channel)
         subscriber = self.context.probes.subscribers[record.subscription_id]
         subscriber.active_ns = subscriber.subscribed_ns = self.context.monotonic_ns()
         subscriber.sent_ns = LONG_AGO_NS
         if is_new and (is_resumed or record.queue_group):
             dispatcher.resend_pending()
+        if not is_busy:  # a queue group that is already queued gets no additional step
+            self.context.scheduler.serve_now(dispatcher)  # the first messages leave with the response (B80)
 
     def recover(self, find: Callable[[str], LiveChannel | None]) -> Iterator[None]:
         """Rebuild the delivery state of all online subscriptions when this node becomes leader, yielding after each.

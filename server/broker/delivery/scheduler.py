@@ -13,7 +13,7 @@ from typing import Final, Generic, Protocol, TypeVar
 from server.broker.delivery.alarms import Alarms
 from server.broker.loading import after_load
 from server.broker.shell import Shell
-from server.runtime.time_slices import run_jobs, run_slice
+from server.runtime.time_slices import TIME_SLICE_NS, run_jobs, run_slice
 from store.errors import Load
 
 BACKLOG_MIN_NS: Final = 1_000_000
@@ -73,6 +73,8 @@ class Scheduler(Generic[S]):
 
     The time since then sets the length of the next time slice for that work.
     """
+    _serve_now_until_ns: int | None = None
+    """The end of the time slice that all calls of `serve_now` share until the next `run`."""
 
     def __post_init__(self) -> None:
         self.alarms = Alarms(self.shell)
@@ -154,8 +156,27 @@ class Scheduler(Generic[S]):
         self._acked.clear()
         self._backlog.clear()
 
+    def serve_now(self, dispatcher: S) -> None:
+        """Serve a dispatcher ahead of the backlog queue until it has sent something, so that this joins the next write.
+
+        Once the shared time slice is over, the dispatcher waits for its place in the queue instead.
+        """
+        clock, outbox = self.shell.monotonic_ns, self.shell.outbox
+        if self._serve_now_until_ns is None:
+            self._serve_now_until_ns = clock() + TIME_SLICE_NS
+            self._run_soon()
+        size = len(outbox.parts)
+        try:
+            while dispatcher.key in self._backlog and self.can_send() and clock() < self._serve_now_until_ns:
+                self._backlog.pop(dispatcher.key).serve()
+                if len(outbox.parts) != size:
+                    return
+        except Exception as error:  # noqa: BLE001  as in `run`
+            self.shell.report(error)
+
     def run(self) -> None:
         """Run one time slice of each queue of delivery work."""
+        self._serve_now_until_ns = None
         try:
             if self._jobs:
                 run_jobs(self._jobs, self.shell.monotonic_ns)

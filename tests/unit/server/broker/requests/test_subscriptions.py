@@ -2,11 +2,13 @@
 
 import pytest
 
+from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.ingest.core import REQUEST_WORK, WORK_BUDGET
 from server.broker.ingest.proposer import BATCH_MAX_BYTES
 from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
+from server.runtime.time_slices import TIME_SLICE_NS
 from store.entries.operations import CloseSubscription, Progress, Subscribe
 from tests.support.leader_harness import CLUSTER_ID, leading
 
@@ -31,6 +33,36 @@ def apply_all(leader):
         leader.log.apply_next()
         leader.loop.run()
     leader.log.is_applying_at_once = True
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_first_messages_leave_with_the_response(leader, group, is_resumed):
+    """B80: a client that looks at its buffer as soon as `subscribe` has returned finds them there."""
+    me = leader.client()
+    me.publish("foo", 3)
+    options = {"durable": "d", "group": group, "start": pb.First}
+    if is_resumed:
+        me.end("subclose", "foo", me.subscribe("foo", "before", **options).ack_inbox)
+    leader.nats.writes.clear()
+    leader.feed(me.subscribe_bytes("foo", "in", **options))
+    (write,) = [one for one in leader.nats.writes if b"PUB r.sub.in " in one]
+    assert write.partition(b"PUB r.sub.in ")[2].count(b"PUB in ") == 3
+
+
+def test_first_messages_share_one_time_slice(leader, monkeypatch):
+    """B440: if serving one subscription takes a whole time slice, the others get their messages after the responses."""
+    me, serve = leader.client(), Dispatcher.serve
+    me.publish("foo")
+
+    def serve_slowly(dispatcher):
+        leader.loop.now_ns += TIME_SLICE_NS
+        serve(dispatcher)
+
+    monkeypatch.setattr(Dispatcher, "serve", serve_slowly)
+    leader.nats.writes.clear()
+    leader.feed(b"".join(me.subscribe_bytes("foo", f"in.{number}") for number in range(3)))
+    assert [(one.count(b"PUB r.sub."), one.count(b"PUB in.")) for one in leader.nats.writes] == [(3, 1), (0, 1), (0, 1)]
 
 
 # ---- checks
