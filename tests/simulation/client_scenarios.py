@@ -104,6 +104,25 @@ def queue_ack_ahead_of_a_close(world: Scenario) -> None:
     _ack_and_close_during_a_move(world, Kind.GROUP)
 
 
+@scenario(node_counts=(1, 1))
+def queue_ack_ahead_of_a_close_with_members_left(world: Scenario) -> None:
+    """A queue member's ack counts although its close has overtaken it, so no other member gets the message (B126)."""
+    leaving, staying = _two_groups(world, "leaving", "staying")
+    recording = world.record("a", Kind.GROUP, ack_wait_s=3)
+    first = Subscription(leaving, recording, lambda: 1000.0)
+    world.do(first.open())
+    world.do(_publish(leaving, 2, 0.1))
+    world.do(Subscription(staying, recording).open())
+    world.do(leaving.command("change.channels.move", channel="a", to="us"))
+    world.until(lambda: world.serving().store.state.homes, "the channel was not released")
+    first.ack(2)
+    world.do(first.end(SUBJECTS.close))
+    world.wait(2.0)
+    _expect_all_acked(world)
+    if (found := [one.sequence for one in recording.events if isinstance(one, Received)]) != [1, 2, 1]:
+        raise ViolationError("R11", f"the queue group received {found}")
+
+
 def _ack_and_close_during_a_move(world: Scenario, kind: Kind) -> None:
     (client,) = _two_groups(world, "me")
     recording = world.record("a", kind, ack_wait_s=30)

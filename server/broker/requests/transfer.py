@@ -34,9 +34,9 @@ from server.errors import RequestError
 from server.nats.message import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
-from store.entries.operations import AdoptChannel, ReleaseChannel
+from store.entries.operations import AdoptChannel, GroupProgress, ReleaseChannel
 from store.machine import channel_moves
-from store.machine.state import Channel, Client, Refusal, Result, State
+from store.machine.state import Channel, Client, Group, Refusal, Result, State
 
 
 class Sender(NamedTuple):
@@ -198,6 +198,16 @@ class ChannelTransfer:
             handlers = {SUBSCRIBE: served.subscribe, UNSUBSCRIBE: served.unsubscribe, CLOSE: served.close}
             self._partition.request(handlers[request.kind], request, was_registered=was_registered)
         return True
+
+    def ack_for_group(self, group: Group, seq: int) -> None:
+        """Record the ack of a queue member that has left, so that no other member receives the message (B126)."""
+        if not group.holders.at(seq):
+            return
+        # The dispatcher's own report would be lost if the removal of the last member is already proposed.
+        self._batches.add(GroupProgress(group.group_id, 0, 0, acked=(seq,), moved=(), first=0, sent=b""))
+        dispatcher = self._engine.dispatchers.get(group.group_id)
+        if dispatcher is not None and dispatcher.mark_acked(seq):
+            self._engine.context.scheduler.wake(dispatcher)
 
     # ---- giving a channel up
 

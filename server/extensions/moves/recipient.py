@@ -22,7 +22,7 @@ from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
 from store.entries.message import lost, timestamp_ns
-from store.entries.operations import Expire, GroupProgress, Progress, SetExtensionState
+from store.entries.operations import Expire, Progress, SetExtensionState
 from store.machine import channel_moves
 from store.machine.channel_moves import MOVE_KEY
 from store.machine.state import Channel, Group, Subscription
@@ -272,7 +272,5 @@ class Recipient(Side):
         seq, durable = ack.sequence, self._durables.get(request.reply)
         if durable is not None and durable.floor < seq <= durable.last_sent:
             self.port.propose(Progress(durable.subscription_id, last_sent=0, floor=0, acked=((seq, seq),)))
-        group = self._queue_groups.get(request.reply)
-        # If other members remain, one of them has already received the message again, and will ack it.
-        if group is not None and not group.members and group.holders.at(seq):
-            self.port.propose(GroupProgress(group.group_id, 0, 0, acked=(seq,), moved=(), first=0, sent=b""))
+        if (group := self._queue_groups.get(request.reply)) is not None:
+            self.transfer.ack_for_group(group, seq)
