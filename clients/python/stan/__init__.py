@@ -28,12 +28,13 @@ async def connect(
 
     For a cluster, list all its NATS URLs in `servers`. `options` are passed to `Client.connect`. The NATS connection
     reconnects automatically. Raises ConnectionError if NATS is unreachable initially, and any error of
-    `Client.connect`.
+    `Client.connect`. Closing a subscription or the session does not cancel a running message callback.
     """
     connection = Connection()
     await connection.open(servers, CONNECT_S)
     try:
         async with Client() as client:
+            client.cancels_callbacks = False
             await client.connect(cluster_id, client_id, nats=connection, **options)
             yield client
     finally:

@@ -340,6 +340,32 @@ def test_end_within_the_callback():
     run(main)
 
 
+@pytest.mark.parametrize("end", ["close", "unsubscribe", "close the client", "leave the block"])
+def test_running_callback_finishes_with_stan_connect(end):
+    """It is neither cancelled nor awaited, and receives no further message."""
+
+    async def main():
+        channel, started, proceed, finished = uuid.uuid4().hex, asyncio.Event(), asyncio.Event(), []
+
+        async def cb(message):
+            started.set()
+            await proceed.wait()
+            finished.append(message.sequence)
+
+        async with stan.connect(CLUSTER, channel, URL, connect_timeout=TIMEOUT_S) as sc:
+            for _ in range(2):
+                await sc.publish(channel, b"x")
+            sub = await sc.subscribe(channel, cb=cb, start_at="first")
+            await started.wait()
+            if end != "leave the block":
+                await {"close": sub.close, "unsubscribe": sub.unsubscribe, "close the client": sc.close}[end]()
+        proceed.set()
+        await asyncio.wait([sub._task], timeout=TIMEOUT_S)
+        assert (finished, sub._task.done()) == ([1], True)
+
+    asyncio.run(main())
+
+
 def test_refusals():
     async def main(sc, channel):
         inboxes = set(sc.nats._subs)

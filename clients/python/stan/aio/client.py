@@ -77,6 +77,10 @@ class Client:
     or use `async with`.
     """
 
+    cancels_callbacks = True
+    """Whether the end of a subscription or of the session cancels a running message callback, as it does in
+    asyncio-nats-streaming. Otherwise the callback finishes in the background. `stan.connect` sets it to False."""
+
     def __init__(self) -> None:
         self.client_id = ""
         self.unsubscribe_subject = ""
@@ -432,7 +436,7 @@ class Client:
             await own.close_or_abort()
 
     async def close(self) -> None:
-        """Close the session and its subscriptions, and cancel running message callbacks. Durables keep their positions.
+        """Close the session and its subscriptions. Durables keep their positions. See also `cancels_callbacks`.
 
         Waits for outstanding acknowledgements and then for their handlers, each for at most `connect_timeout`. A NATS
         connection that was passed to `connect` stays open. Does nothing if the session is already closed or lost.

@@ -249,14 +249,14 @@ class Subscription:
         await asyncio.sleep(0)  # lets nats-py unsubscribe
 
     def halt(self, error: Exception | None = None) -> None:
-        """The synchronous form of `stop`. It cancels a running callback, unless that callback is the caller."""
+        """The synchronous form of `stop`. It never cancels the callback that has called it."""
         self._client.subscriptions.pop(self.inbox, None)
         if self._is_stopped:
             return
         self._is_stopped, self._stop_error = True, error
         self._messages.clear()
         self._wakeup.set()
-        if self._task is not None and caller.get() is not self:
+        if self._task is not None and self._client.cancels_callbacks and caller.get() is not self:
             self._task.cancel()
         if self.sid is not None:
             self._client.lane.unsubscribe(self.sid)
