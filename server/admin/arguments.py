@@ -1,7 +1,7 @@
-"""Rejects empty and ambiguous arguments of every command that changes something (O670).
+"""Rejects empty and ambiguous arguments of the commands that destroy data (O670).
 
 The check reads the raw command line, because the parser discards the evidence: it keeps only the last value of a
-repeated option, converts `1_000` and `1.000` to integers, and treats an empty environment variable as unset.
+repeated option, converts `1.000` to an integer, and treats an empty environment variable as unset.
 """
 
 import inspect
@@ -15,10 +15,26 @@ from typer.core import TyperArgument, TyperGroup, TyperOption
 from server.admin.output import fail
 from server.errors import RequestError
 
-CHANGE_OPTIONS: Final = frozenset(("--yes", "--dry-run"))
-"""A command that accepts one of these options modifies something, so its arguments are checked more strictly."""
+KEEPING_DATA: Final = frozenset(
+    (
+        "backup",
+        "channels move",
+        "clients close",
+        "cluster add",
+        "cluster remove",
+        "cluster transfer",
+        "dead-letters replay",
+        "encrypt",
+        "messages copy",
+        "restore",
+    )
+)
+"""The commands with `--yes` that destroy no data. They accept whatever the parser does, as in release 0.2.0.
 
-CREDENTIALS: Final = frozenset(
+Every other command with `--yes` is checked, so that a new one cannot omit the check.
+"""
+
+UNCHECKED: Final = frozenset(
     (
         "--user",
         "--pass",
@@ -28,20 +44,20 @@ CREDENTIALS: Final = frozenset(
         "--tls_client_cacert",
         "--tls_client_cert",
         "--tls_client_key",
-        "--encryption_key",
+        "--cluster_group",
     )
 )
-"""Options that may be empty, meaning "none", so that one script works with and without authentication."""
+"""Options that may be empty or repeated, because they do not select the data."""
 
-_MAY_HOLD_SECRETS: Final = CREDENTIALS | {"--server", "--sql_source"}
+_OWNERS: Final = frozenset(("--client", "--group"))
+"""The options that name the owner of a durable. One may be empty if the other is not, as in the output of `--json`."""
 
 USAGE_STATUS: Final = 2
-"""Exit status for a malformed number. The parser uses the same status for a number that is out of range."""
+"""Exit status for an ambiguous number. The parser uses the same status for a number that is out of range."""
 
-_NUMBERS: Final = {
-    int: (re.compile(r"[0-9]+"), "digits only, without a sign or separators, such as 1000"),
-    float: (re.compile(r"[0-9]*\.?[0-9]+|inf"), "a number of the digits 0-9 without sign or separators, such as 2.5"),
-}
+_THOUSANDS: Final = re.compile(r"\d\.000(?!\d)")
+"""A full stop that may separate thousands, whereas the parser takes it for a decimal point."""
+
 _FORMS: Final = {
     "CHANNEL": "a channel name",
     "DURABLE": "a durable name",
@@ -67,14 +83,15 @@ class CheckedGroup(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Find the command that `args` names, and check its arguments before they are parsed."""
         command: Any = self
-        words = list(args)
+        words, path = list(args), []
         while isinstance(command, TyperGroup) and words:
             word = words.pop(0)
             if word != "--":
                 command = command.commands.get(word)
+                path.append(word)
         if command is not None and not ctx.resilient_parsing:
             parameters = command.get_params(ctx)
-            if any(CHANGE_OPTIONS.intersection(one.opts) for one in parameters):
+            if " ".join(path) not in KEEPING_DATA and any("--yes" in one.opts for one in parameters):
                 # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
                 _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
         return super().resolve_command(ctx, args)
@@ -93,20 +110,22 @@ def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str])
     if any(label == "--help" for _, label, _ in given):
         return
     seen: dict[Parameter, str] = {}
+    has_owner = any(value for _, label, value in given if label in _OWNERS)
     for parameter, label, value in given:
-        if value is None:
+        if value is None or label in UNCHECKED:
             continue
-        _check_value(parameter, types.get(parameter.name or ""), label, value)
+        if not (has_owner and label in _OWNERS):
+            _check_value(parameter, types.get(parameter.name or ""), label, value)
         is_single = isinstance(parameter, TyperOption) and not parameter.multiple
         if is_single and seen.setdefault(parameter, value) != value:
-            is_secret = _MAY_HOLD_SECRETS.intersection(parameter.opts)
+            is_secret = label == "--server"  # a URL may hold a password
             both = "different values" if is_secret else f"{seen[parameter]!r} and {value!r}"
             fail(f"{label} is given twice, with {both}, allowed: one value")
     for parameter in parameters:
         if parameter not in seen and isinstance(parameter.envvar, str):
             value = os.environ.get(parameter.envvar)
             # An empty variable is harmless unless a default, such as the local NATS server, would replace it.
-            if value is not None and (value or parameter.default):
+            if value is not None and parameter.default:
                 _check_value(parameter, types.get(parameter.name or ""), parameter.envvar, value)
 
 
@@ -141,11 +160,10 @@ def _values(parameters: list[Parameter], words: list[str]) -> Iterator[tuple[Par
 
 
 def _check_value(parameter: Parameter, annotation: Any, label: str, value: str) -> None:
-    """Exit with an error if `value` is a malformed number, or is blank where a value is required."""
-    for kind, (pattern, allowed) in _NUMBERS.items():
-        if kind in (annotation, *get_args(annotation)) and not pattern.fullmatch(value):
-            fail(f"{label} cannot be {value!r}, allowed: {allowed}", USAGE_STATUS)
-    if not value.strip() and not CREDENTIALS.intersection(parameter.opts):
+    """Exit with an error if `value` is an ambiguous number, or is empty."""
+    if int in (annotation, *get_args(annotation)) and _THOUSANDS.search(value):
+        fail(f"{label} cannot be {value!r}, allowed: digits without a full stop, such as 1000", USAGE_STATUS)
+    if not value:
         fail(f"{label} cannot be {value!r}, allowed: {_allowed(parameter)}")
 
 
@@ -155,6 +173,6 @@ def _allowed(parameter: Parameter) -> str:
 
     forms = _FORMS | {"TIME": ALLOWED}
     return ", ".join(
-        form if form.islower() else forms.get(form, "a value that is not blank (see --help)")
+        form if form.islower() else forms.get(form, "a value that is not empty (see --help)")
         for form in (parameter.metavar or "").split("|")
     )

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 import typer
 
 from server.admin.cluster_commands import run_cluster_request
-from server.admin.confirmation import DryRun, IgnoredYes, Yes, check_sequence, confirm, counted, finish_dry_run
+from server.admin.confirmation import DryRun, IgnoredYes, Yes, confirm, counted, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.output import AsJson, fail, show, show_result
 from server.admin.view_commands import channels_app, clients_app
@@ -79,7 +79,6 @@ def purge_channels(
     found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
         for one in found.channels:
-            check_sequence("--to-seq", to_seq, one.name, one.first, one.last)
             one.first_kept = max(one.first, min(one.first_kept, to_seq + 1))
     wanted = [one for one in found.channels if one.first_kept > one.first]
     if dry_run:

@@ -55,11 +55,3 @@ def counted_range(first: int, last: int, noun: str = "message") -> str:
         return f"no {noun}s"
     sequences = f"sequence {first}" if first == last else f"sequences {first} to {last}"
     return f"{counted(last + 1 - first, noun)}, {sequences}"
-
-
-def check_sequence(option: str, sequence: int | None, channel: str, first: int, last: int) -> None:
-    """Exit with an error if `sequence` is beyond the end of a channel that stores `first` to `last`."""
-    if sequence is not None and sequence > last:
-        from server.protocol.data_api import allowed_sequences  # noqa: PLC0415  keeps --help fast
-
-        fail(f"{option} cannot be {sequence}, allowed: {allowed_sequences(channel, first, last)}")

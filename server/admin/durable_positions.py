@@ -7,9 +7,8 @@ from typing import Final
 from server.admin.confirmation import counted
 from server.admin.connection_options import ClusterAddress
 from server.admin.data_requests import DataLink
-from server.admin.output import fail
 from server.admin.time_options import past_time_ns
-from server.admin.times import ALLOWED, AmbiguousError, parse_sequence
+from server.admin.times import ALLOWED, parse_sequence
 from server.errors import ServerError
 from server.protocol.data_requests import DurableInfo, ReadMessages
 
@@ -29,12 +28,8 @@ def parse_position(address: ClusterAddress, channel: str, text: str) -> Position
     """Parse the value of `--to`, or exit with an error that lists the allowed forms."""
     if text in ("first", "last", "new"):
         return Position(text)
-    try:
-        sequence = parse_sequence(text)
-    except AmbiguousError as error:
-        fail(f"--to cannot be {text!r}, {error}; allowed: {OTHER_FORMS}{ALLOWED}")
-    if sequence is not None:
-        return Position(text, sequence=sequence)
+    if (sequence := parse_sequence(text)) is not None:
+        return Position(text, sequence=max(sequence, 1))
     return Position(text, time_ns=past_time_ns(address, channel, "--to", text, OTHER_FORMS))
 
 

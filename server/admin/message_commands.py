@@ -216,7 +216,7 @@ def _start(address: ClusterAddress, channel: str, begin: str) -> dict[str, int]:
         return {}
     if begin.isascii() and begin.isdigit():
         return {"first": int(begin[:20])}
-    return {"since": past_time_ns(address, channel, "--from", begin, "a sequence, ")}
+    return {"since": past_time_ns(address, channel, "--from", begin, "a sequence, ", is_strict=False)}
 
 
 def _skip_gaps(found: "Iterator[MsgProto | Gap]", damaged: "list[Gap]") -> "Iterator[MsgProto]":

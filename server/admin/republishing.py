@@ -9,10 +9,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from server.admin.confirmation import check_sequence
 from server.admin.connection_options import ClusterAddress
 from server.admin.data_requests import DataLink, run_requests, send_request
-from server.admin.output import clean, fail, progress
+from server.admin.output import clean, progress
 from server.admin.retries import UnknownOutcomeError
 from server.config.units import quote
 from server.errors import ServerError
@@ -27,13 +26,8 @@ PROBES_MAX: Final = 3
 def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
     """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
     found = send_request(address, ReadMessages(channel=channel, count=0))
-    oldest, newest = found.first, found.end
-    check_sequence("--from", first, channel, oldest, newest)
-    check_sequence("--to", last, channel, oldest, newest)
-    if first is not None and last is not None and first > last:
-        fail(f"--from cannot be {first}, allowed: 1 to {last}, the value of --to")
-    begin = oldest if first is None else max(first, oldest)
-    return begin, newest if last is None else max(last, begin - 1)
+    begin = max(first or 0, found.first)
+    return begin, max(min(last or found.end, found.end), begin - 1)
 
 
 def require_reachable(address: ClusterAddress, channel: str, targets: Mapping[str, int]) -> None:

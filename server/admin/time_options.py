@@ -9,11 +9,14 @@ from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import ReadLogTime
 
 
-def past_time_ns(address: ClusterAddress, channel: str, option: str, text: str, other_forms: str = "") -> int:
+def past_time_ns(
+    address: ClusterAddress, channel: str, option: str, text: str, other_forms: str = "", *, is_strict: bool = True
+) -> int:
     """Parse the value of a command-line option that names a past time, and return it in Unix nanoseconds.
 
     If it is invalid, the command exits with an error that lists `other_forms` and the allowed time formats. A timestamp
     copied from the server's text log has no time zone, and is read in that of the server that has `channel`.
+    A command that destroys no data turns off `is_strict`, and accepts ambiguous values.
     """
 
     async def query_log_zone(data: DataLink, reading_s: int) -> list[int]:
@@ -27,7 +30,10 @@ def past_time_ns(address: ClusterAddress, channel: str, option: str, text: str, 
     now = now_ns()
     try:
         found = parse_time_ns(
-            text, now, lambda reading_s: run_requests(address, lambda data: query_log_zone(data, reading_s))
+            text,
+            now,
+            lambda reading_s: run_requests(address, lambda data: query_log_zone(data, reading_s)),
+            is_strict=is_strict,
         )
     except AmbiguousError as error:
         fail(f"{option} cannot be {text!r}, {error}")

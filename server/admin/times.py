@@ -5,6 +5,7 @@ Any timestamp that the server or its tools print can be pasted back as an argume
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
@@ -25,42 +26,54 @@ _TIME: Final = re.compile(
     r" ?(?P<offset>Z|UTC|[+-]\d\d(?::?[0-5]\d)?)?)?",
     re.ASCII,
 )
-"""The accepted time formats.
+"""The formats in which the server and its tools print times. Others are left to `fromisoformat`."""
 
-They are stricter than `fromisoformat`, which reads `2026-01-31+01:00` as one o'clock and `T08.5` as half a second after
-eight.
+_MISREAD: Final = re.compile(r"\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?+)(?:[-+\d]|.\d\d(?::?\d\d)?[.,])")
+"""The start of a time that `fromisoformat` reads differently from a person.
+
+It takes `2026-01-31+01:00` for one o'clock, and `T08.5` for half a second after eight.
 """
 
-_COMPACT_DATE: Final = re.compile(r"20\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])(([01]\d|2[0-3])([0-5]\d){0,2})?")
-_SEQUENCE: Final = re.compile(r"(seq:)?([1-9][0-9]{0,17})")
+_SEQUENCE: Final = re.compile(r"(?:seq:)?([0-9]{1,30})")
 
 
 class AmbiguousError(ValueError):
     """A value has two interpretations, or is a local time that does not exist. The message suggests a fix."""
 
 
-def parse_time_ns(text: str, now_ns: int, log_zone: Zone = local_to_unix_times) -> int | None:
+def parse_time_ns(
+    text: str, now_ns: int, log_zone: Zone = local_to_unix_times, *, is_strict: bool = True
+) -> int | None:
     """Return `text` in Unix nanoseconds, or None if it is neither a time nor a duration. Raises AmbiguousError.
 
     A duration counts back from `now_ns`. A time without an offset is local, except that one in the format of the text
-    log is in `log_zone`.
+    log is in `log_zone`. Without `is_strict`, an ambiguous value has the meaning that Python and Go give it.
     """
-    match = _TIME.fullmatch(text)
-    if match is None:
-        span_ns = duration_ns(text)
-        return None if span_ns is None else now_ns - span_ns
-    date, fraction, offset = match["date"], match["fraction"] or "", match["offset"] or ""
-    clock = re.split("[.,]", match["clock"] or "00")[0]
-    try:
-        moment = datetime.fromisoformat(f"{date.replace('/', '-')}T{clock}{offset.replace('UTC', 'Z')}")
-    except ValueError:
+    with suppress(ValueError):
+        span_ns = parse_duration(text)
+        return None if is_strict and duration_ns(text) is None else now_ns - span_ns
+    zone: Zone = local_to_unix_times
+    fraction = ""
+    if match := _TIME.fullmatch(text):
+        date, fraction, offset = match["date"], match["fraction"] or "", match["offset"] or ""
+        clock = re.split("[.,]", match["clock"] or "00")[0]
+        text = f"{date.replace('/', '-')}T{clock}{offset.replace('UTC', 'Z')}"
+        zone = log_zone if "/" in date else zone
+    elif is_strict and _MISREAD.match(text):
         return None
-    seconds = int((moment if offset else moment.replace(tzinfo=UTC)).timestamp())
-    if seconds < 0:
-        return 0
-    if not offset:
-        seconds = _unique_instant(seconds, (log_zone if "/" in date else local_to_unix_times)(seconds))
-    return max(seconds * SECOND_NS + int(fraction.ljust(9, "0")), 0)
+    try:
+        moment = datetime.fromisoformat(text)
+        whole = moment.replace(microsecond=0)
+        seconds = int(whole.replace(tzinfo=moment.tzinfo or UTC).timestamp())
+        if seconds < 0:
+            return 0
+        if moment.tzinfo is None and zone is local_to_unix_times and not is_strict:
+            seconds, moment = int(whole.timestamp()), moment.replace(tzinfo=UTC)
+    except (ValueError, OverflowError, OSError):
+        return None
+    if moment.tzinfo is None:
+        seconds = _unique_instant(seconds, zone(seconds))
+    return max(seconds * SECOND_NS + moment.microsecond * 1000 + int(fraction.ljust(9, "0")), 0)
 
 
 def duration_ns(text: str) -> int | None:
@@ -77,14 +90,9 @@ def duration_ns(text: str) -> int | None:
 
 
 def parse_sequence(text: str) -> int | None:
-    """Return the sequence, or None if `text` is not one. Raises AmbiguousError for digits that could be a date."""
+    """Return the sequence, or None if `text` is not one. Digits alone are always a sequence, never a date."""
     match = _SEQUENCE.fullmatch(text)
-    if match is None:
-        return None
-    if _COMPACT_DATE.fullmatch(text):
-        date = f"{text[:4]}-{text[4:6]}-{text[6:8]}"
-        raise AmbiguousError(f"it could be a date or a sequence: write {date} or seq:{text}")
-    return int(match[2])
+    return None if match is None else int(match[1])
 
 
 def _unique_instant(reading_s: int, found: Sequence[int]) -> int:

@@ -83,13 +83,13 @@ def allowed(description: str) -> WrapValidator:
     return WrapValidator(check)
 
 
-def _not_blank(value: str) -> str:
-    if not value.strip():
-        raise ValueError("a string that is not empty or all whitespace")
+def _not_empty(value: str) -> str:
+    if not value:
+        raise ValueError("a string that is not empty")
     return value
 
 
-Text: TypeAlias = Annotated[str, allowed("a string"), AfterValidator(_not_blank)]
+Text: TypeAlias = Annotated[str, allowed("a string"), AfterValidator(_not_empty)]
 Number: TypeAlias = Annotated[int, Field(ge=0, le=INTEGER_MAX), allowed("a non-negative integer")]
 Flag: TypeAlias = Annotated[bool, allowed("true, false")]
 
@@ -121,6 +121,13 @@ class Request(BaseModel, Generic[Result]):
     """The end of the subject. It begins with `read.` or `change.`, so that NATS permissions can grant read access."""
     is_idempotent: ClassVar[bool] = False
     """Whether repeating the change has no further effect, so that it may be retried when its outcome is unknown."""
+    keeps_data: ClassVar[bool] = False
+    """Whether the change destroys neither messages nor durables' positions."""
+
+    @classmethod
+    def destroys_data(cls) -> bool:
+        """Return whether an ambiguous request must be refused (O671)."""
+        return cls.verb.startswith("change.") and not cls.keeps_data
 
     @model_validator(mode="wrap")
     @classmethod
@@ -136,12 +143,12 @@ class Request(BaseModel, Generic[Result]):
     def parse(cls, fields: Mapping[str, object]) -> Self:
         """Validate the JSON object of a request, which is untrusted input (O671). Raises RequestError.
 
-        An unknown field or a null is refused, because the default that would apply instead may select more data. The
-        field `from` may have any value. It only names the operator in the log, because NATS does not identify senders.
+        A request that destroys data is refused if it has an unknown field, which may be meant to limit it. The field
+        `from` may have any value. It only names the operator in the log, because NATS does not identify senders.
         """
         names = [*cls.model_fields, "from"]
         for name, value in fields.items():
-            if name not in names and cls.model_config["extra"] == "forbid":
+            if name not in names and cls.destroys_data():
                 text = f"unknown field {format_value(name)}, allowed: {', '.join(names)}"
                 raise RequestError(text, field=name, value=value)
         # No type accepts the ellipsis, so a null or a missing field gets the same error as a value of the wrong type.

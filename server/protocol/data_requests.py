@@ -6,7 +6,7 @@ Times are in Unix nanoseconds. With partitioning, only the server that has a req
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal, get_args
 
-from pydantic import ConfigDict, Field, Strict, StrictInt
+from pydantic import BeforeValidator, Field, Strict, StrictInt
 
 from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, Text, allowed
 
@@ -20,7 +20,6 @@ class ReadLeader(Request[str | None]):
     """
 
     verb = "read.leader"
-    model_config = ConfigDict(extra="ignore")
     channel: object = None
 
 
@@ -151,6 +150,7 @@ class MoveChannel(Request[MoveStatus]):
     """Starts moving a channel to the cluster group `to`, or polls that move. Naming its own group cancels a move."""
 
     verb = "change.channels.move"
+    keeps_data = True
     channel: Text
     to: Text
 
@@ -175,6 +175,7 @@ class CloseClient(Request[ClientInfo]):
     """Disconnects a client as if it had missed its heartbeats (B341). It notices at its next ping (B71)."""
 
     verb = "change.clients.close"
+    keeps_data = True
     client: Text
 
 
@@ -203,7 +204,6 @@ class ReadMessages(Request[MessagePage]):
     """
 
     verb = "read.messages"
-    model_config = ConfigDict(extra="ignore")
     channel: Text
     first: Number | None = None
     since: Number | None = None
@@ -239,6 +239,7 @@ class CopyMessages(Request[Republished]):
     """Republishes messages `first` to `last` to `target`, which may be the same channel, for a limited time."""
 
     verb = "change.messages.copy"
+    keeps_data = True
     channel: Text
     target: Text
     first: Number = 1
@@ -249,11 +250,17 @@ class ReplayDeadLetters(Request[Republished]):
     """Moves the dead letters up to the sequence `last` back to their original channels, for a limited time."""
 
     verb = "change.dead_letters.replay"
+    keeps_data = True
     is_idempotent = True
     channel: Text
     first: Number | None = None
     """Ignored, because messages can be removed only from the start of a channel."""
     last: Number | None = None
+
+    @classmethod
+    def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:
+        """Return `first`."""
+        return ("first",)
 
 
 class ProbeTarget(Request[str]):
@@ -317,8 +324,9 @@ class ReadDurables(Request[list[DurableInfo]]):
     verb = "read.durables"
     channel: Text
     durable: Text
-    client: Text | None = None
-    group: Text | None = None
+    client: object = None
+    group: object = None
+    """A filter that is not the name of a client or queue group matches nothing."""
     next: Number | None = None
     """The sequence of a reset to preview."""
 
@@ -383,6 +391,11 @@ class ResetDurable(Request[Repositioned]):
     offline_since_ns: Number | None = None
     """See RemoveDurable."""
 
+    @classmethod
+    def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
+        """Return `value` if the position needs none."""
+        return ("value",) if fields.get("to") in ("first", "last", "new") else ()
+
 
 # ---- JetStream
 
@@ -408,7 +421,6 @@ class ReadJetStream(Request[list[CopyInfo]]):
     """Requests the status of all mirrors and sources in one reply, as `stan-admin` did up to release 0.3.0."""
 
     verb = "read.jetstream"
-    model_config = ConfigDict(extra="ignore")
 
 
 class CopyPage(Reply):
@@ -533,7 +545,8 @@ class MoveDurable(Request[ConsumerInfo | None]):
     is_idempotent = True
     channel: Text
     id: Number
-    keep: Flag = False
+    keep: Annotated[Flag, BeforeValidator(lambda value: value if value == "" else bool(value))] = False
+    """Any value counts by its truth, as in release 0.2.0, except that an empty string is refused as ambiguous."""
     consumer: Text | None = None
     """The name of the consumer, instead of one derived from the durable's."""
     deliver_subject: Text | None = None
@@ -541,3 +554,8 @@ class MoveDurable(Request[ConsumerInfo | None]):
     max_ack_pending: PendingLimit | None = None
     poll: Flag = False
     """Whether a long move is answered with null after a few seconds. Repeating the request waits for it again."""
+
+    @classmethod
+    def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
+        """Return `keep` if it is null."""
+        return ("keep",) if fields.get("keep") is None else ()

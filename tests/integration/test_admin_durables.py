@@ -74,17 +74,19 @@ def test_doubtful_values_are_refused(server):
     """O650: none of them changes the durable."""
     prepare(server, "doubt", "d", count=3)
     before = run(server, "durables", "rm", "doubt", "d", "--dry-run", "--json").document
-    for to in ("", " ", "0", "1,000", "1_0", "1.000", "20260331", "5", "9" * 30, "2999-01-01"):
+    for to in ("", " ", "1,000", "1_0", "1.000", "20260331", "5", "9" * 30, "2999-01-01"):
         done = run(server, "durables", "reset", "doubt", "d", "--to", to, "--yes")
         assert (done.status != 0, "--to" in done.err, "first, last, new" in done.err) == (True, True, True), done
     for option, value in (
         ("--client", ""),
-        ("--group", " "),
+        ("--group", ""),
         *(("--offline-for", one) for one in ("", "30", "0s", "-1d")),
     ):
         done = run(server, "durables", "rm", "doubt", "d", option, value, "--yes")
         assert (done.status != 0, option in done.err) == (True, True), done
     assert run(server, "durables", "rm", "doubt", "d", "--dry-run", "--json").document == before
+    reset = ("durables", "reset", "doubt", "d", "--client", "app", "--group", "", "--yes", "--json", "--to")
+    assert [run(server, *reset, to).document["next"] for to in ("003", "0")] == [3, 1]
 
 
 def test_leftovers_are_removed_by_one_command(server):

@@ -149,19 +149,17 @@ async def test_dry_run_of_a_replay_finds_an_ordinary_message(server):
 
 
 def test_positions_beyond_the_end(server):
-    """O662: the error gives the allowed range. A position that has been removed already selects nothing."""
+    """O662: a range selects the stored messages within it, which may be none."""
     publish(server, "short", 5)
     assert run(server, "channels purge short --to-seq 2 --yes").status == 0
-    for line in (
-        "channels purge short --to-seq",
-        "messages copy short x --to",
-        "messages copy short x --from",
-        "dead-letters replay short --to",
-    ):
-        error = f'{line.split()[-1]} cannot be 6, allowed: 3 to 5, the sequences in channel "short"'
-        assert run(server, f"{line} 6 --yes") == (1, "", f"stan-admin: {error}\n")
-    assert "--from cannot be 5, allowed: 1 to 4" in run(server, "messages copy short x --from 5 --to 4").err
+    for options, count in (("--from 6", 0), ("--from 9", 0), ("--from 5 --to 4", 0), ("--to 6", 3)):
+        assert run(server, f"messages copy short x {options}") == (0, f"{count} copied\n", "")
     assert run(server, "channels purge short --to-seq 1 --yes").out == "purged: 0 channels, 0 messages\n"
     assert run(server, "dead-letters replay short --to 1 --yes").out == "0 sent back\n"
     assert run(server, "messages copy short x --to 1 --yes").out == "0 copied\n"
     assert stored(server, "short") == [3, 4, 5]
+    assert run(server, "dead-letters replay short --to 6") == (0, "3 sent back\n", "")
+    publish(server, "tmp.a", 2)
+    publish(server, "tmp.b", 7)
+    assert run(server, "channels purge tmp.* --to-seq 5 --yes") == (0, "purged: 2 channels, 7 messages\n", "")
+    assert stored(server, "tmp.b") == [6, 7]

@@ -12,8 +12,6 @@ from server.broker.loading import after_load
 from server.broker.retention.removal_steps import first_seq_steps
 from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
-from server.errors import RequestError
-from server.extensions.data_api.messages import sequence
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import (
@@ -72,9 +70,6 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
             except CorruptionError as error:
                 done(Refusal(f"channel {format_value(channel.name)} cannot be searched: {error}"))
                 return
-            except RequestError as error:
-                done(Refusal(error.wire_text))
-                return
         done(ChannelPage(channels=found, is_cut=False))
 
     port.shell.schedule_in_slices(steps(0))
@@ -122,12 +117,11 @@ def _first_kept(port: BrokerPort, request: ReadChannels) -> Callable[[Channel], 
     given = [name for name in ("keep", "before", "to") if name in request.model_fields_set]
     if len(given) > 1:
         raise InvalidValueError(given[1], getattr(request, given[1]), f"either {given[0]} or {given[1]}, not both")
-    now_ns = port.shell.wall_ns()
-    if request.before is not None and not 0 < request.before <= now_ns:
-        raise InvalidValueError("before", request.before, f"a time in the past, 1 to {now_ns} in Unix nanoseconds")
 
     def first_kept(channel: Channel) -> int:
-        last = min(channel.deliverable_seq - (request.keep or 0), sequence("to", request.to, channel))
+        last = channel.deliverable_seq - (request.keep or 0)
+        if request.to is not None:
+            last = min(last, request.to)
         if request.before:
             last = min(last, port.store.first_message_at_or_after(channel, request.before) - 1)
         return max(last + 1, channel.first_seq)
@@ -153,8 +147,8 @@ def _purge(port: BrokerPort, request: PurgeChannel, done: Respond[Purged]) -> No
     if channel is None:
         done(Purged(messages=0, first=first, is_deleted=True))
         return
-    if not 1 <= first <= channel.last_seq + 1:
-        raise InvalidValueError("first", first, f"1 to {channel.last_seq + 1} (the last sequence plus one)")
+    if first > channel.last_seq + 1:
+        raise InvalidValueError("first", first, f"0 to {channel.last_seq + 1} (the last sequence plus one)")
     before = channel.first_seq
     if first <= before:
         done(Purged(messages=0, first=before))

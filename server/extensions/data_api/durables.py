@@ -162,22 +162,20 @@ def _start_position(port: BrokerPort, request: ResetDurable) -> SubscriptionRequ
     """Convert the position of a reset into a subscription's start position. One beyond the end is not clamped."""
     value = request.value
     if request.to in START_POSITIONS:
-        if value is not None:
-            raise InvalidValueError("value", value, f"no value when to is {request.to}")
         return SubscriptionRequest(startPosition=START_POSITIONS[request.to])
     channel = port.admin.channel(request.channel)
     if value is None:
         raise InvalidValueError("value", value, "a non-negative integer")
     if request.to == "time":
-        if not 0 < value <= max(port.shell.wall_ns(), channel.last_timestamp_ns):
-            allowed = "a time in the past and after 1970-01-01T00:00:00Z, in Unix nanoseconds"
+        if value > max(port.shell.wall_ns(), channel.last_timestamp_ns):
+            allowed = "a time in the past, in Unix nanoseconds"
             raise InvalidValueError("value", value, allowed)
         try:  # a client's time delta would be measured from a second reading of the clock
             value = port.store.first_message_at_or_after(channel, value)
         except CorruptionError as error:
             raise RequestError(f"cannot search the channel by time: {error}", field="value", value=value) from error
-    elif not 1 <= value <= channel.last_seq + 1:
-        allowed = f"a sequence from 1 to {channel.last_seq + 1} (the last sequence plus one)"
+    elif value > channel.last_seq + 1:
+        allowed = f"a sequence up to {channel.last_seq + 1} (the last sequence plus one)"
         raise InvalidValueError("value", value, allowed)
     return SubscriptionRequest(startPosition=stan_pb2.SequenceStart, startSequence=value)
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from server.errors import RequestError
 from server.extensions.port import BrokerPort, Handlers
-from server.protocol.data_api import INTEGER_MAX, InvalidValueError, allowed_sequences, format_value
+from server.protocol.data_api import INTEGER_MAX, format_value
 from server.protocol.data_requests import MessagePage, ReadMessages
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel
@@ -22,16 +22,6 @@ ENCODING_FACTOR: Final = 2
 
 def handlers(port: BrokerPort) -> Handlers:
     return {ReadMessages: lambda request, done: done(_read(port, request))}
-
-
-def sequence(name: str, value: int | None, channel: Channel) -> int:
-    """Return the value of the field `name`, a sequence that `channel` has assigned, or its last sequence for None.
-
-    A sequence beyond the end raises RequestError, because it is more likely a mistake than a request for everything.
-    """
-    if value is not None and not 1 <= value <= channel.last_seq:
-        raise InvalidValueError(name, value, allowed_sequences(channel.name, channel.first_seq, channel.last_seq))
-    return value or channel.last_seq
 
 
 def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:

@@ -15,7 +15,6 @@ from google.protobuf.message import DecodeError
 
 from server.broker.loading import after_load
 from server.errors import RequestError
-from server.extensions.data_api.messages import sequence
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
@@ -63,20 +62,15 @@ def handlers(port: BrokerPort) -> Handlers:
     running: set[Republisher] = set()
 
     def copy(request: CopyMessages, done: Respond[Republished]) -> None:
-        channel, first = port.admin.channel(request.channel), request.first
+        channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
-        if first != 1:  # stan-admin 0.2.0 sends 1 by default, even for a channel that has never had a message
-            sequence("first", first, channel)
-        last = sequence("last", request.last, channel)
-        if request.last is not None and first > last:
-            raise InvalidValueError("first", first, f"1 to {last}, the value of last")
-        first, last = max(first, channel.first_seq), min(last, channel.deliverable_seq)
+        first, last = max(request.first, channel.first_seq), _last(channel, request.last)
         Republisher(port, running, channel, first, last, request.target, done).start()
 
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
         channel = port.admin.channel(request.channel)
-        last = min(sequence("last", request.last, channel), channel.deliverable_seq)
+        last = _last(channel, request.last)
         if any(one.source is channel and one.is_replay for one in running):  # it would republish messages twice
             text = f"dead letters of {format_value(channel.name)} are already being replayed"
             raise RequestError(text, field="channel", value=channel.name)
@@ -108,6 +102,10 @@ def handlers(port: BrokerPort) -> Handlers:
         ProbeTarget: partial(_probe, port),
         ReadDeadLetterSettings: settings,
     }
+
+
+def _last(channel: Channel, wanted: int | None) -> int:
+    return channel.deliverable_seq if wanted is None else min(wanted, channel.deliverable_seq)
 
 
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:

@@ -120,7 +120,7 @@ class DataApi(Extension):
             port.send(message.reply, payload)
 
         try:
-            fields = _decode(message.payload)
+            fields = _decode(message.payload, is_strict=verb in self.verbs and self.verbs[verb][0].destroys_data())
             is_for_owner = verb not in self.verbs or not issubclass(self.verbs[verb][0], CopyRequest)
             if is_for_owner and _is_one_channel(channel := fields.get("channel")) and not port.serves(channel):
                 return  # the server that has the channel replies
@@ -179,9 +179,9 @@ def _refuse(text: str, _request: object, done: Respond[object]) -> None:
     done(Refusal(text))
 
 
-def _decode(payload: bytes) -> dict[str, object]:
+def _decode(payload: bytes, *, is_strict: bool) -> dict[str, object]:
     try:
-        request = json.loads(payload or b"{}", object_pairs_hook=_without_duplicates)
+        request = json.loads(payload or b"{}", object_pairs_hook=_without_conflicts if is_strict else None)
     except (ValueError, RecursionError) as error:
         raise _bad_request(f"request is not valid JSON: {error}") from error
     if not isinstance(request, dict):
@@ -189,11 +189,11 @@ def _decode(payload: bytes) -> dict[str, object]:
     return request
 
 
-def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """Build a JSON object, and reject a repeated key. By default the parser would silently keep its last value."""
+def _without_conflicts(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object, and reject a key that has two different values. The parser would keep the last one."""
     fields: dict[str, object] = {}
     for name, value in pairs:
-        if name in fields:
+        if name in fields and fields[name] != value:
             raise _bad_request(f"field {format_value(name)} is given twice, allowed: each field once")
         fields[name] = value
     return fields

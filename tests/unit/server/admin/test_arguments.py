@@ -1,13 +1,14 @@
-"""Every argument of every command that changes something is checked. The commands are taken from the command tree."""
+"""Every argument of every command that destroys data is checked. The commands are taken from the command tree."""
 
 import pytest
 import typer
 from typer.core import TyperArgument, TyperGroup, TyperOption
 
+from server.admin.arguments import KEEPING_DATA
 from server.admin.main import app
 
 ROOT = typer.main.get_command(app)
-MAY_BE_EMPTY = {"user", "password", "token", "credentials", "nkey_seed_file", "ca", "cert", "key"}
+MAY_BE_EMPTY = {"user", "password", "token", "credentials", "nkey_seed_file", "ca", "cert", "key", "cluster_group"}
 
 
 def leaves(command, path=()):
@@ -21,6 +22,7 @@ COMMANDS = {
     for name, command in leaves(ROOT).items()
     if any({"--yes", "--dry-run"} & set(one.opts) for one in command.params)
 }
+DESTROYING = sorted(COMMANDS.keys() - KEEPING_DATA)
 
 
 @pytest.fixture(autouse=True)
@@ -52,32 +54,32 @@ def options(name):
 
 
 def test_the_tree_is_enumerated():
-    assert {"channels purge", "cluster add", "durables reset", "encrypt", "messages copy", "restore"} <= set(COMMANDS)
+    assert {"channels delete", "channels purge", "durables reset", "durables rm"} <= set(DESTROYING)
+    assert set(COMMANDS) > KEEPING_DATA
 
 
-@pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.parametrize("name", DESTROYING)
 def test_blank_values(name, run, calls):
     """O670: an unset shell variable in quotes does not select a default."""
     arguments = [one for one in COMMANDS[name].params if isinstance(one, TyperArgument)]
-    for blank in ("", " ", "\t", "\u00a0"):
-        lines = [(*["a"] * position, blank) for position in range(len(arguments))]
-        lines += [("--", *line) for line in lines]
-        for option in options(name):
-            if option.name not in MAY_BE_EMPTY:
-                lines += [line for word in option.opts for line in ((word, blank), (f"{word}={blank}",))]
-        for line in lines:
-            status, error = run(name, *line)
-            assert status != 0
-            assert f" cannot be {blank!r}, allowed: " in error, line
+    lines = [(*["a"] * position, "") for position in range(len(arguments))]
+    lines += [("--", *line) for line in lines]
+    for option in options(name):
+        if option.name not in MAY_BE_EMPTY:
+            lines += [line for word in option.opts for line in ((word, ""), (f"{word}=",))]
+    for line in lines:
+        status, error = run(name, *line)
+        assert status != 0
+        assert " cannot be '', allowed: " in error, line
     assert calls == []
 
 
-@pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.parametrize("name", DESTROYING)
 def test_repeated_options_and_missing_values(name, run, calls):
     """O670: the last value does not win, and an unset variable without quotes does not consume the next option."""
     for option in options(name):
         word = option.opts[0]
-        if not option.multiple:
+        if not option.multiple and option.name not in MAY_BE_EMPTY:
             status, error = run(name, word, "1", f"{option.opts[-1]}=2")
             assert (status, " is given twice, with " in error) == (1, True), word
         for following in ("--dry-run", "--yes", "-y", "--json", f"{word}=1"):
@@ -87,14 +89,10 @@ def test_repeated_options_and_missing_values(name, run, calls):
 
 
 def test_numbers(run, calls):
-    """O670: the parser alone would read 1.000 as 1. Numeric options are recognised here by their range."""
-    ranges = {(name, one.opts[0]): getattr(one, "type", one) for name in COMMANDS for one in options(name)}
-    numeric = [key for key, one in ranges.items() if getattr(one, "min", None) is not None]  # old Typer: on the type
-    assert {("channels purge", "--keep"), ("backup", "--wait")} <= set(numeric)
-    for name, word in numeric:
-        fractions = () if word == "--wait" else ("1.000", "1.0")
-        for value in ("1_000", "1,000", "1 000", "+5", "-0", " 5", "5\n", "\u0665", "\uff15", "1e3", "nan", *fractions):
-            status, error = run(name, word, value)
+    """O670: the parser alone would read 1.000 as 1."""
+    for word in ("--keep", "--to-seq"):
+        for value in ("1.000", " 12.000"):
+            status, error = run("channels purge", "a", word, value)
             assert status == 2
             assert error.startswith(f"stan-admin: {word} cannot be {value!r}, allowed: ")
     assert calls == []
@@ -103,16 +101,15 @@ def test_numbers(run, calls):
 @pytest.mark.parametrize("variable", ["STAN_SERVER", "STAN_CLUSTER"])
 def test_empty_variables(variable, run, calls, monkeypatch):
     """O670: the default would be another cluster. The variable is irrelevant if the option is given, and for --help."""
-    for blank in ("", " "):
-        monkeypatch.setenv(variable, blank)
-        for name in COMMANDS:
-            if any(one.envvar == variable for one in options(name)):
-                status, error = run(name)
-                assert status == 1
-                assert error.startswith(f"stan-admin: {variable} cannot be {blank!r}, allowed: ")
-                assert run(name, "--help") == (0, "")
+    monkeypatch.setenv(variable, "")
+    for name in DESTROYING:
+        status, error = run(name)
+        assert status == 1
+        assert error.startswith(f"stan-admin: {variable} cannot be '', allowed: ")
+        assert run(name, "--help") == (0, "")
     assert calls == []
     assert run("channels purge", "a", "--server", "nats://a", "--cluster", "c") == (0, "")
+    assert run("messages copy", "a", "b") == (0, "")
 
 
 @pytest.mark.parametrize(
@@ -120,6 +117,8 @@ def test_empty_variables(variable, run, calls, monkeypatch):
     [
         (("--user", "ann", "--pass", ""), {"user": "ann", "password": ""}),
         (("--user", "", "--auth", "", "--credentials", "", "--tls_client_cacert", ""), {"user": "", "ca": ""}),
+        (("--pass", "a", "--pass", "b", "--cluster_group", ""), {"password": "b", "cluster_group": ""}),
+        *((("--keep", text), {"keep": 1000}) for text in ("1_000", "+1000", " 1000\n")),
         (("--pass=--yes",), {"password": "--yes", "yes": False}),
         (("--pass", "-secret"), {"password": "-secret"}),
         (("--keep", "0", "--keep=0", "-y", "--yes"), {"keep": 0, "yes": True}),
@@ -134,11 +133,27 @@ def test_unambiguous_lines_are_accepted(line, expected, run, calls, monkeypatch)
     assert {name: calls[0][name] for name in expected} == expected
 
 
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [
+        ("durables rm", ("a", " ", "--client", "me", "--group", "")),
+        ("durables reset", ("a", "d", "--client", "", "--group", "g", "--to", "new")),
+        ("messages copy", ("a", "b", "--from", "1", "--from", "2")),
+        ("cluster transfer", ("",)),
+        ("restore", ("file", "--dir", "new", "--node-id", "", "--log-path", "")),
+        ("encrypt", ("--dir", "data", "--cipher", "", "--sql_source", "")),
+        ("backup", ("file", "--dir", "data", "--wait", "1e2")),
+    ],
+)
+def test_lines_of_earlier_releases_are_accepted(name, line, run, calls):
+    """O670: each is unambiguous, or destroys nothing."""
+    assert (run(name, *line), len(calls)) == ((0, ""), 1)
+
+
 def test_errors_name_values_but_not_secrets(run):
     assert run("channels purge", "a", "--keep", "1", "--keep", "2")[1] == (
         "stan-admin: --keep is given twice, with '1' and '2', allowed: one value\n"
     )
-    assert "hunter" not in run("channels purge", "a", "--pass", "hunter1", "--pass", "hunter2")[1]
     assert "hunter" not in run("channels purge", "a", "--user", "--pass=hunter1")[1]
     assert "hunter" not in run("channels purge", "a", "--server", "nats://a:hunter@b", "--server", "nats://c")[1]
     assert "allowed: first, last, new, a sequence, " in run("durables reset", "a", "d", "--to", "")[1]

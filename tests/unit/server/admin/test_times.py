@@ -20,7 +20,9 @@ NOW = 1_700_000_000_000_000_000
         ("90m", NOW - 5400 * 10**9),
         ("0s", NOW),
         ("0", None),
-        ("20231114", None),
+        ("20231114", int(datetime(2023, 11, 14).astimezone(UTC).timestamp()) * 10**9),
+        ("2023W462T22:13:20Z", NOW),
+        ("2023-11-14@23:13:20+01:00:00", NOW),
         ("2023-11-14T22:13:20Z", NOW),
         ("2023-11-14 23:13:20.5+01:00", NOW + 5 * 10**8),
         ("2023-11-14T22:13:20.123456789Z", NOW + 123_456_789),
@@ -29,7 +31,7 @@ NOW = 1_700_000_000_000_000_000
         ("20231114T221320Z", NOW),
         ("2023-11-14+01:00", None),
         ("2023-11-14T08.5", None),
-        ("2023-11-14T22:13:20.1234567891Z", None),
+        ("2023-11-14T22:13:20.1234567891Z", NOW + 123_456_000),
         ("2023-02-30", None),
         ("01/02/2023", None),
         ("Nov 14 22:13:20", None),
@@ -85,12 +87,15 @@ def test_a_time_in_a_clock_change_needs_an_offset(text, reason):
     assert parse_time_ns(f"{text}+02:00", NOW) == parse_time_ns(f"{text}+01:00", NOW) - 3600 * 10**9
 
 
+@pytest.mark.usefixtures("central_europe")
+def test_reads_accept_ambiguous_times():
+    """O651: they have the meaning that release 0.2.0 gave them."""
+    for text in ("2023-10-29T02:30", "2023-03-26T02:30", "2023-11-14+01:00"):
+        assert parse_time_ns(text, NOW, is_strict=False) == int(datetime.fromisoformat(text).timestamp()) * 10**9
+    assert parse_time_ns("+5m", NOW, is_strict=False) == NOW - 300 * 10**9
+
+
 def test_sequences():
-    """O650: digits that could be a date need a prefix."""
-    assert [parse_sequence(text) for text in ("7", "2026", "20261301", "seq:20260331")] == [7, 2026, 20261301, 20260331]
-    assert {parse_sequence(text) for text in ("", " 7", "0", "0331", "+7", "1_000", "1,000", "1.000", "\u0667")} == {
-        None
-    }
-    for text in ("20260331", "202603310830", "20260331083000"):
-        with pytest.raises(AmbiguousError, match=f"write 2026-03-31 or seq:{text}"):
-            parse_sequence(text)
+    """O650: digits are a sequence, even if they look like a date."""
+    assert [parse_sequence(text) for text in ("0", "007", "20260331", "seq:20260331")] == [0, 7, 20260331, 20260331]
+    assert {parse_sequence(text) for text in ("", " 7", "+7", "1_000", "1,000", "1.000", "\u0667")} == {None}

@@ -88,7 +88,11 @@ def test_what_would_go_is_counted(leader):
         ({"keep": 11}, 1),
         ({"to": 4}, 5),
         ({"to": 10}, 11),
+        ({"to": 0}, 1),
+        ({"to": 99}, 11),
+        ({"before": 0}, 11),
         ({"before": 1}, 1),
+        ({"before": 2**62}, 11),
     ],
 )
 def test_where_a_purge_would_end(leader, purge, first_kept):
@@ -129,10 +133,6 @@ def test_many_channels_take_several_answers():
         ({"channel": "foo", "keep": -1}, "keep cannot be -1, allowed: a non-negative integer"),
         ({"channel": "foo", "keep": True}, "keep cannot be true, allowed: a non-negative integer"),
         ({"channel": "foo", "to": 2**63}, f"to cannot be {2**63}, allowed: a non-negative integer"),
-        ({"channel": "foo", "to": 0}, 'to cannot be 0, allowed: 1 to 1, the sequences in channel "foo"'),
-        ({"channel": "*", "to": 2}, 'to cannot be 2, allowed: 1 to 1, the sequences in channel "foo"'),
-        ({"channel": "foo", "before": 0}, "before cannot be 0, allowed: a time in the past, 1 to "),
-        ({"channel": "foo", "before": 2**62}, f"before cannot be {2**62}, allowed: a time in the past, 1 to "),
         ({"channel": "foo", "to": 3, "keep": 1}, "to cannot be 3, allowed: either keep or to, not both"),
     ],
 )
@@ -377,7 +377,7 @@ def test_orderly_stop_during_a_purge(leader):
 def test_purge_behind_the_end(leader):
     leader.client().publish("foo", 3)
     assert refusal(leader, "change.channels.purge", **named(leader), first=5) == (
-        "first cannot be 5, allowed: 1 to 4 (the last sequence plus one)"
+        "first cannot be 5, allowed: 0 to 4 (the last sequence plus one)"
     )
     assert ask(leader, "change.channels.purge", **named(leader), first=1) == {"messages": 0, "first": 1}
     assert held(leader) == (1, 3)

@@ -224,18 +224,18 @@ def test_bad_requests(leader: Leader, fields, text):
 
 
 @pytest.mark.parametrize(
-    ("fields", "text"),
+    ("fields", "result"),
     [
-        ({"first": 0}, 'first cannot be 0, allowed: 1 to 5, the sequences in channel "foo"'),
-        ({"first": 6}, 'first cannot be 6, allowed: 1 to 5, the sequences in channel "foo"'),
-        ({"last": 6}, 'last cannot be 6, allowed: 1 to 5, the sequences in channel "foo"'),
-        ({"first": 4, "last": 3}, "first cannot be 4, allowed: 1 to 3, the value of last"),
+        ({"first": 0}, (5, 6, 5)),
+        ({"first": 6}, (0, 6, 5)),
+        ({"last": 6}, (5, 6, 5)),
+        ({"last": 0}, (0, 1, 0)),
+        ({"first": 4, "last": 3}, (0, 4, 3)),
     ],
 )
-def test_positions_outside_the_channel(leader: Leader, fields, text):
-    """O662: nothing is copied."""
-    assert refusal(leader, COPY, channel="foo", target="bar", **fields) == text
-    assert "bar" not in leader.store.state.channels
+def test_positions_outside_the_channel(leader: Leader, fields, result):
+    """O662: the stored messages within the range are copied."""
+    assert ask(leader, COPY, channel="foo", target="bar", **fields) == done(*result)
 
 
 def test_nothing_to_copy(leader: Leader):

@@ -144,7 +144,6 @@ def test_new_ones_between_two_pieces(leader: Leader, monkeypatch, caplog):
     ("fields", "text"),
     [
         ({"channel": "no"}, 'there is no channel "no"'),
-        ({"channel": "dead", "last": 4}, 'last cannot be 4, allowed: 1 to 3, the sequences in channel "dead"'),
         ({"channel": "dead", "last": "x"}, 'last cannot be "x", allowed: a non-negative integer'),
     ],
 )

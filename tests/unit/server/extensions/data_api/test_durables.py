@@ -12,8 +12,8 @@ from tests.support.leader_harness import leading
 
 S = 10**9
 
-SEQUENCES = "a sequence from 1 to 11 (the last sequence plus one)"
-TIMES = "a time in the past and after 1970-01-01T00:00:00Z, in Unix nanoseconds"
+SEQUENCES = "a sequence up to 11 (the last sequence plus one)"
+TIMES = "a time in the past, in Unix nanoseconds"
 
 KINDS = ({"durable": "d"}, {"durable": "d", "group": "g"})
 
@@ -269,11 +269,8 @@ def test_leadership_ends_meanwhile(leader, kind, is_connected, verb, committed):
         ({}, "to cannot be null, allowed: first, last, new, sequence, time"),
         ({"to": "sequence"}, "value cannot be null, allowed: a non-negative integer"),
         ({"to": "sequence", "value": -3}, "value cannot be -3, allowed: a non-negative integer"),
-        ({"to": "sequence", "value": 0}, f"value cannot be 0, allowed: {SEQUENCES}"),
         ({"to": "sequence", "value": 12}, f"value cannot be 12, allowed: {SEQUENCES}"),
-        ({"to": "time", "value": 0}, f"value cannot be 0, allowed: {TIMES}"),
         ({"to": "time", "value": 2**62}, f"value cannot be {2**62}, allowed: {TIMES}"),
-        ({"to": "new", "value": 3}, "value cannot be 3, allowed: no value when to is new"),
         ({"to": "first", "id": 77}, "the durable was removed or reset in the meantime: run the command again"),
         ({"to": "first", "channel": "bar"}, 'there is no channel "bar"'),
     ],
@@ -283,6 +280,15 @@ def test_bad_requests(leader, fields, error):
     me = left(leader, KINDS[0], is_connected=True)
     assert refusal(leader, "change.durables.reset", **found(leader) | fields) == error
     assert back(leader, me, KINDS[0])[:2] == ["3r1", "4r1"]
+
+
+@pytest.mark.parametrize(
+    ("to", "value", "expected"), [("sequence", 0, 1), ("time", 0, 1), ("new", 3, 11), ("first", None, 1)]
+)
+def test_unambiguous_positions(leader, to, value, expected):
+    """O671: they have the meaning that release 0.2.0 gave them."""
+    left(leader, KINDS[0], is_connected=True)
+    assert ask(leader, "change.durables.reset", **found(leader), to=to, value=value) == {"next": expected}
 
 
 def test_plain_subscriptions_are_no_durables(leader):

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from server.protocol.data_requests import MoveDurable
 from tests.support.data_requests import answers, ask, refusal, send, send_bytes
 from tests.support.leader_harness import leading
 
@@ -22,10 +23,15 @@ RELEASED = {
 }
 """All fields that `stan-admin` of release 0.2.0 sends, apart from `from`."""
 
+DESTROYING = {verb for verb in RELEASED if verb.endswith(("delete", "purge", "remove", "reset", "jetstream.move"))}
+
+UNCHECKED = {("read.durables", "client"), ("read.durables", "group"), ("change.dead_letters.replay", "first")}
+"""The fields in which release 0.2.0 accepts any value."""
+
 INVALID = {
-    str: (None, "", " ", "\t\n", "\u00a0", 1, True, ["foo"]),
+    str: (None, "", 1, True, ["foo"]),
     int: (None, "", "1", True, False, 1.0, float("nan"), -1, 2**63),
-    bool: (None, "", "false", 0, 1),
+    bool: ("",),
 }
 
 
@@ -41,9 +47,8 @@ def leader():
 
 
 def test_unknown_fields_are_refused(leader):
-    """O671: a misspelt limit must not select the default, which is everything."""
-    changes = {verb for verb in leader.leadership.components.extensions[-1].verbs if verb.startswith("change.")}
-    for verb in changes | set(RELEASED):
+    """O671: the field may be meant to limit what the request destroys."""
+    for verb in DESTROYING | {"change.channels.assign", "change.channels.discard"}:
         error, _, allowed = refusal(leader, verb, **RELEASED.get(verb, {}), to_seq=1).partition(", allowed: ")
         assert error == 'unknown field "to_seq"', verb
         assert set(allowed.split(", ")) >= {*RELEASED.get(verb, ()), "from"}
@@ -54,8 +59,8 @@ def test_invalid_values_are_refused(leader):
     for verb, fields in RELEASED.items():
         for name, valid in fields.items():
             for value in INVALID[type(valid)]:
-                if value is None and verb == "read.durables" and name in ("client", "group"):
-                    continue  # test_durables.py shows that it is accepted
+                if (verb, name) in UNCHECKED:
+                    continue
                 error = refusal(leader, verb, **fields | {name: value})
                 assert error.startswith(f"{name} cannot be {json.dumps(value)}, allowed: "), verb
 
@@ -64,6 +69,8 @@ def test_every_field_states_what_is_allowed(leader):
     """O671: this includes the requests that are newer than the table above. `read.leader` accepts anything."""
     for verb, (kind, _) in leader.leadership.components.extensions[-1].verbs.items():
         for name in kind.model_fields if verb != "read.leader" else ():
+            if (verb, name) in UNCHECKED or (verb, name) == ("change.jetstream.move", "keep"):
+                continue
             assert refusal(leader, verb, **{name: {}}).startswith(f"{name} cannot be {{}}, allowed: "), verb
 
 
@@ -76,9 +83,9 @@ def test_sender_may_be_anything(leader, sender):
 
 def test_duplicate_fields_are_refused(leader):
     """O671: JSON does not define which of the values applies."""
-    for verb, fields in RELEASED.items():
-        for name, value in fields.items():
-            send_bytes(leader, verb, f'{json.dumps(fields)[:-1]}, "{name}": {json.dumps(value)}}}'.encode())
+    for verb in DESTROYING:
+        for name in RELEASED[verb]:
+            send_bytes(leader, verb, f'{json.dumps(RELEASED[verb])[:-1]}, "{name}": 77}}'.encode())
             assert answers(leader) == [{"error": f'field "{name}" is given twice, allowed: each field once'}]
 
 
@@ -90,3 +97,36 @@ def test_requests_of_the_last_release_are_accepted(verb):
         send(leader, verb, **RELEASED[verb], **{"from": "ann@desk client_id=8"})
         (answer,) = answers(leader)
         assert "allowed: " not in answer.get("error", "")
+
+
+def test_harmless_requests_may_have_unknown_and_repeated_fields():
+    """O671: as in release 0.2.0, an unknown field is ignored, and the last of two values applies."""
+    with leading(allow_data_requests=True) as leader:
+        leader.client().publish("foo", 3)
+        for verb in sorted(RELEASED.keys() - DESTROYING):
+            fields = {name: value for name, value in RELEASED[verb].items() if name not in ("keep", "before")}
+            send_bytes(
+                leader, verb, f'{{"channel": 7, "note": null, {json.dumps({"channel": "foo"} | fields)[1:]}'.encode()
+            )
+            (answer,) = answers(leader)
+            assert "allowed: " not in answer.get("error", ""), verb
+
+
+@pytest.mark.parametrize(
+    ("verb", "fields", "result"),
+    [
+        ("read.durables", {"durable": " "}, []),
+        ("read.durables", {"durable": "d", "client": "", "group": 7}, []),
+        ("change.channels.purge", {"id": 1, "first": 0}, {"messages": 0, "first": 1}),
+        ("change.dead_letters.replay", {"first": None, "last": 0}, {"count": 0, "next": 1, "last": 0, "damage": []}),
+    ],
+)
+def test_unambiguous_values_are_accepted(leader, verb, fields, result):
+    """O671: the results are those of release 0.2.0."""
+    assert ask(leader, verb, channel="foo", **fields) == result
+
+
+def test_keep_counts_by_its_truth():
+    """O671: as in release 0.2.0."""
+    found = [MoveDurable.parse({"channel": "foo", "id": 1, "keep": one}).keep for one in (None, 0, 1, "yes")]
+    assert found == [False, False, True, True]
