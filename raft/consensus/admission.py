@@ -28,7 +28,7 @@ MembershipCallback: TypeAlias = Callable[[str | None], None]
 """The callback of a membership request. It is called once, with None on success or with the reason for failure."""
 
 LEARNER_LAG_MAX: Final = 64
-"""A learner becomes a member when it is at most this many entries behind the leader."""
+"""The maximum number of entries that a learner may lack when it becomes a member."""
 
 APPEARANCE_TIMEOUT_S: Final = 1.0
 """Seconds to wait for a node that an operator adds to connect. This spans several of its periodic announcements."""
@@ -236,9 +236,7 @@ class Admission:
             self._changes.remove(change)
             change.done(NO_QUORUM)
         for member in self._learners:
-            progress = None if self.core.sender is None else self.core.sender.find(member)
-            lag = self.core.consensus.last_index - (0 if progress is None else progress.match_index)
-            if lag > LEARNER_LAG_MAX or not self.is_up(member):
+            if not self._has_caught_up(member):
                 continue
             known = configuration.find(member.node_id)
             has_old = known is not None and bool(known.incarnation)
@@ -252,11 +250,27 @@ class Admission:
                 return wanted
         return None
 
+    def _has_caught_up(self, learner: Member) -> bool:
+        """Return whether `learner` holds the state, and lacks only a few entries that are already in flight to it.
+
+        The lag alone does not show this: after an import or a restore, the log is short and the store is large.
+        """
+        progress = None if self.core.sender is None else self.core.sender.find(learner)
+        if progress is None or progress.is_probing or not self.is_up(learner):
+            return False
+        last_index = self.core.consensus.last_index
+        return progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
+
+    def _has_appeared(self, learner: Member) -> bool:
+        """Return whether `learner` is reachable or has ever responded. A link outlives its process by two seconds."""
+        progress = None if self.core.sender is None else self.core.sender.find(learner)
+        return self.is_up(learner) or (progress is not None and progress.confirmed_s >= 0)
+
     def _configuration_after(self, configuration: Configuration, change: _Change) -> Configuration | None:
         """Return the configuration that results from `change`, or None if the change must wait."""
         if not change.is_addition:
             return configuration.without(change.node_id) if len(configuration.members) > 1 else None
-        is_learner = any(one.node_id == change.node_id for one in self._learners)
+        is_learner = any(one.node_id == change.node_id and self._has_appeared(one) for one in self._learners)
         if is_learner or self.clock() - change.since_s < APPEARANCE_TIMEOUT_S:
             return None
         return configuration.with_member(Member(change.node_id, ""))

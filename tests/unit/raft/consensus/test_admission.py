@@ -15,10 +15,10 @@ from raft.consensus.admission import (
     ONLY_NODE,
     REMOVED,
 )
-from raft.engine import Role
+from raft.engine import CONFIGURATION, Role
 from raft.journal.log import Log
 from raft.journal.trailing import TrailingBounds
-from raft.membership import Member
+from raft.membership import Member, decode_configuration
 from tests.unit.raft.cores import member
 from tests.unit.raft.nodes import Nodes, other_journal
 
@@ -149,14 +149,13 @@ class TestReplacing:
         name = victim.me.node_id
         three.stop(name)
         three.move(5)
-        seen = []
         new = newcomer(three, name, me=other_journal(name))
         told = Told()
         leader.node.admit(new.me, told)
-        for _ in range(100):
-            three.move(0.05)
-            seen.append(leader.node.configuration.members)
-        changes = [one for number, one in enumerate(seen) if number == 0 or one != seen[number - 1]]
+        three.move(5)
+        commands = [entry.command for entry in leader.node._log]
+        changes = [decode_configuration(one[1:]).members for one in commands if one[:1] == CONFIGURATION]
+        assert [len(one) for one in changes] == [3, 2, 3]
         assert told.answers == [None]
         assert changes[-1] == tuple(sorted([*(m for m in changes[0] if m.node_id != name), new.me]))
         for first, second in pairwise(changes):
