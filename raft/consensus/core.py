@@ -39,6 +39,7 @@ from raft.messages import (
 )
 from raft.state_machine import StateMachine
 
+from .catch_up import LAG_MAX_TIMEOUTS, CatchUp
 from .election import Ballot, Stickiness, is_up_to_date
 from .lease import confirmed_until
 from .sender import LogSender
@@ -106,6 +107,8 @@ class RaftCore:
         self._pre_votes = Ballot()
         self._votes = Ballot()
         self._stickiness = Stickiness(timing.election_min_s, clock())
+        self._catch_up = CatchUp()
+        self._sample_due_s = float("-inf")  # the leader's commit index is sampled once per heartbeat interval
         self.sender: LogSender | None = None
         """The leader's replication state, or None if this node is not the leader."""
         self._learners: tuple[Member, ...] = ()
@@ -152,11 +155,18 @@ class RaftCore:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node still counts as a cluster member. True before a cluster is formed.
+        """Whether this node is in the current configuration, and the latest known leader has not excluded it."""
+        return self.is_voter and not self._is_excluded
 
-        It is false if the configuration in the log, or the latest known leader, excludes this node.
-        """
-        return not self._is_excluded and (self.configuration is None or self.is_voter)
+    @property
+    def is_in_sync(self) -> bool:
+        """Whether this node holds everything that was committed a few election timeouts ago (`catch_up`)."""
+        current_s = max(self._catch_up.current_as_of(self._held_index), self.lease_until_s)
+        return self._clock() - current_s < LAG_MAX_TIMEOUTS * self._timing.election_max_s
+
+    @property
+    def _held_index(self) -> int:
+        return min(self._log.durable_index, self.consensus.applied_index)
 
     @property
     def live_leader(self) -> Member | None:
@@ -383,6 +393,9 @@ class RaftCore:
     def _append(self, member: Member, message: AppendEntries) -> None:
         if not self._accepts_leader(member, message.term):
             return
+        if (now := self._stickiness.heard_s) >= self._sample_due_s:
+            self._sample_due_s = now + self._timing.heartbeat_s
+            self._catch_up.sample(message.commit_index, self._held_index, now)
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and not self._ports.may_apply()
@@ -447,6 +460,7 @@ class RaftCore:
             consensus.raise_commit(message.base_index)
         is_covered = has_base or message.base_index <= consensus.applied_index
         if not is_covered:
+            self._catch_up = CatchUp()
             self._ports.snapshot_needed(member, message.base_index)
         next_index = max(consensus.applied_index, consensus.commit_index) + 1
         self._ports.send(
@@ -535,6 +549,7 @@ class RaftCore:
 
     def _role_changed(self, old: Role, new: Role) -> None:
         if old is Role.LEADER:
+            self._catch_up.current_s = max(self._catch_up.current_s, min(self._clock(), self.lease_until_s))
             self.sender = None
             self._learners = ()
         if new is Role.LEADER:

@@ -231,6 +231,8 @@ class RaftNode:
             term=self._consensus.term,
             leader_id=None if (leader := self._core.live_leader) is None else leader.node_id,
             is_member=self._core.is_member,
+            is_in_sync=self._core.is_in_sync,
+            snapshot_status="" if self._exchange is None else self._exchange.status,
             is_serving=self._leader_role.is_serving,
             is_suspended=self._lease.is_suspended,
             members=() if self.configuration is None else self.configuration.node_ids,

@@ -49,3 +49,7 @@ class NodeStatistics:
     peers: tuple[PeerStatistics, ...]
     is_member: bool = True
     """False for a node that was removed, or is still joining."""
+    is_in_sync: bool = True
+    """Whether this node holds everything that the cluster had committed a few election timeouts ago."""
+    snapshot_status: str = ""
+    """The progress of the snapshot that this node needs, or what prevents its transfer. Empty if it needs none."""

@@ -67,6 +67,13 @@ class SnapshotExchange:
         self.server = SnapshotServer(create=ports.create, send=send, clock=clock)
         self._puller = SnapshotPuller(open_sink=ports.open_sink, send=send, clock=clock, complete=self._complete)
 
+    @property
+    def status(self) -> str:
+        """The state of this node's attempt to get a snapshot, for operators. Empty if there is none."""
+        if self._is_preparing:
+            return "it is loading a snapshot"
+        return "the last snapshot was unusable" if self._clock() < self._not_before else self._puller.status
+
     def fetch_snapshot(self, leader: Member, at_least: int) -> None:
         """Start fetching a snapshot that includes entry `at_least` from `leader`, unless that is already under way.
 

@@ -127,8 +127,22 @@ class SnapshotPuller:
         self._refusal = ""
         """The leader's last reason for not providing a snapshot. Only a change is logged, since refusals can last
         hours."""
+        self._disk_error = ""
+        """The error that ended the last attempt, or empty if the leader has answered since."""
         self._disk_failed_until = 0.0
         self._disk_retry_s = DISK_RETRY_S
+
+    @property
+    def status(self) -> str:
+        """The progress of the transfer or what prevents it, for operators. Empty if no snapshot is wanted."""
+        if self._transfer is not None:
+            return f"it has fetched {self._transfer.byte_count} of the {self._transfer.size} bytes of a snapshot"
+        if self._disk_error:
+            return f"it cannot write a snapshot: {self._disk_error}"
+        if self._leader is None:
+            return ""
+        waiting = f'it is waiting for a snapshot from node "{self._leader.node_id}"'
+        return f"{waiting}, which answers: {self._refusal}" if self._refusal else waiting
 
     def start(self, leader: Member, *, at_least: int) -> None:
         """Start fetching a snapshot that includes entry `at_least` from `leader`.
@@ -183,6 +197,7 @@ class SnapshotPuller:
     def _handle_refusal(self, message: SnapshotGone) -> None:
         expected = b"" if self._transfer is None else self._transfer.snapshot_id
         if message.snapshot_id == expected:
+            self._disk_error = ""
             if message.reason != self._refusal:
                 self._refusal = message.reason
                 logger.info("the leader did not provide a snapshot, retrying: %s", message.reason)
@@ -202,7 +217,7 @@ class SnapshotPuller:
         if len(chunk.snapshot_id) != SNAPSHOT_ID_BYTES or chunk.offset or chunk.size <= 0:
             logger.debug("dropped a chunk that is not the start of a snapshot: %s", _describe_chunk(chunk))
             return
-        now, self._refusal = self._clock(), ""
+        now, self._refusal, self._disk_error = self._clock(), "", ""
         try:
             sink = self._open_sink(chunk.size)
         except OSError as error:
@@ -244,6 +259,7 @@ class SnapshotPuller:
 
     def _fail(self, error: OSError) -> None:
         logger.error("failed to write a snapshot, will fetch it again later: %s", error)
+        self._disk_error = str(error)
         self._disk_failed_until = self._clock() + self._disk_retry_s
         self._disk_retry_s = min(2 * self._disk_retry_s, DISK_RETRY_MAX_S)
         self._leader = None

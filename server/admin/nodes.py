@@ -17,6 +17,7 @@ from server.admin.lost_donors import lost_donor_warnings
 from server.admin.monitoring_client import Entry, Monitor, MonitorError, NotFoundError
 from server.admin.numbers import short, uptime
 from server.admin.output import clean
+from server.monitoring.replication import NO_LEADER
 from server.monitoring.status.problems import SERVER, UNKNOWN, Problem, other_version, stalled_move, unreachable
 from server.runtime.background import map_in_threads, start_in_thread
 from server.version import UNKNOWN_COMMIT
@@ -249,8 +250,8 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]
         problems = [unreachable(monitor.url, reason)]
         return NodeStatus(url=monitor.url, health="unreachable", error=reason, problems=problems), 0, None, {}
     commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
-    if health == "ready" and values.get(HAS_LEADER) == 0:
-        health, error = "no leader", "no leader is known"
+    if error == NO_LEADER or (health == "ready" and values.get(HAS_LEADER) == 0):
+        health, error = "no leader", NO_LEADER
     if unowned := serverz.get("unowned_channels"):
         text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
         health, error = "degraded" if health == "ready" else health, "; ".join(filter(None, (error, text)))

@@ -23,6 +23,7 @@ from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from store.machine.state import State
 
 from .losses import Dispatchers
+from .replication import SnapshotSpace
 
 ROLES: Final = {Role.LEADER: "Leader", Role.FOLLOWER: "Follower", Role.CANDIDATE: "Candidate"}
 """Display names of the Raft roles (O319)."""
@@ -132,6 +133,8 @@ class Internals:
     """Lists the causes for which this leader has refused to store messages, with their counts."""
     reachable: Collection[str] = ()
     """The IDs of the other cluster nodes that this node can reach."""
+    snapshot_space: Callable[[], SnapshotSpace | None] = lambda: None
+    """Measures whether this node could create a snapshot. The result is None if that is unknown or irrelevant."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,6 +163,10 @@ class Health:
     """True if this server is a standby in an FT group, and so is not expected to serve clients."""
     is_member: bool = True
     """False if the node was removed from its cluster or is still joining it (O640)."""
+    is_in_sync: bool = True
+    """False if this cluster node lacks entries that were committed a few election timeouts ago, or may lack them."""
+    snapshot_status: str = ""
+    """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
     store_error: str = ""
     """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
     space_shortage: str = ""

@@ -6,6 +6,7 @@ when the component starts. The code here only reads the components.
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -22,6 +23,7 @@ from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.moves.service import Moves, RunningMove
 from server.monitoring.losses import NO_DISPATCHERS, Dispatchers
+from server.monitoring.replication import SnapshotSpace
 from server.monitoring.source import (
     ROLES,
     Health,
@@ -39,10 +41,14 @@ from server.runtime.loop_load import LoopLoad
 from server.runtime.loop_timing import TimedSelector
 from server.storage.opening import Data
 from store.files.system import free_bytes
+from store.files.volume import read_volume
 from store.machine.state import State
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
 """The interval between two samples of the event loop's lag and load, in seconds."""
+
+SNAPSHOT_SPACE_INTERVAL_S: Final = 5.0
+"""The minimum interval between two estimates of a snapshot's size, in seconds. With SQL, each visits all channels."""
 
 
 @dataclass(slots=True)
@@ -64,6 +70,8 @@ class NodeMonitoringSource:
     level: FeatureLevel | None = None
     started_ns: int = 0
     _is_caught_up: bool = False
+    _measured: SnapshotSpace | None = None
+    _measure_at_s: float = float("-inf")
     _lag_ns: int = 0
     load: LoopLoad = field(default_factory=LoopLoad)
     _timer: asyncio.TimerHandle | None = None
@@ -129,16 +137,18 @@ class NodeMonitoringSource:
             moves=self._moves,
             refusals=self._refusals,
             reachable=() if self.raft is None else {member.node_id for member in self.raft.peer_infos()},
+            snapshot_space=self._snapshot_space,
         )
 
     def health(self) -> Health:
         raft = None if self.raft is None else self.raft.statistics()
         is_leading = self._leadership is not None and self._leadership.is_serving
+        is_clustered = self.options().cluster is not None
         return Health(
             is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,
             is_recovered=self.data is not None,
             is_serving=is_leading and raft is not None and not raft.is_suspended,
-            is_clustered=self.options().cluster is not None,
+            is_clustered=is_clustered,
             is_leader_known=(raft is not None and raft.leader_id is not None and not raft.is_suspended)
             or (self._is_standby() and self.ft_group is not None and self.ft_group.has_active),
             lag_entries=0 if raft is None else max(raft.commit_index - raft.last_applied, 0),
@@ -148,7 +158,9 @@ class NodeMonitoringSource:
             are_queue_groups_blocked=self._leadership is not None
             and self._leadership.listener.queue_group_check.is_failing(),
             is_standby=self._is_standby(),
-            is_member=raft is None or raft.is_member,
+            is_member=not is_clustered or (raft is not None and raft.is_member),
+            is_in_sync=not is_clustered or (raft is not None and raft.is_in_sync),
+            snapshot_status="" if raft is None else raft.snapshot_status,
             store_error="" if self.data is None else self.data.store.write_error,
             space_shortage="" if self.router is None else self.router.shortage,
             is_backlog_full=self._leadership is not None and self._leadership.components.gate.is_full,
@@ -171,6 +183,19 @@ class NodeMonitoringSource:
             return []
         components = self._leadership.components
         return [*components.delivery.dead_letter_channels.refusals.items(), *components.refused.publishes.items()]
+
+    def _snapshot_space(self) -> SnapshotSpace | None:
+        data, now_s = self.data, self.loop.time()
+        if data is None or data.directory is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
+            return None
+        if now_s >= self._measure_at_s:
+            self._measure_at_s, self._measured = now_s + SNAPSHOT_SPACE_INTERVAL_S, None
+            with suppress(OSError):
+                volume = read_volume(data.directory)
+                if volume.total_bytes:
+                    room_bytes = max(volume.free_bytes - volume.reserve_bytes, 0)
+                    self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
+        return self._measured
 
     def _is_standby(self) -> bool:
         return self.ft_group is not None and self.data is None

@@ -66,8 +66,8 @@ def test_server_takes_the_configuration(overlay: Path, tmp_path: Path) -> None:
         assert check_configuration(last) == (0, "nats-streaming-server: configuration is valid\n")
 
 
-def test_readiness_does_not_wait_for_a_leader(overlay: Path) -> None:
-    """Nodes must find each other before they are ready, and a rolling restart must be able to fix a failed election."""
+def test_nodes_meet_before_they_are_ready(overlay: Path) -> None:
+    """Nodes must find each other before they are ready, and an election must not make them unready."""
     for objects in clusters(kustomization.build(overlay)):
         spec = the("StatefulSet", objects)["spec"]
         (container,) = spec["template"]["spec"]["containers"]

@@ -282,11 +282,12 @@ def test_state_and_role(nodes: ThreeNodes) -> None:
     """
     leader = nodes.wait_leader()
     for node in nodes.running:
+        probe = f"{monitor(node)}/healthz?kind=ready&leader=1"
+        nodes.wait_until(lambda probe=probe: fetch(probe).status == 200, f"{node.node_id} is ready")
         reply = fetch(f"{monitor(node)}/streaming/serverz")
         (role,) = re.findall(r'^  "role": "(\w+)",$', reply.text, re.MULTILINE)
         assert role == ("Leader" if node is leader else "Follower")
         assert f'  "state": "CLUSTERED",\n  "role": "{role}",\n  "node_id": "{node.node_id}",' in reply.text
-        assert fetch(f"{monitor(node)}/healthz?kind=ready&leader=1").status == 200
         assert page(f"{monitor(node)}/streaming/storez")["type"] == "RAFT_FILE"
 
 

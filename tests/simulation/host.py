@@ -22,6 +22,7 @@ from raft.membership import Member
 from raft.node import RaftNode
 from server.config.model import Options
 from server.errors import JoinError, NatsUnavailableError
+from server.monitoring.endpoints.health import ready
 from server.nats.address import Address
 from server.nats.dial import DialError
 from server.node.app import Server
@@ -123,7 +124,7 @@ class Process(Server):
             slow_stops=AsyncExitStack(),
             listeners=SimpleNamespace(lobby=None, monitoring=None),
         )
-        super().__init__(early, loop, SimpleNamespace(watch=lambda: None))
+        super().__init__(early, loop, SimpleNamespace(watch=lambda: None, longest_s=0.0))
         host.process = self
         loop.after = lambda: self.is_up and group.checks.after_call(self)
         loop.start(self._live(options))
@@ -154,6 +155,11 @@ class Process(Server):
         router = self._source.router
         is_ready = self.is_leading and router.leadership is not None and router.leadership.is_serving
         return is_ready and not self.loop.is_paused and self.node.is_confirmed and router.connection.is_connected
+
+    @property
+    def unready(self) -> str:
+        """The reason why the readiness probe fails, or an empty string."""
+        return ready(self._source.health(), needs_leader=False)
 
     def note(self, text: str) -> None:
         """Add a line to the trace."""
@@ -197,7 +203,7 @@ class Process(Server):
             store=self.store,
             has_joined=host.has_joined,
         )
-        data.host = host
+        data.host, self._source.data = host, data
         self._stops.callback(lambda: self.loop.is_dead or data.close())
         self.group.checks.loaded(self)
         if world.profile.compaction_interval_s:
@@ -287,6 +293,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.clock.time": SimpleNamespace(time_ns=lambda: EPOCH_NS + time.now_ns, monotonic_ns=monotonic_ns),
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
         "server.node.app.Server._status_watch": lambda _server: SimpleNamespace(connect=lambda _link, _secret: None),
+        "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
         "server.node.app.allocator": SimpleNamespace(tune=lambda _environment: None),
         "server.node.app.garbage_collection": SimpleNamespace(resume=lambda: None),
         "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),

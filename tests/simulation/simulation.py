@@ -216,6 +216,8 @@ class Simulation:
         for group in self.groups:
             if not group.is_converged():
                 return "not all nodes are alike"
+            if unready := [f"{one.host.node_id}: {one.unready}" for one in group.running() if one.unready]:
+                return f"not all nodes are ready: {unready}"
             if moving := group.leader().store.state.arriving or group.leader().store.state.offered:
                 return f"{group.name} still moves {moving}"
             channels = group.leader().store.state.channels

@@ -9,6 +9,7 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     dead_letter_scenarios,
     late_copy_scenarios,
     partition_scenarios,
+    readiness_scenarios,
     subscription_scenarios,
 )
 from tests.simulation.client import Client
@@ -22,6 +23,8 @@ from tests.simulation.violation import ViolationError
 SEED = 0
 """Any seed will do: it decides only latencies, timeouts and identities."""
 
+SLOW = ("followers_that_fall_behind",)
+
 
 def run_until_it_fails(scenario: str) -> None:
     """Try a few seeds, because the phase of the heartbeats decides whether one of the defects does harm."""
@@ -29,9 +32,12 @@ def run_until_it_fails(scenario: str) -> None:
         SCENARIOS[scenario](seed)
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in SCENARIOS])
 def test_scenario_ends_well(name: str) -> None:
-    """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797 hold."""
+    """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797 hold.
+
+    So do O648 and O649.
+    """
     try:
         SCENARIOS[name](SEED)
     except ViolationError as violation:

@@ -62,7 +62,8 @@ _HEALTH: Final = f"""\
 |---|---|
 | `kind=live` | No error has occurred that requires a restart. |
 | `kind=ready` | The node is live, has recovered its state, is connected to NATS, and has at most \
-{health.LAG_MAX_ENTRIES} committed log entries left to apply. A standalone server is also serving clients. |
+{health.LAG_MAX_ENTRIES} committed log entries left to apply. A standalone server is also serving clients. \
+A cluster node is also a member, and has kept up with a leader until at most five election timeouts ago. |
 | `kind=ready&leader=1` | The node is ready, and is either in contact with a leader or a leader confirmed by a quorum. |
 
 Use `live` to decide when to restart a node, and `ready` to route traffic. Followers report that they are ready. A node

@@ -158,7 +158,7 @@ livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 6
-# Do not add `leader=1`: pods must be able to become ready while the cluster has no leader.
+# Do not add `leader=1`: it fails on every pod during an election.
 readinessProbe:
   httpGet:
     path: /healthz?kind=ready

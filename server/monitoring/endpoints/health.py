@@ -3,12 +3,13 @@
 A node is live unless it has had an error that requires a restart. A node that has no leader or is lagging is still
 live, because a restart would not help.
 
-A node is ready if it has recovered its state, is connected to NATS with all the permissions that it needs, can write to
-its store, and is not far behind. With `leader=1`, it must also have a leader. An FT standby is ready although it has
-recovered nothing. Without `kind`, the endpoint checks readiness.
+A node is ready if it has recovered its state, is connected to NATS with all the permissions that it needs, and can
+write to its store. A cluster node must also be a member and in sync (`raft.consensus.catch_up`), so that stopping one
+node never stops the service while all others are ready (O648). With `leader=1`, a node is also not ready during an
+election. An FT standby is ready although it has recovered nothing. Without `kind`, the endpoint checks readiness.
 
-A node that is short of disk space is degraded but stays ready: subscribers and operators must reach it to drain and
-delete data. Only `kind=writable` fails for it (O602).
+A node that is short of disk space is degraded, but stays ready while it is in sync: subscribers and operators must
+reach it to drain and delete data. Only `kind=writable` fails for it (O602).
 """
 
 import json
@@ -16,6 +17,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
+from server.monitoring.replication import NO_LEADER
 from server.monitoring.response import EndpointResponse
 from server.monitoring.routes import KIND, parameters
 from server.monitoring.source import Health
@@ -30,8 +32,8 @@ takes well under a second.
 VALUE_SHOWN_MAX: Final = 64
 """Maximum number of characters of an invalid value that the error message repeats."""
 
-NO_LEADER: Final = "no leader is known"
 NOT_A_MEMBER: Final = "this node is not a member of the cluster: it was removed, or has not finished joining"
+NOT_IN_SYNC: Final = "this node has not caught up with the leader"
 
 
 class ProbeKind(StrEnum):
@@ -79,21 +81,34 @@ def ready(health: Health, *, needs_leader: bool) -> str:
         return reason
     if not (health.is_recovered or health.is_standby):
         return "the state is not recovered yet"
-    if reason := _dependency_error(health):
+    if reason := _dependency_error(health) or _replication_error(health):
         return reason
-    if health.lag_entries > LAG_MAX_ENTRIES:
-        return f"{health.lag_entries} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})"
     if not (health.is_clustered or health.is_standby or health.is_serving):
         return "the server is not serving clients yet"
     return NO_LEADER if needs_leader and not health.is_leader_known else ""
 
 
 def _dependency_error(health: Health) -> str:
-    """Return the current problem with the store, the NATS server or cluster membership, or an empty string."""
+    """Return the current problem with the store or the NATS server, or an empty string."""
     if health.store_error:
         return health.store_error
     if not health.is_nats_connected:
         return "not connected to the NATS server"
     if health.nats_refusal:
         return f"the NATS server rejected an operation that this server requires: {health.nats_refusal}"
-    return "" if health.is_member else NOT_A_MEMBER
+    return ""
+
+
+def _replication_error(health: Health) -> str:
+    """Return the reason why the cluster cannot rely on this node for a quorum, with its cause, or an empty string."""
+    if not health.is_member:
+        reason = NOT_A_MEMBER
+    elif health.lag_entries > LAG_MAX_ENTRIES:
+        return f"{health.lag_entries} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})"
+    elif health.is_in_sync:
+        return ""
+    elif not health.is_leader_known:
+        return NO_LEADER
+    else:
+        reason = NOT_IN_SYNC
+    return "; ".join(filter(None, (health.space_shortage, reason, health.snapshot_status)))

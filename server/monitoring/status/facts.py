@@ -7,6 +7,8 @@ may be added if it has a default, but not renamed or removed.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from server.monitoring.replication import SnapshotSpace
+
 
 @dataclass(frozen=True, kw_only=True)
 class NodeFacts:
@@ -27,6 +29,10 @@ class NodeFacts:
     are_queue_groups_blocked: bool = False
     load: float | None = None
     disk_free_bytes: int | None = None
+    is_member: bool = True
+    """False if the node was removed from its cluster, or has not finished joining it."""
+    snapshot_space: SnapshotSpace | None = None
+    """None if it is unknown, or the cluster has no other member that could need a snapshot."""
 
 
 @dataclass(frozen=True)
@@ -83,6 +89,8 @@ class LeaderFacts:
     members: Sequence[Member] = ()
     awaited: Sequence[str] = ()
     """The IDs of the nodes that keep the next feature level from coming into effect."""
+    missing: Sequence[str] = ()
+    """The IDs of the configured peers that are not members, if the cluster has fewer members than are configured."""
     unowned: Sequence[str] = ()
     stale: Sequence[str] = ()
     losses: Sequence[Loss] = ()
@@ -114,7 +122,7 @@ class Facts:
     leader: LeaderFacts | None = None
     """The node's own findings if it serves clients, or else those in a current report from its leader."""
     peers: Mapping[str, NodeFacts] = field(default_factory=dict)
-    """The other members that have sent a current report, by ID."""
+    """The other members, and the nodes that regard themselves as non-members, that have sent a current report."""
     unreachable: Sequence[str] = ()
     """The IDs of the members that this node cannot reach."""
     is_partial: bool = False

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.extensions.jetstream.status import STARTING
+from server.monitoring.replication import NO_LEADER
 
 from .facts import Facts, LeaderFacts, Loss, NodeFacts
 
@@ -27,12 +28,17 @@ SAME_KIND_MAX: Final = 5
 LOAD_MAX: Final = 0.7
 """Event loop utilisation above which a serving node gets a warning. The alert StanEventLoopBusy uses it too."""
 
+SNAPSHOT_SHARE_MAX: Final = 0.8
+"""The share of the available disk space above which the size of a snapshot causes a warning."""
+
 SERVER: Final = "this server"
 """The place of a problem of a server that has no node ID."""
 
 CLUSTER: Final = "cluster"
 
 _UPGRADE: Final = "Finish the upgrade: docs/operate/upgrade.md"
+
+_MAKE_ROOM: Final = "Free or add space, or purge channels: docs/operate/run.md#disk-space"
 
 _LOSSES: Final = {
     "lost": (
@@ -84,12 +90,12 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     found = list(_of_node(facts.own))
     omitted = 0
     if not facts.has_leader:
-        found.insert(0, _no_leader(facts))
+        found = [_no_leader(facts), *(one for one in found if one.text != NO_LEADER)]
     elif facts.is_partial or (facts.leader is None and not facts.own.unready):
         found.append(_unchecked(facts))
     down = set() if facts.leader is None else {one.id for one in facts.leader.members if one.is_up is False}
     for peer in facts.peers.values():
-        if peer.id not in down:
+        if peer.id not in down or not peer.is_member:  # the replacement of a member has the same ID
             found += _of_node(peer)
     if facts.leader is not None:
         of_channels = list(_of_channels(facts.leader))
@@ -157,6 +163,14 @@ def _unchecked(facts: Facts) -> Problem:
 def _of_node(node: NodeFacts) -> Iterator[Problem]:
     if node.unready:
         yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
+    space = node.snapshot_space
+    if space is not None and not node.shortage and space.size_bytes > SNAPSHOT_SHARE_MAX * space.room_bytes:
+        verdict = "does not fit" if space.size_bytes > space.room_bytes else "will soon not fit"
+        text = (
+            f"a snapshot {verdict} on its disk: it needs {space.size_bytes >> 20} MiB, and {space.room_bytes >> 20} MiB"
+            " are available. Without one, a new or lagging member cannot catch up"
+        )
+        yield _at_node(node.id, "snapshot_space", WARNING, text, _MAKE_ROOM)
     if node.is_nats_unresponsive:
         text = "its NATS server does not answer pings"
         yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")
@@ -166,8 +180,7 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
         yield _at_node(node.id, "requests_blocked", ERROR, text, advice)
     if node.shortage:
         kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
-        advice = "Free or add space, or purge channels: docs/operate/run.md#disk-space"
-        yield _at_node(node.id, kind, severity, node.shortage, advice)
+        yield _at_node(node.id, kind, severity, node.shortage, _MAKE_ROOM)
     elif node.is_backlog_full:
         text = "publishes are refused: they arrive faster than they can be stored"
         advice = "Look for a slow disk or database, on the followers too"
@@ -183,8 +196,14 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
 def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
     known = {**facts.peers, facts.own.id: facts.own}
     serving = known.get(facts.leader_id, facts.own)
+    for node_id in leader.missing:
+        text = "it is a configured peer but not a member, so the cluster has fewer copies of its data than intended"
+        advice = "Start it with empty directories and check its NATS routes, or remove it from `-cluster_peers`"
+        yield _at_node(node_id, "not_member", WARNING, text, advice)
     for member in leader.members:
         node = known.get(member.id)
+        if node is not None and not node.is_member:  # it is running, and has reported why it is not ready
+            continue
         if member.is_up is False:
             advice = "Start it, or check its NATS routes. See `stan-admin cluster peers`"
             yield _at_node(member.id, "node_down", ERROR, "the leader cannot reach it", advice)

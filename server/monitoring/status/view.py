@@ -78,6 +78,7 @@ class StatusView:
 
     def _report(self, internals: Internals, health: Health) -> Report:
         free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
+        has_peers = internals.raft is not None and len(internals.raft.members) > 1
         own = NodeFacts(
             id=self._source.server().node_id,
             version=VERSION,
@@ -89,19 +90,26 @@ class StatusView:
             are_queue_groups_blocked=health.are_queue_groups_blocked,
             load=round(internals.loop_load, 3),
             disk_free_bytes=None if free_bytes < 0 else free_bytes,
+            is_member=health.is_member,
+            snapshot_space=internals.snapshot_space() if has_peers else None,
         )
         survey = self._current_survey(internals, health)
         leader = None if survey is None else survey.latest
         if leader is not None and internals.raft is not None and own.id:
             awaited = [] if internals.level is None else internals.level.awaited()
-            leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited)
+            cluster = self._source.options().cluster
+            configured = {own.id, *(() if cluster is None else cluster.peers)}
+            is_short = len(internals.raft.members) < len(configured)  # a peer may have been replaced under another ID
+            missing = sorted(configured.difference(internals.raft.members)) if is_short else []
+            leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited, missing=missing)
         return Report(own, leader)
 
     def _facts(self, internals: Internals, health: Health) -> Facts:
         own, raft = self._report(internals, health), internals.raft
         others = [] if raft is None or not own.node.id else [one for one in raft.members if one != own.node.id]
         received = {} if self.reports is None or not health.is_member else self.reports.current(self._monotonic_ns())
-        reports = {name: received[name] for name in others if name in received}
+        outsiders = [name for name, one in received.items() if not one.node.is_member and name != own.node.id]
+        reports = {name: received[name] for name in sorted({*others, *outsiders}) if name in received}
         leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
         return Facts(
             own=own.node,

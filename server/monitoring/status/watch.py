@@ -14,6 +14,9 @@ from .view import StatusView
 INTERVAL_S: Final = 2.0
 """The interval between two reports, and the minimum interval between two surveys, in seconds."""
 
+UNREADY_INTERVAL_S: Final = 0.25
+"""The interval between the reports of a node that is not ready, in seconds. Every node starts in that state."""
+
 SURVEY_SHARE: Final = 0.005
 """The share of the event loop's time that surveys may take. With 100,000 consumers, they are 30 seconds apart."""
 
@@ -60,6 +63,7 @@ class StatusWatch:
         connection, reports = self._connection, self.view.reports
         assert connection is not None
         assert reports is not None
-        if (message := reports.encode(self.view.report(), connection.max_bytes)) is not None:
+        report = self.view.report()
+        if (message := reports.encode(report, connection.max_bytes)) is not None:
             connection.publish(connection.subjects.reports, message)
-        return INTERVAL_S
+        return UNREADY_INTERVAL_S if report.node.unready else INTERVAL_S

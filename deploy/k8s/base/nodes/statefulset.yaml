@@ -9,7 +9,7 @@ spec:
   replicas: 1
   # Start all pods at once, because a new cluster forms only when all its nodes are running.
   podManagementPolicy: Parallel
-  # During a rolling restart, this gives a node time to contact the leader and report its lag before the next pod stops.
+  # During a rolling restart, this gives clients time to reconnect before the next pod stops.
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -75,7 +75,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Do not add `leader=1`: a rolling restart must be able to proceed, and deliver a fix, while the cluster has no leader.
+          # Do not add `leader=1`: it fails on every pod during an election.
           readinessProbe:
             httpGet:
               path: /healthz?kind=ready

@@ -11,12 +11,13 @@ from server.broker.recent_counts import RECENT_NS, REFUSALS_MAX
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
 from server.monitoring.source import MonitoringSource, ServerState
-from server.monitoring.status.facts import Facts, NodeFacts
+from server.monitoring.status.facts import Facts, NodeFacts, SnapshotSpace
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.survey import Survey
-from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, NodeMonitoringSource
+from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, SNAPSHOT_SPACE_INTERVAL_S, NodeMonitoringSource
 from server.node.shutdown import Shutdown
 from server.runtime.loop_timing import TimedSelector
+from store.files.volume import Volume
 from tests.support.leader_harness import leading
 from tests.support.moved_loop import MovedLoop
 
@@ -167,6 +168,17 @@ def test_lag_and_leader():
         figures.raft = Raft(replace(FOLLOWER, last_applied=applied, leader_id=leader_id))
         health = figures.health()
         assert (health.lag_entries, health.is_leader_known) == expected
+
+
+def test_room_for_a_snapshot(tmp_path, monkeypatch):
+    """O649: a snapshot may not use the reserve, and a volume that reports no size causes no warning."""
+    figures = alone(**CLUSTERED)
+    figures.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
+    for total, free, expected in ((400, 150, SnapshotSpace(7, 50)), (400, 50, SnapshotSpace(7, 0)), (0, 0, None)):
+        volume = Volume(total, free)
+        monkeypatch.setattr("server.node.monitoring_source.read_volume", lambda _path, one=volume: one)
+        figures.loop.move(SNAPSHOT_SPACE_INTERVAL_S)
+        assert figures._snapshot_space() == expected
 
 
 def test_leader_that_no_majority_confirms_is_none():

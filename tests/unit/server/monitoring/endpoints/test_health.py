@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.monitoring.endpoints.health import LAG_MAX_ENTRIES, NOT_A_MEMBER, live, ready, respond
+from server.monitoring.endpoints.health import LAG_MAX_ENTRIES, NOT_A_MEMBER, NOT_IN_SYNC, live, ready, respond
 from server.monitoring.source import Health
 from tests.unit.server.monitoring.http_harness import HEALTHY
 
@@ -42,6 +42,8 @@ def test_health_is_json_that_pages_of_others_may_read() -> None:
             "the NATS server rejected an operation that this server requires: no",
         ),
         ({"is_member": False}, NOT_A_MEMBER),
+        ({"is_in_sync": False, "is_leader_known": False}, "no leader is known"),
+        ({"is_in_sync": False, "space_shortage": "full", "snapshot_status": "late"}, f"full; {NOT_IN_SYNC}; late"),
         ({"is_serving": False}, "the server is not serving clients yet"),
         (
             {"lag_entries": LAG_MAX_ENTRIES + 1},
@@ -90,7 +92,7 @@ def test_a_follower_is_ready() -> None:
     ("query", "status"), [("kind=ready", 200), ("kind=ready&leader=1", 503), ("kind=ready&leader=yes", 200), ("", 200)]
 )
 def test_a_leader_is_demanded_on_request(query: str, status: int) -> None:
-    """Without a leader a node is unready only for who asked with `leader=1`."""
+    """During an election, a node that is in sync is unready only with `leader=1`."""
     assert asked(query, replace(FOLLOWER, is_leader_known=False))[0] == status
 
 

@@ -6,11 +6,12 @@ import pytest
 
 from server.admin.findings import sentence
 from server.extensions.jetstream.status import STARTING
+from server.monitoring.replication import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import Copy, Facts, LeaderFacts, Loss, Member, Move, NodeFacts
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
 
 A = NodeFacts(id="a", version="2", is_serving=True, load=0.7)
-B = NodeFacts(id="b", version="2", load=0.9)
+B = NodeFacts(id="b", version="2", load=0.9, snapshot_space=SnapshotSpace(80, 100))
 LEADER = LeaderFacts(
     members=[Member("a", is_up=True), Member("b", is_up=True)],
     copies=[Copy("x", "X", "to", 900, 3, "")],
@@ -41,6 +42,9 @@ def test_all_is_well():
         ({"a": replace(A, load=0.71)}, "load", 'node "a"'),
         ({"b": replace(B, shortage="full")}, "disk_low", 'node "b"'),
         ({"b": replace(B, unready="no database")}, "not_ready", 'node "b"'),
+        ({"b": replace(B, snapshot_space=SnapshotSpace(81, 100))}, "snapshot_space", 'node "b"'),
+        ({"b": replace(B, snapshot_space=SnapshotSpace(81, 0), shortage="full")}, "disk_low", 'node "b"'),
+        ({"leader": replace(LEADER, missing=["c"])}, "not_member", 'node "c"'),
         ({"b": replace(B, version="3")}, "version", 'node "b"'),
         ({"leader": replace(LEADER, awaited=["b"])}, "version", 'node "b"'),
         ({"leader": replace(LEADER, members=[Member("c", is_up=True)])}, "version", 'node "c"'),
@@ -68,6 +72,7 @@ def test_each_problem_has_its_place(changes, kind, place):
         (Facts(own=A, leader_id="a"), "unchecked", "not been checked yet"),
         (Facts(own=B, is_standby=True), "unchecked", "a standby cannot check"),
         (Facts(own=B, has_leader=False, unreachable=["a", "c"]), "no_quorum", 'node "b" cannot reach "a", "c"'),
+        (Facts(own=replace(B, unready=NO_LEADER), has_leader=False), "no_quorum", NO_LEADER),
         (Facts(own=B, has_leader=False, is_standby=True), "no_quorum", "no active server"),
     ],
 )

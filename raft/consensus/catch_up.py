@@ -1,0 +1,39 @@
+"""Tracks whether a node keeps up with its cluster, which is what readiness depends on (O648). Pure.
+
+A node is *in sync* if it holds everything that the cluster had committed a few election timeouts ago. The measure is
+time, because a number of entries says nothing about their size or about a snapshot. The same rule covers a node that
+has just started, is partitioned, or has a stalled or full disk. A busy follower stays in sync although it never holds
+the newest entry, and so does every node during an election.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+LAG_MAX_TIMEOUTS: Final = 5
+"""The number of longest election timeouts by which a node that is in sync may lag. It allows for split votes."""
+
+
+@dataclass(slots=True)
+class CatchUp:
+    """Compares a node's progress with samples of its leader's commit index.
+
+    In all methods, `held_index` is the last entry that the node has both fsynced and applied.
+    """
+
+    current_s: float = -math.inf
+    """The latest clock time for which the node is known to hold everything that was committed by then."""
+    _target_index: float = math.inf
+    """The commit index that the node has yet to reach, or infinity if there is no sample."""
+    _target_s: float = -math.inf
+    """The clock time at which the leader reported `_target_index`."""
+
+    def sample(self, commit_index: int, held_index: int, now: float) -> None:
+        """Record the leader's commit index as the next target, unless the node has yet to reach the previous one."""
+        if held_index >= self._target_index or self._target_index == math.inf:
+            self.current_s = self.current_as_of(held_index)
+            self._target_index, self._target_s = commit_index, now
+
+    def current_as_of(self, held_index: int) -> float:
+        """Return the latest clock time for which the node holds everything that was committed by then."""
+        return max(self.current_s, self._target_s) if held_index >= self._target_index else self.current_s
