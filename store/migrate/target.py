@@ -48,6 +48,8 @@ class TargetStore:
         data = block.encode(run.messages)
         append = Append(channel.channel_id, run.first_seq, len(run.messages), len(data), timestamp_ns(run.messages[-1]))
         apply_all(self.state, (append,), (data,), self.index + 1, self._backend)
+        # The original's timestamps can decrease at a restart. New messages follow the last one, not the highest.
+        channel.last_timestamp_ns = append.last_timestamp_ns
         if self.state.changes.block_bytes >= TRANSACTION_BYTES:
             self.commit()
 

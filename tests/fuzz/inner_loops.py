@@ -40,6 +40,7 @@ from store.entries.message import varint
 from store.errors import CorruptionError
 
 NOW_NS = 1_700_000_000_123_456_789
+AHEAD_NS = NOW_NS + 10**16
 CHANNELS = ("a", "orders.eu", "é", "n" * 130)
 CLIENTS = (("one", b"c" * 22), ("two", b"d" * 22), ("old", b""), ("", b"\xff\r\n"), ("wide", b"e" * 200))
 """The registered clients, as (client ID, connection ID)."""
@@ -65,6 +66,7 @@ class Parser:
         self.core.add_publish_sids([1])
         self.core.add_ack_sids([2])
         self.channels = {name: LiveChannel(name, 1, first_seq - 1) for name in CHANNELS}
+        self.channels["a"].timestamp_ns = AHEAD_NS
         self.channels["a"].settled_guids = {SETTLED_GUID.encode()}
         self.windows = [AckWindow(channel, 1, SENT_COUNT, first_seq) for channel in self.channels.values()]
         for number, window in enumerate(self.windows):
@@ -103,14 +105,15 @@ class Parser:
         except ProtocolError as raised:
             error = str(raised)
         messages, pub_acks = core.batch.take()
-        for channel, first_seq, encoded in messages:
+        for channel, first_seq, encoded, timestamp_ns in messages:
+            assert timestamp_ns == (AHEAD_NS if channel.name == "a" else NOW_NS)
             for seq, one in enumerate(encoded, first_seq):
                 found = MsgProto.FromString(one)
-                fields = {"reply": found.reply, "data": found.data, "timestamp": NOW_NS}
+                fields = {"reply": found.reply, "data": found.data, "timestamp": timestamp_ns}
                 assert one == MsgProto(sequence=seq, subject=channel.name, **fields).SerializeToString()
         visible = (
             error,
-            [(channel.name, first_seq, encoded) for channel, first_seq, encoded in messages],
+            [(channel.name, first_seq, encoded) for channel, first_seq, encoded, _ in messages],
             (b"".join(pub_acks), core.take_replies(), core.take_control()),
             [(one.subject, one.sid, one.reply, one.headers, one.payload) for one in self.requests],
             [(one.floor, one.ahead, one.acked_ahead, one.counts) for one in self.windows],

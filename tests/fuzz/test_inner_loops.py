@@ -35,8 +35,11 @@ def test_scan_takes_exactly_the_complete_frames_and_keeps_no_reference(module: M
 
     def references() -> list[int]:
         shared = (channel, channel.encoded_name, channel.messages, channel.settled_guids, publishers, head, window)
-        return [sys.getrefcount(one) for one in (*shared, batch.channels, batch.acks, batch.timestamp_field)]
+        clock = (batch.timestamp_ns, batch.timestamp_field)
+        return [sys.getrefcount(one) for one in (*shared, batch.channels, batch.acks, *clock)]
 
+    batch.set_clock(10**18)
+    channel.timestamp_ns = batch.timestamp_ns
     before = references()
     for size in range(len(data) + 1):
         assert module.scan(data[:size], 0, routes, batch, 1000, 10)[0] == max(end for end in ends if end <= size)

@@ -18,7 +18,7 @@
 
 /* Protobuf tags: the field number times 8, plus 2 if the field has a length. */
 enum { PUB_CLIENT_ID = 0x0A, PUB_GUID = 0x12, PUB_SUBJECT = 0x1A, PUB_DATA = 0x2A };
-enum { MSG_SEQUENCE = 0x08, MSG_SUBJECT = 0x12, MSG_DATA = 0x22 };
+enum { MSG_SEQUENCE = 0x08, MSG_SUBJECT = 0x12, MSG_DATA = 0x22, MSG_TIMESTAMP = 0x28 };
 enum { ACK_SUBJECT = 0x0A, ACK_SEQUENCE = 0x10, PUB_ACK_GUID = 0x0A };
 
 typedef enum { FAILED = -1, HANDED_BACK, DONE } Outcome;
@@ -38,13 +38,15 @@ typedef struct {
     PyObject *settled_guids; /* NULL if there are none */
     Span publisher;          /* the last one that was found in `publishers` */
     uint64_t seq;            /* written back to the channel by `leave_route` */
+    Span timestamp;          /* the field that ends each message; empty until the first publish is accepted */
     /* Only with a window, from its first ack on: */
     PyObject *acked_seqs;
 } Route;
 
 typedef struct {
     PyObject *channels, *windows, *ignored, *reply_head; /* borrowed from the arguments */
-    PyObject *batch_channels, *timestamp, *acked;        /* owned */
+    PyObject *batch_channels, *now, *now_field, *acked;  /* owned */
+    unsigned char repeated_field[1 + VARINT_BYTES_MAX];  /* holds `route.timestamp` if the channel is ahead of `now` */
     Py_ssize_t max_size, max_channels, count, payload_bytes, frame_bytes;
     Route route;
     Span reply;         /* the reply subject of the last publish, which a publisher uses for all channels */
@@ -55,7 +57,8 @@ typedef struct {
 
 /* Attribute names, interned once. */
 static struct {
-    PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *settled_guids, *size, *timestamp_field;
+    PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *settled_guids, *size;
+    PyObject *timestamp_field, *timestamp_ns;
 } names;
 
 /* ---- reading and writing bytes */
@@ -147,6 +150,14 @@ static unsigned char *put(unsigned char *out, Span span)
 {
     memcpy(out, span.at, (size_t)span.size);
     return out + span.size;
+}
+
+static unsigned char *put_varint(unsigned char *out, uint64_t number)
+{
+    for (; number > 127; number >>= 7)
+        *out++ = (unsigned char)(number | 128);
+    *out++ = (unsigned char)number;
+    return out;
 }
 
 /* ---- Python objects */
@@ -314,13 +325,32 @@ static bool split_publish(Span input, const Route *route, Span *publisher, Span 
     return true;
 }
 
+/* Choose the timestamp of the route's messages: the clock, or the channel's last timestamp if that is later. */
+static Outcome choose_timestamp(Scan *scan)
+{
+    Route *route = &scan->route;
+    PyObject *last = attribute(route->channel, names.timestamp_ns, &PyLong_Type);
+    if (!last)
+        return FAILED;
+    int is_ahead = last == scan->now ? 0 : PyObject_RichCompareBool(last, scan->now, Py_GT);
+    if (is_ahead > 0) {
+        scan->repeated_field[0] = MSG_TIMESTAMP;
+        unsigned char *end = put_varint(scan->repeated_field + 1, PyLong_AsUnsignedLongLong(last));
+        route->timestamp = (Span){scan->repeated_field, end - scan->repeated_field};
+    } else if (is_ahead == 0) {
+        route->timestamp = span_of(scan->now_field);
+        if (last != scan->now)
+            PyObject_SetAttr(route->channel, names.timestamp_ns, scan->now);
+    }
+    Py_DECREF(last);
+    return PyErr_Occurred() ? FAILED : DONE;
+}
+
 static PyObject *encode_message(uint64_t seq, Span name, Span body, Span timestamp)
 {
     unsigned char start[1 + VARINT_BYTES_MAX + 1], *out = start;
     *out++ = MSG_SEQUENCE;
-    for (; seq > 127; seq >>= 7)
-        *out++ = (unsigned char)(seq | 128);
-    *out++ = (unsigned char)seq;
+    out = put_varint(out, seq);
     *out++ = MSG_SUBJECT;
     Span head = {start, out - start};
     PyObject *message = PyBytes_FromStringAndSize(NULL, head.size + name.size + 1 + body.size + timestamp.size);
@@ -374,12 +404,14 @@ static Outcome add_publish(Scan *scan, Span payload, Py_ssize_t frame_size)
     int is_settled = route->settled_guids ? contains(route->settled_guids, guid) : 0;
     if (is_settled)
         return is_settled < 0 ? FAILED : HANDED_BACK;
+    if (!route->timestamp.size && choose_timestamp(scan) == FAILED)
+        return FAILED;
     if (PyList_GET_SIZE(route->messages) == 0) {
         if (PyList_Append(scan->batch_channels, route->channel) < 0)
             return FAILED;
         scan->max_channels--;
     }
-    PyObject *message = encode_message(route->seq + 1, span_of(route->encoded_name), body, span_of(scan->timestamp));
+    PyObject *message = encode_message(route->seq + 1, span_of(route->encoded_name), body, route->timestamp);
     if (append_new(route->messages, message) == FAILED)
         return FAILED;
     route->seq++;
@@ -457,14 +489,16 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (!take(&input, pos, &skipped))
         return PyErr_Format(PyExc_ValueError, "position %zd is outside the %zd bytes of data", pos, input.size);
     if ((state.batch_channels = attribute(batch, names.channels, &PyList_Type)) &&
-        (state.timestamp = attribute(batch, names.timestamp_field, &PyBytes_Type)) && (state.acked = PyDict_New()) &&
+        (state.now = attribute(batch, names.timestamp_ns, &PyLong_Type)) &&
+        (state.now_field = attribute(batch, names.timestamp_field, &PyBytes_Type)) && (state.acked = PyDict_New()) &&
         scan_frames(&state, &input) != FAILED && leave_route(&state.route) != FAILED &&
         finish_batch(&state, batch) != FAILED)
         result = Py_BuildValue("nnnO", PyBytes_GET_SIZE(data) - input.size, state.count, state.payload_bytes,
                                state.acked);
     release_route(&state.route);
     Py_XDECREF(state.batch_channels);
-    Py_XDECREF(state.timestamp);
+    Py_XDECREF(state.now);
+    Py_XDECREF(state.now_field);
     Py_XDECREF(state.acked);
     Py_XDECREF(state.ack_head);
     PyMem_Free(state.pub_acks);
@@ -480,7 +514,7 @@ static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_scan"
 PyMODINIT_FUNC PyInit__scan(void)
 {
     if (!INTERN(acks) || !INTERN(channel) || !INTERN(channels) || !INTERN(encoded_name) || !INTERN(messages) ||
-        !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_field))
+        !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_field) || !INTERN(timestamp_ns))
         return NULL;
     return PyModule_Create(&definition);
 }

@@ -15,6 +15,7 @@ from typing import Final
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.core import REQUEST_WORK, Core
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import ChannelMessages
 from server.broker.shell import Cancellable, Shell
 from server.protocol import responses
 from store.entries.message import timestamp_ns
@@ -81,12 +82,9 @@ class EntryBatch:
 
     size: int
     creations: list[Creation]
-    messages: list[tuple[LiveChannel, int, list[bytes]]]
-    """One (channel, first sequence, encoded messages) tuple per channel."""
+    messages: list[ChannelMessages]
     operations: list[PendingOperation]
     acks: list[bytes]
-    timestamp_ns: int
-    """Timestamp of the last message, in Unix nanoseconds."""
 
 
 @dataclass(slots=True)
@@ -122,14 +120,14 @@ class Batches:
         """
         if not self.is_stopped:
             head, body = channel.fields(reply, data)
-            self.core.batch.advance_clock(self.shell.wall_ns())
+            self.core.batch.set_clock(self.shell.wall_ns())
             self.core.batch.publish(channel, head, body, len(head) + len(body))
             self.shell.finish_soon()
 
     def append(self, channel: LiveChannel, messages: list[bytes]) -> None:
         """Like `publish`, but for encoded messages that already have timestamps and the channel's next sequences."""
         if not self.is_stopped:
-            self.core.batch.advance_clock(timestamp_ns(messages[-1]))
+            channel.timestamp_ns = max(channel.timestamp_ns, timestamp_ns(messages[-1]))
             self.core.batch.append(channel, messages, sum(map(len, messages)))
             self.shell.finish_soon()
 
@@ -220,7 +218,7 @@ class Batches:
         if channel.messages:
             yield channel.seq + 1 - len(channel.messages), channel.messages
         for batch in reversed(self.full):
-            for one, first_seq, messages in batch.messages:
+            for one, first_seq, messages, _ in batch.messages:
                 if one is channel:
                     yield first_seq, messages
 
@@ -291,7 +289,7 @@ class Batches:
         """Return the messages and operations collected so far as the batch for one log entry, and start a new batch."""
         size = self.core.batch.size
         messages, acks = self.core.batch.take()
-        batch = EntryBatch(size, self._creations, messages, self._operations, acks, self.core.batch.timestamp_ns)
+        batch = EntryBatch(size, self._creations, messages, self._operations, acks)
         self._creations = []
         self._operations = []
         self._cost = self._confirmed_acks = 0

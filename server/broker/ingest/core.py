@@ -116,12 +116,10 @@ class Core(LineParser):
         admit: Callable[[PubMsg, Line, bytes], LiveChannel],
         handle: Callable[[Message], None],
         observer: Observer,
-        newest_ns: int,
     ) -> None:
-        """Install the callbacks of a new leadership. `newest_ns` is the timestamp of the newest stored message."""
+        """Install the callbacks of a new leadership."""
         self.end_leadership()
         self._admit, self._handle, self._observer = admit, handle, observer
-        self.batch.advance_clock(newest_ns)
 
     def end_leadership(self) -> None:
         """Discard the leadership's state. A partly read message is kept, because the NATS connection stays open."""
@@ -164,7 +162,7 @@ class Core(LineParser):
     def feed(self, data: bytes, now_ns: int) -> None:
         """Parse one socket read.
 
-        `now_ns` is the wall clock in Unix nanoseconds. Message timestamps never decrease, even if it does (B203).
+        `now_ns` is the wall clock in Unix nanoseconds. A channel's timestamps never decrease, even if it does (B203).
 
         If the work budget is exhausted on return, some input may still be unparsed. The caller must then call `feed`
         with empty `data` in the next loop iteration, before it reads more from the socket.
@@ -179,7 +177,7 @@ class Core(LineParser):
             self._chunks.append(data)
             self._missing_bytes -= len(data)
             return
-        self.batch.advance_clock(now_ns)
+        self.batch.set_clock(now_ns)
         if missing:  # completing the frame on its own saves copying the rest of the read
             completed = b"".join((*self._chunks, data[:missing]))
             self._chunks, self._missing_bytes = [], 0

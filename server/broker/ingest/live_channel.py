@@ -17,7 +17,7 @@ class LiveChannel:
     - len(messages) + 1` to `seq`.
     """
 
-    def __init__(self, name: str, channel_id: int, last_seq: int) -> None:
+    def __init__(self, name: str, channel_id: int, last_seq: int, timestamp_ns: int = 0) -> None:
         encoded = name.encode()
         self.name: str = name
         self.channel_id: int = channel_id
@@ -25,6 +25,8 @@ class LiveChannel:
         """The name as a protobuf field without its tag, which differs between PubMsg, MsgProto and Ack."""
         self.messages: list[bytes] = []
         self.seq: int = last_seq
+        self.timestamp_ns: int = timestamp_ns
+        """The timestamp of the message `seq`, in Unix nanoseconds. No later message gets an earlier one (B203)."""
         self.settled_guids: AbstractSet[bytes] = frozenset()
         """The guids of publishes that were handled already, but may arrive again. They take the general path."""
 

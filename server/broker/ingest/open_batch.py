@@ -3,6 +3,9 @@
 from server.broker.ingest.live_channel import LiveChannel
 from store.entries.message import varint
 
+ChannelMessages = tuple[LiveChannel, int, list[bytes], int]
+"""A channel's part of a batch: the channel, the first sequence, the encoded messages and the last one's timestamp."""
+
 
 class OpenBatch:
     """Numbers and timestamps new messages, and holds them until they are taken for a log entry.
@@ -18,15 +21,13 @@ class OpenBatch:
         self.size: int = 0
         """The approximate size of the messages, the PubAcks and the operations for the same entry, in bytes."""
         self.timestamp_ns: int = 0
-        """The timestamp that new messages get, in Unix nanoseconds. It never decreases (B203)."""
+        """The wall clock in Unix nanoseconds. New messages get this timestamp, unless their channel is ahead."""
         self.timestamp_field: bytes = b"(\0"
         """`timestamp_ns`, encoded as a field of MsgProto."""
 
-    def advance_clock(self, now_ns: int) -> None:
-        """Timestamp the following messages with `now_ns`, unless an earlier message may have a later timestamp."""
-        if now_ns > self.timestamp_ns:
-            self.timestamp_ns = now_ns
-            self.timestamp_field = b"(" + varint(now_ns)
+    def set_clock(self, now_ns: int) -> None:
+        self.timestamp_ns = now_ns
+        self.timestamp_field = b"(" + varint(now_ns)
 
     def append(self, channel: LiveChannel, messages: list[bytes], size: int) -> None:
         """Add one or more encoded messages that have the channel's next sequences, and count them as `size` bytes."""
@@ -38,14 +39,18 @@ class OpenBatch:
 
     def publish(self, channel: LiveChannel, head: bytes, body: bytes, size: int) -> None:
         """Append a message with the next sequence and the current timestamp, given its `LiveChannel.fields`."""
-        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, self.timestamp_field))
+        if channel.timestamp_ns > self.timestamp_ns:
+            timestamp = b"(" + varint(channel.timestamp_ns)
+        else:
+            channel.timestamp_ns, timestamp = self.timestamp_ns, self.timestamp_field
+        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, timestamp))
         self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
 
-    def take(self) -> tuple[list[tuple[LiveChannel, int, list[bytes]]], list[bytes]]:
-        """Empty the batch. Return a (channel, first sequence, encoded messages) tuple per channel, and the PubAcks."""
+    def take(self) -> tuple[list[ChannelMessages], list[bytes]]:
+        """Empty the batch, and return its messages and its PubAcks."""
         messages = []
         for channel in self.channels:
-            messages.append((channel, channel.seq + 1 - len(channel.messages), channel.messages))
+            messages.append((channel, channel.seq + 1 - len(channel.messages), channel.messages, channel.timestamp_ns))
             channel.messages = []
         acks = self.acks
         self.channels = []

@@ -183,8 +183,7 @@ class Proposer:
         waiters: list[tuple[int, Done]] = []
         encoded: list[bytes] = []
         channels: list[LiveChannel] = []
-        timestamp_ns = batch.timestamp_ns
-        for channel, first_seq, messages in batch.messages:
+        for channel, first_seq, messages, timestamp_ns in batch.messages:
             channels.append(channel)
             if small := blocks.encode_small(messages):
                 encoded.append(small)

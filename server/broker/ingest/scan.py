@@ -43,7 +43,7 @@ def scan(
     acked: dict[AckWindow, list[int]] = {}
     pub_acks: list[bytes] = []
     count = total = 0
-    last_stop, timestamp = len(data) - 2, batch.timestamp_field
+    last_stop, now_ns, now_field = len(data) - 2, batch.timestamp_ns, batch.timestamp_field
     previous = None
     while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
         line, _, digits = data[pos:line_end].rpartition(b" ")
@@ -77,6 +77,10 @@ def scan(
             if not channel.messages:
                 batch.channels.append(channel)
                 max_channels -= 1
+            if channel.timestamp_ns > now_ns:
+                timestamp = b"(" + _cached_varint(channel.timestamp_ns)
+            else:
+                channel.timestamp_ns, timestamp = now_ns, now_field
             channel.seq = seq = channel.seq + 1
             number = _SEQUENCE_START[seq] if seq < 128 else _SEQUENCE_START[seq & 127 | 128] + _cached_varint(seq >> 7)
             channel.messages.append(b"".join((number, stored_head, body, timestamp)))

@@ -73,7 +73,7 @@ class Channels:
         """Load the channels from the store when this node becomes the leader, yielding after each channel."""
         self._next_id = self.state.next_channel_id
         for channel in tuple(self.state.channels.values()):
-            self._remember(LiveChannel(channel.name, channel.channel_id, channel.last_seq))
+            self._remember(LiveChannel(channel.name, channel.channel_id, channel.last_seq, channel.last_timestamp_ns))
             is_elsewhere = self.state.homes.get(channel.name, self.group) != self.group
             is_salvaged = not self.group and channel.name in self.state.stale  # a backup, restored in order to read it
             if channel.name in self.state.arriving or (is_elsewhere and not is_salvaged):

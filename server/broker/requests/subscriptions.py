@@ -255,7 +255,7 @@ class Subscriptions:
         def first_at_or_after(time_ns: int) -> int:
             applied = 0
             if record is not None:
-                found = self.store.first_message_at_or_after(record, time_ns)
+                found = self.sweeper.arrivals.first_at_or_after(record, time_ns)
                 if found <= record.last_seq:
                     return found
                 applied = record.last_seq
@@ -264,7 +264,7 @@ class Subscriptions:
             for first_seq, messages in self.batches.waiting(channel):
                 if timestamp_ns(messages[0]) < time_ns:
                     return first_seq + bisect_left(messages, time_ns, key=timestamp_ns)
-            return channel.seq + 1 if time_ns > self.core.batch.timestamp_ns else applied + 1
+            return channel.seq + 1 if time_ns > channel.timestamp_ns else applied + 1
 
         try:
             return last_sent_for(

@@ -11,6 +11,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.loading import after_load
 from server.broker.retention import removal_steps
+from server.broker.retention.arrivals import AHEAD_MAX_NS, Arrivals
 from server.broker.retention.dead_letter_search import DeadLetterSearch, Finding
 from server.broker.retention.deadlines import DueChannels
 from server.broker.retention.limit_warnings import LimitWarnings
@@ -40,7 +41,8 @@ RECOVERY_WAIT_NS: Final = 5_000_000_000
 class Sweeper:
     """Enforces each channel's max_age and max_inactivity on the leader.
 
-    Age is measured with the wall clock, like message timestamps. Inactivity is measured with the monotonic clock.
+    Age is measured with the wall clock, like message timestamps, unless these lie in the future (`Arrivals`).
+    Inactivity is measured with the monotonic clock.
     """
 
     store: Store
@@ -55,6 +57,7 @@ class Sweeper:
     """Proposes the deletion of the named channel, and calls the callback when it is applied or refused."""
     has_subscribers: Callable[[Channel], bool]
     """Returns whether the channel has a subscription that is online or being created."""
+    arrivals: Arrivals = field(init=False)
     _ages: DueChannels = field(default_factory=DueChannels)
     _expiring: set[int] = field(default_factory=set)
     _loading: set[int] = field(default_factory=set)
@@ -66,6 +69,7 @@ class Sweeper:
     """Timer for the next sweep. It is set while any check is scheduled."""
 
     def __post_init__(self) -> None:
+        self.arrivals = Arrivals(self.store, self.shell)
         self._search = DeadLetterSearch(self.store)
 
     def recover(self) -> Iterator[None]:
@@ -97,6 +101,9 @@ class Sweeper:
         channel = self.store.state.channels_by_id.get(channel_id)
         if channel is None:
             return
+        read_ns = self.batches.core.batch.timestamp_ns  # the time of the last socket read, which costs no call
+        if channel.last_timestamp_ns - read_ns > AHEAD_MAX_NS and self.arrivals.note(channel):
+            self._ages.forget(channel_id)  # the check may have been scheduled before the clock stepped back
         limits = self.limits_of(channel.name)
         if limits.max_age_ns:
             self._schedule_age(channel_id)
@@ -172,7 +179,7 @@ class Sweeper:
         age_ns = self.limits_of(channel.name).max_age_ns
         if age_ns and channel.first_seq <= channel.last_seq and channel_id not in self._loading:
             try:
-                oldest_ns = self.store.timestamp_of(channel, channel.first_seq)
+                oldest_ns = self.arrivals.oldest_ns(channel)
             except NotLoadedError as missing:
                 self._repeat_after(missing.load, channel_id, partial(self._schedule_age, channel_id))
             except CorruptionError as error:
@@ -203,6 +210,7 @@ class Sweeper:
         except CorruptionError as error:
             self._unreadable(channel, error)
             return
+        first_seq = max(first_seq, self.arrivals.first_younger(channel, age_ns))
         if first_seq > channel.first_seq:
             self.remove(channel, removal_steps.first_seq_steps(channel, first_seq), lambda _result: None)
         else:
@@ -287,4 +295,5 @@ class Sweeper:
             self._inactive.forget(channel_id)
             self._active_ns.pop(channel_id, None)
             self._search.forget(channel_id)
+            self.arrivals.forget(channel_id)
             self.limit_warnings.forget(channel_id)

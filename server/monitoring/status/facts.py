@@ -82,6 +82,14 @@ class Move:
     error: str = ""
 
 
+@dataclass(frozen=True)
+class FutureTimestamp:
+    """A channel whose newest timestamp is `ahead_s` seconds ahead of the leader's clock."""
+
+    channel: str
+    ahead_s: int
+
+
 @dataclass(frozen=True, kw_only=True)
 class LeaderFacts:
     """What only the node that serves clients knows. The lists are truncated, and their worst entries come first."""
@@ -93,13 +101,14 @@ class LeaderFacts:
     """The IDs of the configured peers that are not members, if the cluster has fewer members than are configured."""
     unowned: Sequence[str] = ()
     stale: Sequence[str] = ()
+    future: Sequence[FutureTimestamp] = ()
     losses: Sequence[Loss] = ()
     copies: Sequence[Copy] = ()
     moves: Sequence[Move] = ()
     copy_count: int = 0
     move_count: int = 0
     problem_count: int = 0
-    """The number of unowned and stale channels, losses, stopped copies and stalled moves before truncation."""
+    """The number of problems in the lists about channels, consumers, copies and moves before truncation."""
 
 
 @dataclass(frozen=True)

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from server.config.units import SECOND_NS, format_duration
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.replication import NO_LEADER
 
@@ -223,6 +224,10 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
     for name in leader.stale:
         advice = "See `stan-admin channels discard` and docs/operate/backup.md"
         yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
+    for one in leader.future:
+        text = f"its newest timestamp is {format_duration(one.ahead_s * SECOND_NS)} in the future"
+        advice = "Check the clocks of all nodes: docs/operate/troubleshoot.md#timestamps-in-the-future"
+        yield _at_channel(one.channel, "", "future_timestamp", WARNING, f"{text}, and new messages repeat it", advice)
     yield from _of_losses(leader.losses)
     for copy in leader.copies:
         name = copy_name(copy.direction, copy.stream)

@@ -72,5 +72,5 @@ def _adapter() -> TypeAdapter[Report]:
 
 def _halved(facts: LeaderFacts) -> LeaderFacts:
     """Drop half of each list that has a count, from which the receiver can tell that entries are missing."""
-    lists = {name: getattr(facts, name) for name in ("unowned", "stale", "losses", "copies", "moves")}
+    lists = {name: getattr(facts, name) for name in ("unowned", "stale", "future", "losses", "copies", "moves")}
     return replace(facts, **{name: items[: len(items) // 2] for name, items in lists.items()})

@@ -1,4 +1,4 @@
-"""Examines the consumers, mirrors, sources and moves of a leader, in slices (O350, O351). Pure.
+"""Examines the channels, consumers, mirrors, sources and moves of a leader, in slices (O350, O351). Pure.
 
 The store has only totals of lost messages. A loss is recent if a total has grown since an earlier survey, so the first
 survey of a leadership only records the totals.
@@ -10,13 +10,15 @@ from typing import Final, Generic, TypeVar
 
 from server.broker.delivery.given_up import Consumer
 from server.broker.recent_counts import RecentCount
+from server.broker.retention.arrivals import AHEAD_MAX_NS
+from server.config.units import SECOND_NS
 from server.extensions.jetstream.status import STARTING, MirrorOrSource
 from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
 from server.monitoring.losses import lost_count
 from server.monitoring.source import MonitoringSource
-from store.machine.state import Group, State, Subscription
+from store.machine.state import Channel, Group, State, Subscription
 
-from .facts import Copy, LeaderFacts, Loss, Move
+from .facts import Copy, FutureTimestamp, LeaderFacts, Loss, Move
 from .problems import SAME_KIND_MAX, copy_name
 
 Item = TypeVar("Item")
@@ -27,9 +29,10 @@ ROWS_MAX: Final = 50
 NAME_MAX: Final = 256
 """The maximum number of characters of a consumer's name that a problem repeats. Clients choose these names."""
 
+CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
 COPY_US: Final = 6.0
-"""The approximate cost of examining one consumer, and one mirror or source, in microseconds."""
+"""The approximate cost of examining one channel, one consumer, and one mirror or source, in microseconds."""
 
 
 @dataclass(slots=True)
@@ -94,19 +97,35 @@ class Survey:
 
         yield from _visit(internals.jetstream(), add_copy, COPY_US)
         losses = yield from self._recent_losses(state, is_first=is_first)
+        future = yield from self._future_timestamps(state)
         moves = sorted((Move(*one) for one in internals.moves()), key=lambda one: not one.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(one.error) for one in moves)
+        of_channels = len(unowned) + len(stale) + future.count
         return LeaderFacts(
             unowned=unowned[:SAME_KIND_MAX],
             stale=stale[:SAME_KIND_MAX],
+            future=future.items(),
             losses=[loss for kind in losses for loss in kind.items()],
             copies=copies.items(),
             moves=moves[:ROWS_MAX],
             copy_count=copies.count,
             move_count=len(moves),
-            problem_count=len(unowned) + len(stale) + sum(kind.count for kind in losses) + stopped + stalled,
+            problem_count=of_channels + sum(kind.count for kind in losses) + stopped + stalled,
         )
+
+    def _future_timestamps(self, state: State) -> Generator[Fragment, None, _Worst[FutureTimestamp]]:
+        found, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda one: (one.ahead_s,)), 0
+
+        def add(channel: Channel) -> None:
+            nonlocal now_ns
+            if channel.last_timestamp_ns - now_ns > AHEAD_MAX_NS:
+                now_ns = self._source.server().now_ns  # the survey may have paused since the last reading
+            if (ahead_ns := channel.last_timestamp_ns - now_ns) > AHEAD_MAX_NS:
+                found.add(FutureTimestamp(channel.name, ahead_ns // SECOND_NS))
+
+        yield from _visit(list(state.channels.values()), add, CHANNEL_US)
+        return found
 
     def _examine(self, state: State, record: Subscription | Group, *, is_first: bool) -> None:
         if isinstance(record, Subscription) and record.group_id:  # its queue group has the count

@@ -45,7 +45,7 @@ class Leadership:
 
     def __init__(self, ports: NodeServices) -> None:
         self._ports = ports
-        core, state = ports.core, ports.store.state
+        core = ports.core
         self.shell = LeaderShell(
             ports.loop, ports.connection, ports.propose, ports.is_confirmed, ports.monotonic_ns, ports.wall_ns,
             ports.on_fatal, on_finish=self._on_finish, on_lease_changed=self._on_lease_changed,
@@ -66,9 +66,8 @@ class Leadership:
         They are applied once the entries that a new leader writes first have been applied.
         """
         self._connected = asyncio.Event()
-        newest_ns = max((one.last_timestamp_ns for one in state.channels.values()), default=0)
         admit = (self.components.partition or self.components.gate).admit
-        core.begin_leadership(admit, self.listener.handle, self.components.refused, newest_ns)
+        core.begin_leadership(admit, self.listener.handle, self.components.refused)
         self.adopt_trace()
         self._adopt_max_payload()
 

@@ -305,7 +305,7 @@ def test_what_expires_is_not_reported_as_dropped_for_a_limit(caplog):
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_clock_that_steps_back_deletes_nothing_early(aging, restarts):
-    """O504, B203: also over a restart; a message lives until the clock is max age beyond its timestamp."""
+    """O504, B206: also over a restart; a message lives for max age after the leader has noticed the step."""
     me = aging.client()
     me.publish("foo")
     aging.loop.move(5)
@@ -315,7 +315,7 @@ def test_clock_that_steps_back_deletes_nothing_early(aging, restarts):
     if restarts:
         aging.restart()
     me.publish("foo")  # has the timestamp of the first one
-    aging.loop.move(100 + 4.6)  # a start takes a quarter of a second
+    aging.loop.move(9.6)  # a start takes a quarter of a second
     assert held(aging.channel("foo")) == (1, 2)
     aging.loop.move(0.6)
     assert held(aging.channel("foo")) == (3, 2)

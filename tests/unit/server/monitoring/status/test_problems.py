@@ -7,7 +7,7 @@ import pytest
 from server.admin.findings import sentence
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.replication import NO_LEADER, SnapshotSpace
-from server.monitoring.status.facts import Copy, Facts, LeaderFacts, Loss, Member, Move, NodeFacts
+from server.monitoring.status.facts import Copy, Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
 
 A = NodeFacts(id="a", version="2", is_serving=True, load=0.7)
@@ -51,6 +51,7 @@ def test_all_is_well():
         ({"leader": replace(LEADER, members=[Member("c", is_up=False)], awaited=["c"])}, "node_down", 'node "c"'),
         ({"leader": replace(LEADER, unowned=["x"])}, "unowned", 'channel "x"'),
         ({"leader": replace(LEADER, stale=["x"])}, "stale", 'channel "x"'),
+        ({"leader": replace(LEADER, future=[FutureTimestamp("x", 60)])}, "future_timestamp", 'channel "x"'),
         ({"leader": replace(LEADER, losses=[Loss("dropped", "x", "me", 1)])}, "dropped", 'channel "x", me'),
         ({"leader": replace(LEADER, moves=[Move("x", "eu", "us", "copying", "no")])}, "move_stalled", 'channel "x"'),
         (

@@ -12,7 +12,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.extensions.jetstream.status import CopyStatus
 from server.monitoring.chunks import CHUNK_US
-from server.monitoring.status.facts import Loss
+from server.monitoring.status.facts import FutureTimestamp, Loss
 from server.monitoring.status.survey import ROWS_MAX, Survey
 from store.machine.state import State
 from tests.support.leader_harness import Leader, leading
@@ -53,6 +53,18 @@ def test_consumers_that_give_up_messages():
         assert losses(survey) == []
         shown = [page(source, "channelsz", f"channel={name}&subs=1")["subscriptions"][0] for name in channels]
         assert [(one.get("dead_letter_count"), one.get("dropped_count")) for one in shown] == [(3, None), (None, 2)]
+
+
+def test_timestamps_in_the_future():
+    """B206: a few seconds are the usual difference between the clocks of two nodes."""
+    with leading() as leader:
+        me, source = leader.client(), source_of(leader)
+        for name, ahead_s in (("near", 10), ("far", 3600), ("past", -60)):
+            leader.wall_offset_ns += source.server().now_ns + ahead_s * 10**9 - leader.wall_ns()
+            me.publish(name)
+        survey = Survey(source, leader.monotonic_ns)
+        assert losses(survey) == []
+        assert (survey.latest.future, survey.latest.problem_count) == ([FutureTimestamp("far", 3600)], 1)
 
 
 def test_only_recent_losses_are_reported():

@@ -1,0 +1,117 @@
+"""Dates the messages of channels whose timestamps lie in the future, by when the leader first saw them (B206).
+
+Timestamps never decrease within a channel (B203). After one message was stored while the clock was ahead, all later
+ones repeat its timestamp, which then says nothing about their age. The leader therefore records when the channel had
+reached which sequence. It uses the monotonic clock, because the fault may be a wall clock that is behind and is about
+to be corrected. The records are not replicated, so a new leader counts from its own start. They can only understate
+the age of a message.
+"""
+
+import logging
+from bisect import bisect_left
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from server.broker.shell import Shell
+from server.config.units import SECOND_NS, format_duration
+from store.machine.state import Channel
+from store.store import Store
+
+logger = logging.getLogger(__name__)
+
+AHEAD_MAX_NS: Final = 10 * SECOND_NS
+"""How far a timestamp may be ahead of the clock before it counts as lying in the future. Node clocks always differ."""
+
+MARKS_MAX: Final = 256
+"""The maximum number of marks per channel. Beyond it, their resolution is halved."""
+
+WARNING_INTERVAL_NS: Final = 60 * SECOND_NS
+"""The minimum interval between two warnings, because a clock that steps back affects all channels at once."""
+
+
+class _Mark(NamedTuple):
+    """The messages up to `seq` were already stored at the monotonic time `seen_ns`."""
+
+    seen_ns: int
+    seq: int
+
+
+_SEEN_NS: Final = attrgetter("seen_ns")
+_SEQ: Final = attrgetter("seq")
+
+
+@dataclass(slots=True)
+class _History:
+    """The marks of one channel in ascending order, at most one for each period of `step_ns`."""
+
+    marks: list[_Mark] = field(default_factory=list)
+    step_ns: int = SECOND_NS
+
+    def add(self, mark: _Mark, first_seq: int) -> bool:
+        """Add `mark`, drop the marks of messages before `first_seq`, and return whether a new period has begun."""
+        if self.marks and self.marks[-1].seen_ns // self.step_ns == mark.seen_ns // self.step_ns:
+            self.marks[-1] = mark
+            return False
+        self.marks = [*self.marks[bisect_left(self.marks, first_seq, key=_SEQ) :], mark]
+        while len(self.marks) > MARKS_MAX:
+            self.step_ns *= 2
+            self.marks = list({one.seen_ns // self.step_ns: one for one in self.marks}.values())
+        return True
+
+
+@dataclass(slots=True)
+class Arrivals:
+    """The times at which one leadership saw the messages of channels with timestamps in the future."""
+
+    store: Store
+    shell: Shell
+    _histories: dict[int, _History] = field(default_factory=dict)
+    _warned_ns: int | None = None
+
+    def note(self, channel: Channel) -> bool:
+        """Record the channel's last sequence if its timestamp lies in the future. Return whether a mark was added."""
+        ahead_ns, now_ns = channel.last_timestamp_ns - self.shell.wall_ns(), self.shell.monotonic_ns()
+        if ahead_ns <= AHEAD_MAX_NS:
+            return False
+        if channel.channel_id not in self._histories:
+            self._histories[channel.channel_id] = _History()
+            if self._warned_ns is None or now_ns - self._warned_ns >= WARNING_INTERVAL_NS:
+                self._warned_ns = now_ns
+                logger.warning(
+                    'The newest timestamp of channel "%s" is %s in the future, and new messages repeat it:'
+                    " check the clock, and see `stan-admin status` for other channels",
+                    channel.name, format_duration(ahead_ns // SECOND_NS * SECOND_NS),
+                )  # fmt: skip
+        return self._histories[channel.channel_id].add(_Mark(now_ns, channel.last_seq), channel.first_seq)
+
+    def forget(self, channel_id: int) -> None:
+        self._histories.pop(channel_id, None)
+
+    def oldest_ns(self, channel: Channel) -> int:
+        """Return the Unix time from which the age of the channel's oldest message counts. Reads from the store."""
+        timestamp_ns = self.store.timestamp_of(channel, channel.first_seq)
+        if (history := self._histories.get(channel.channel_id)) is None:
+            return timestamp_ns
+        at = bisect_left(history.marks, channel.first_seq, key=_SEQ)
+        if at == len(history.marks):
+            return timestamp_ns
+        return min(timestamp_ns, self.shell.wall_ns() - (self.shell.monotonic_ns() - history.marks[at].seen_ns))
+
+    def first_younger(self, channel: Channel, age_ns: int) -> int:
+        """Return the sequence after the messages that were seen at least `age_ns` ago, or 0 if none is known."""
+        if (history := self._histories.get(channel.channel_id)) is None:
+            return 0
+        count = bisect_left(history.marks, self.shell.monotonic_ns() - age_ns + 1, key=_SEEN_NS)
+        return history.marks[count - 1].seq + 1 if count else 0
+
+    def first_at_or_after(self, channel: Channel, time_ns: int) -> int:
+        """Return the sequence at which a subscription that starts at `time_ns` begins (B221). Reads from the store.
+
+        The marks apply only between a time in the past and a message in the future. Otherwise the subscriber may be
+        resuming from a timestamp that it has received, and must not miss what follows it.
+        """
+        found, now_ns = self.store.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
+        if time_ns > now_ns or (younger := self.first_younger(channel, now_ns - time_ns + 1)) <= found:
+            return found
+        return younger if self.store.timestamp_of(channel, found) > now_ns + AHEAD_MAX_NS else found

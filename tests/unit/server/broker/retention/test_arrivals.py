@@ -1,0 +1,93 @@
+"""Channels whose timestamps lie in the future, because the clock was ahead or is behind."""
+
+import pytest
+
+from server.broker.retention import arrivals
+from server.config.model import StoreLimits
+from server.protocol import stan_pb2 as pb
+from tests.support.leader_harness import leading
+
+S = 10**9
+YEAR = 365 * 86400 * S
+
+
+@pytest.fixture
+def leader():
+    """Messages live 20 s. Message 1 of `foo` was stored while the clock was a year ahead."""
+    with leading(limits=StoreLimits(max_age_ns=20 * S), hb_interval_ns=10**18) as one:
+        one.me = one.client()
+        one.wall_offset_ns += YEAR
+        one.me.publish("foo")
+        one.wall_offset_ns -= YEAR
+        yield one
+
+
+def stamps(leader, name):
+    channel = leader.channel(name)
+    return [leader.store.timestamp_of(channel, seq) for seq in range(channel.first_seq, channel.last_seq + 1)]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_only_that_channel_repeats_the_timestamp(leader, caplog, restarts):
+    """B203, B206: on the general path and the fast path, and for messages of the server itself. One line is logged."""
+    if restarts:
+        leader.stop()
+        leader.restart()
+    components = leader.leadership.components
+    for name in ("foo", "bar"):
+        leader.me.publish(name, 3)
+        components.batches.publish(components.channels.by_name[name], "", b"own")
+        leader.loop.run()
+    assert stamps(leader, "foo") == stamps(leader, "foo")[:1] * 5
+    assert stamps(leader, "bar") == [leader.wall_ns()] * 4
+    assert leader.channel("bar").last_timestamp_ns == leader.wall_ns()
+    assert caplog.text.count("in the future") == caplog.text.count('The newest timestamp of channel "foo" is 87') == 1
+
+
+def test_messages_of_a_moved_channel_affect_no_other(leader):
+    """B203: the copy continues after the donor's timestamps, and a channel in the same log entry does not."""
+    components = leader.leadership.components
+    (ahead_ns,) = stamps(leader, "foo")
+    copy, other = map(components.channels.find_or_create, ("copy", "bar"))
+    components.batches.append(copy, leader.store.read_messages(leader.channel("foo"), 1, 1, 1000)[1])
+    for channel in (copy, other):
+        components.batches.publish(channel, "", b"new")
+    leader.loop.run()
+    assert stamps(leader, "copy") == [ahead_ns] * 2
+    assert stamps(leader, "bar") == [leader.channel("bar").last_timestamp_ns] == [leader.wall_ns()]
+
+
+@pytest.mark.parametrize(("marks_max", "late_s"), [(256, 1), (4, 8)])
+def test_messages_expire_by_their_real_age(leader, monkeypatch, marks_max, late_s):
+    """B206: never early, and late by at most the resolution of the marks."""
+    monkeypatch.setattr(arrivals, "MARKS_MAX", marks_max)
+    for _ in range(45):
+        leader.me.publish("foo")
+        leader.loop.move(1)
+        channel = leader.channel("foo")
+        assert min(channel.last_seq, 19) <= channel.count <= 20 + late_s
+    leader.loop.move(20)
+    assert leader.channel("foo").count == 0
+
+
+def test_correcting_a_clock_that_was_behind_removes_nothing(leader):
+    """B206, O504: the timestamps were right, although they seemed to lie in the future."""
+    leader.me.publish("foo")
+    leader.loop.move(2)
+    leader.wall_offset_ns += YEAR
+    leader.loop.move(2)
+    assert leader.channel("foo").count == 2
+
+
+@pytest.mark.parametrize(
+    ("delta_s", "later_ns", "expected"),
+    [(100, 0, [1, 2, 3, 4]), (7, 0, [3, 4]), (1, 0, []), (-100, 0, [1, 2, 3, 4]), (7, YEAR - 5 * S, [1, 2, 3, 4])],
+)
+def test_start_at_a_time(leader, delta_s, later_ns, expected):
+    """B206, B221: the real age counts, unless the subscriber may be resuming from a timestamp that it has received."""
+    for _ in range(3):
+        leader.me.publish("foo")
+        leader.loop.move(3)
+    leader.wall_offset_ns += later_ns
+    leader.me.subscribe("foo", "in", start=pb.TimeDeltaStart, fields={"startTimeDelta": delta_s * S})
+    assert [one.sequence for one in leader.received("in")] == expected
