@@ -40,8 +40,7 @@ from server.node.shutdown import Shutdown
 from server.runtime.loop_load import LoopLoad
 from server.runtime.loop_timing import TimedSelector
 from server.storage.opening import Data
-from store.files.system import free_bytes
-from store.files.volume import read_volume
+from store.files.volume import SIZELESS, read_volume
 from store.machine.state import State
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
@@ -230,12 +229,13 @@ class NodeMonitoringSource:
             return None
         written = data.writer.statistics()
         file_bytes, map_bytes = data.store.sizes()
+        volume = SIZELESS if data.directory is None else read_volume(data.directory)
         return StorageStatistics(
             durable_index=data.store.durable_index(),
             pending_bytes=data.store.pending_bytes,
             file_bytes=file_bytes if data.directory is not None else 0,
             map_bytes=map_bytes,
-            disk_free_bytes=-1 if data.directory is None else free_bytes(str(data.directory)),
+            disk_free_bytes=-1 if volume is SIZELESS else volume.free_bytes,
             is_disk_low=self.router is not None and bool(self.router.refusal),
             journal_first_index=data.log.first_index,
             journal_bytes=written.disk_bytes,

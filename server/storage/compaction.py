@@ -36,14 +36,15 @@ def is_due(
 
     `needs_free_pages` means that the disk space held by the store's unused pages is needed. The fragmentation threshold
     is then ignored, because compaction returns those pages to the file system even if the compacted copy does not fit.
+    It is also ignored after a failure while disk space is low: the pages may have been returned without freeing space.
     """
     interval_s = min(options.compact_interval_s, LOW_DISK_INTERVAL_S) if is_disk_low else options.compact_interval_s
     if since_last_s < interval_s or space.file_bytes < options.compact_min_size:
         return False
-    if needs_free_pages:
+    free_bytes = space.file_bytes - space.live_bytes
+    if needs_free_pages or (space.has_failed and is_disk_low and free_bytes >= options.compact_min_size):
         return True
     share = options.compact_frag / 100
-    free_bytes = space.file_bytes - space.live_bytes
     # A small store under heavy traffic is always mostly free pages, and would grow back to its size at once.
     has_shrunk = space.peak_bytes - space.live_bytes >= share * max(space.peak_bytes, options.compact_min_size)
     return free_bytes >= share * space.file_bytes and (has_shrunk or free_bytes > WORKING_MAX_BYTES)

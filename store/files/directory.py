@@ -8,7 +8,6 @@ process closes another descriptor of the same file.
 import atexit
 import math
 import os
-import shutil
 import tempfile
 import threading
 import time
@@ -22,6 +21,7 @@ from store.errors import DirectoryInUseError, ForeignDirectoryError, LockLostErr
 from store.files import mounts
 from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, try_lock, uptime_ns, write_at
 from store.files.temporary import TemporaryDirectory
+from store.files.volume import read_volume
 
 LOCK_FILE: Final = "store.lock"
 MARK_BYTES: Final = 16
@@ -184,8 +184,8 @@ def _is_usable_tmpfs(directory: Path) -> bool:
     """Return whether `directory` is the mount point of a writable tmpfs with enough free space."""
     try:
         mount = mounts.mount_of(directory)
-        usage = shutil.disk_usage(directory)
+        free_bytes = read_volume(directory).free_bytes
     except OSError:
         return False
     is_memory = mount is not None and mount.point == directory and mount.file_system == "tmpfs"
-    return is_memory and os.access(directory, os.W_OK) and usage.free >= MEMORY_DIRECTORY_FREE_MIN_BYTES
+    return is_memory and os.access(directory, os.W_OK) and free_bytes >= MEMORY_DIRECTORY_FREE_MIN_BYTES

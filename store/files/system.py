@@ -6,7 +6,6 @@ journals its metadata.
 """
 
 import os
-import shutil
 import sys
 import time
 from collections.abc import Sequence
@@ -72,6 +71,12 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
     def punch_hole(descriptor: int, offset: int, length: int) -> bool:  # noqa: ARG001
         """Free the disk space of a range of the file. Not supported on Windows, so the result is always False."""
         return False
+
+    def next_data(descriptor: int, offset: int) -> range:
+        return range(offset, os.fstat(descriptor).st_size)
+
+    def sync_file_system(path: Path) -> None:
+        """Do nothing: Windows has no holes whose space could be freed late."""
 
     def is_only_user(descriptor: int) -> bool:  # noqa: ARG001
         """Return whether the file is unlinked and has no other descriptor. Always False on Windows."""
@@ -197,6 +202,25 @@ else:
             return False
         raise OSError(code, os.strerror(code))
 
+    def next_data(descriptor: int, offset: int) -> range:
+        """Return the first offsets from `offset` on that are not in a hole, or an empty range. Raises OSError."""
+        try:
+            start = os.lseek(descriptor, offset, os.SEEK_DATA)
+        except OSError as error:
+            if error.errno == errno.ENXIO:
+                return range(0)
+            raise
+        return range(start, os.lseek(descriptor, start, os.SEEK_HOLE))
+
+    def sync_file_system(path: Path) -> None:
+        """Make the file system of `path` commit, if possible. btrfs reports freed space only then. Raises OSError."""
+        import ctypes  # noqa: PLC0415  rarely needed, and slow to import
+
+        if (syncfs := getattr(ctypes.CDLL(None), "syncfs", None)) is not None:
+            descriptor = open_file(path, os.O_RDONLY)
+            syncfs(descriptor)  # the result is ignored, because it includes the errors of other programs' files
+            os.close(descriptor)
+
     def is_only_user(descriptor: int) -> bool:
         """Return whether the file is unlinked and no process has another descriptor for it. False if unknown."""
         if sys.platform != "linux" or os.fstat(descriptor).st_nlink:
@@ -253,8 +277,3 @@ else:
         except BlockingIOError:
             return False
         return True
-
-
-def free_bytes(directory: str | Path) -> int:
-    """Return the number of bytes that an unprivileged process can still write to the file system of `directory`."""
-    return shutil.disk_usage(directory).free

@@ -14,6 +14,9 @@ RESERVE_MAX_BYTES: Final = 256 * 1024 * 1024
 The reserve is 1/16 of the volume, kept between RESERVE_MIN_BYTES and this bound, but never more than 1/4 of it.
 """
 
+SIZE_MIN_BYTES: Final = 1024 * 1024
+"""A file system that reports a smaller size than this is not believed, because it could not hold a store."""
+
 
 @dataclass(frozen=True, slots=True)
 class Volume:
@@ -25,15 +28,29 @@ class Volume:
     @property
     def reserve_bytes(self) -> int:
         """The space that publishes must leave free, so that acks, closes and deletes can still be written."""
-        if not self.total_bytes:  # some network and FUSE file systems report no size
+        if not self.total_bytes:
             return RESERVE_MAX_BYTES
         return min(max(self.total_bytes // 16, RESERVE_MIN_BYTES), self.total_bytes // 4, RESERVE_MAX_BYTES)
 
 
+SIZELESS: Final = Volume(0, 1 << 62)
+"""A volume whose size is unknown. It counts as having room for anything, until a write fails."""
+
+
 def read_volume(directory: Path) -> Volume:
-    """Return the current size and free space of the file system that contains `directory`. Raises OSError."""
-    usage = shutil.disk_usage(directory)
-    return Volume(usage.total, usage.free)
+    """Return the current size and free space of the file system that contains `directory`. Raises OSError.
+
+    Some network and FUSE file systems report nothing, zeros or impossible numbers. The result is then SIZELESS.
+    """
+    try:
+        total, used, free = shutil.disk_usage(directory)
+    except OSError as error:
+        if error.errno in (errno.ENOSYS, errno.EOPNOTSUPP):
+            return SIZELESS
+        raise
+    if not SIZE_MIN_BYTES <= total <= 1 << 63 or max(used, free) > total or max(used, free) <= 0:
+        return SIZELESS
+    return Volume(total, max(free, 0))  # negative if root has used some of the blocks that are reserved for it
 
 
 def check_free_space(directory: Path, size: int = 0, *, reserve_share: float = 0.5) -> None:

@@ -58,7 +58,7 @@ class LmdbBackend:
         self._switching = threading.Lock()
         """Lock held while `_shared`, the open LMDB environment, is replaced, or another thread starts to use it."""
         self._compaction: Compaction | None = None
-        self._has_failed = False
+        self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage().file_bytes
         self._reader = reader = LmdbReader(environment)
         self.block_at, self.lengths_at, self.sizes_from = reader.block_at, reader.lengths_at, reader.sizes_from
@@ -106,7 +106,9 @@ class LmdbBackend:
         if self._compaction is None and MOVES_OPEN_FILES:
             usage = self._environment.usage()
             logger.info("compacting the store: file_bytes=%d live_bytes=%d", usage.file_bytes, usage.live_bytes)
-            self._compaction = Compaction(self._environment, self._store_directory, reserve_bytes, step_bytes)
+            self._compaction = Compaction(
+                self._environment, self._store_directory, reserve_bytes, step_bytes, is_withheld=self._is_withheld
+            )
 
     def _end_compaction(self) -> Callable[[], None] | None:
         """Switch to the compacted copy if it is complete, and return a callback that renames it into place.
@@ -117,7 +119,7 @@ class LmdbBackend:
         compaction = self._compaction
         if compaction is None or not (compaction.result or compaction.has_failed):
             return None
-        self._compaction, self._has_failed = None, compaction.has_failed
+        self._compaction, self._has_failed, self._is_withheld = None, compaction.has_failed, compaction.is_withheld
         if compaction.result is None:
             return None
         with self._switching:

@@ -34,7 +34,7 @@ from store.lmdb.environment import (
     open_handle,
     remove_compact_files,
 )
-from store.lmdb.free_pages import FreePages
+from store.lmdb.reclaiming import Reclaiming
 from store.lmdb.snapshot import replace_store_files
 
 if TYPE_CHECKING:
@@ -56,11 +56,13 @@ class Compaction:
     store's writer thread. The thread that owns the store may read the attributes while the writer is idle.
     """
 
-    def __init__(self, source: Environment, directory: Path | None, reserve_bytes: int, step_bytes: int) -> None:
+    def __init__(
+        self, source: Environment, directory: Path | None, reserve_bytes: int, step_bytes: int, *, is_withheld: bool
+    ) -> None:
         """Prepare a compaction that copies about `step_bytes` per step, in addition to keeping up with new writes.
 
         Copying starts if the copy would leave `reserve_bytes` of disk space free. It is abandoned if free space falls
-        to four fifths of that reserve.
+        to four fifths of that reserve. `is_withheld` is the value of that property after the previous compaction.
         """
         self.result: Environment | None = None
         """The compacted copy of the database, once it is complete. It must replace the source before any write."""
@@ -74,10 +76,15 @@ class Compaction:
         self._directory = directory
         self._reserve_bytes = reserve_bytes
         self._step_bytes = step_bytes
-        self._free_pages = None if directory is None else FreePages(source)
+        self._reclaiming = None if directory is None else Reclaiming(source, reserve_bytes, is_withheld=is_withheld)
         self._target: Environment | None = None
         self._position = (0, b"")
         """The next record that compaction copies: the index of its database in `layout.DATABASES`, and its key."""
+
+    @property
+    def is_withheld(self) -> bool:
+        """Whether the file system still holds the space of holes in the data file, which a later attempt may free."""
+        return self.result is None and self._reclaiming is not None and self._reclaiming.is_withheld
 
     def step(self, batch: Batch, message_keys: Iterable[bytes]) -> None:
         """Do one step of compaction, after the store has committed the changes in `batch`.
@@ -130,9 +137,13 @@ class Compaction:
         """
         live_bytes, free_bytes = self._source.usage().live_bytes, self._source.disk_free_bytes()
         if free_bytes < live_bytes + self._reserve_bytes:
-            if self._free_pages is not None and self._free_pages.release():
+            if self._reclaiming is not None and self._reclaiming.step():
                 return False
-            if self._free_pages is None or allocated_bytes(Path(self._source.data_path)) > 2 * live_bytes:
+            if (
+                self._reclaiming is None
+                or self.is_withheld
+                or allocated_bytes(Path(self._source.data_path)) > 2 * live_bytes
+            ):
                 # Punching holes did not help, so only the copy can reclaim the space.
                 # That justifies using the reserve, even if publishes are refused meanwhile.
                 self._reserve_bytes = min(self._reserve_bytes, free_bytes // 2)

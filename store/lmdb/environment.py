@@ -22,7 +22,8 @@ from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
-from store.files.system import MAP_MAX_BYTES, address_limit, free_bytes, make_mappable, sync_directory
+from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, sync_directory
+from store.files.volume import read_volume
 from store.lmdb import layout, records, stored
 from store.machine.state import State
 
@@ -103,7 +104,7 @@ class Environment:
 
         If the file's directory has been removed, the nearest existing ancestor is measured.
         """
-        return free_bytes(next(parent for parent in Path(self.data_path).parents if parent.exists()))
+        return read_volume(next(parent for parent in Path(self.data_path).parents if parent.exists())).free_bytes
 
     def close(self) -> None:
         """Close the environment. No transaction may be open."""

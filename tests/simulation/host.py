@@ -298,7 +298,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.node.app.garbage_collection": SimpleNamespace(resume=lambda: None),
         "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),
         "store.store.Writer": StoreWriter,
-        "shutil.disk_usage": lambda _path: SimpleNamespace(total=2**40, free=2**39),
+        "shutil.disk_usage": lambda _path: (2**40, 2**39, 2**39),
         "random._urandom": Random(random.random()).randbytes,
     }
     with ExitStack() as stack:

@@ -31,6 +31,13 @@ def test_any_share_is_enough_if_it_ends_a_refusal():
     assert not due(100, 80, 100, low=True, needed=True, since=2)
 
 
+@pytest.mark.parametrize(("live", "is_low", "expected"), [(60, True, True), (60, False, False), (100, True, False)])
+def test_failure_is_retried_while_the_disk_is_low(live, is_low, expected):
+    """O541: the first attempt has punched the free pages out, so they no longer count as needed."""
+    space = Space(100 * MB, live * MB, 100 * MB, is_compacting=False, has_failed=True)
+    assert is_due(space, FileOptions(), since_last_s=300, is_disk_low=is_low, needs_free_pages=False) is expected
+
+
 def test_small_file_is_left_alone():
     """O543: a file below the minimum size is not compacted."""
     assert not due(9, 0, 9, compact_min_size=10 * MB)

@@ -181,6 +181,14 @@ def test_free_pages_are_needed_if_they_end_a_shortage(
     assert room.needs_free_pages() is is_needed
 
 
+def test_volume_without_a_size_refuses_nothing(tmp_path, monkeypatch):
+    """O600: nor does it hurry compaction."""
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (0, 0, 0))
+    room, _ = watched(replace(UNUSED, waiting=lambda: GIB, reusable=lambda: GIB), tmp_path, tmp_path)
+    room.stop()
+    assert (room.refusal, room.is_nearly_full(), room.needs_free_pages()) == ("", False, False)
+
+
 def test_full_follower_claims_no_more_than_it_can_write(tmp_path, monkeypatch):
     """O603: 8 MiB stay free for small appends, so that deletes commit. The next measurement replaces the claims."""
     monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, 15 * MIB))

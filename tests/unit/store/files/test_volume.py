@@ -1,10 +1,11 @@
 """Covers store/files/volume.py."""
 
 import errno
+import os
 
 import pytest
 
-from store.files.volume import Volume, check_free_space, read_volume
+from store.files.volume import SIZELESS, Volume, check_free_space, read_volume
 
 MIB = 1024 * 1024
 
@@ -15,6 +16,40 @@ MIB = 1024 * 1024
 def test_reserve_follows_the_volume(total_mib, reserve_mib):
     """O600: a volume that reports no size counts as a large one."""
     assert Volume(total_mib * MIB, 0).reserve_bytes == reserve_mib * MIB
+
+
+@pytest.mark.parametrize(
+    ("blocks", "free", "available", "expected"),
+    [
+        (0, 0, 0, SIZELESS),
+        (0, 50, 50, SIZELESS),
+        (1, 1, 1, SIZELESS),
+        (-1, -1, -1, SIZELESS),
+        (2**64 - 1, 0, 0, SIZELESS),
+        (1024, -1, -1, SIZELESS),
+        (1024, 2048, 2048, SIZELESS),
+        (1024, 1024, 0, SIZELESS),
+        (1024, 0, 0, Volume(4 * MIB, 0)),
+        (1024, 10, -5, Volume(4 * MIB, 0)),
+        (1024, 1024, 1024, Volume(4 * MIB, 4 * MIB)),
+    ],
+)
+def test_impossible_numbers_mean_no_size(tmp_path, monkeypatch, blocks, free, available, expected):
+    """O600: a volume that is really full is still recognised."""
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, blocks, free, available, *[0] * 5)))
+    assert read_volume(tmp_path) == expected
+
+
+def test_file_system_without_statvfs_has_room(tmp_path, monkeypatch):
+    """O600: other errors are not hidden."""
+    with pytest.raises(FileNotFoundError):
+        read_volume(tmp_path / "missing")
+
+    def statvfs(_):
+        raise OSError(errno.ENOSYS, "not implemented")
+
+    monkeypatch.setattr(os, "statvfs", statvfs)
+    check_free_space(tmp_path, 2**50)
 
 
 def test_file_that_does_not_fit_is_refused(tmp_path):

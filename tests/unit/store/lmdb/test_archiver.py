@@ -238,7 +238,7 @@ def test_unit_that_was_written_before_a_crash_is_not_written_again(tmp_path, mon
 def test_full_disk_keeps_the_messages(archived, monkeypatch, caplog):
     """Messages that cannot be archived stay in the store until there is disk space. One line is logged."""
     real = os.statvfs
-    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, *([0] * 8))))
+    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, 2**20, *([0] * 7))))
     archived.fill(49, per_block=7)
     archived.fill(10)
     assert archived.units == []
@@ -283,7 +283,7 @@ def test_unit_that_does_not_fit_is_written_in_parts(archived, monkeypatch):
 
 def test_deletion_on_a_full_disk_reports_what_is_not_archived(archived, monkeypatch, caplog):
     """O607: the delete does not wait for room."""
-    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, *([0] * 8))))
+    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, 2**20, *([0] * 7))))
     archived.fill(35)
     archived.apply(DeleteChannel(1))
     archived.store.flush()

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from store.files.system import allocated_bytes
-from store.lmdb import free_pages, layout
+from store.lmdb import free_pages, layout, reclaiming
 from store.lmdb.check import check_structure
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.free_pages import FreePages
@@ -134,6 +134,41 @@ def test_copy_that_does_not_fit(tmp_path, monkeypatch, caplog, can_punch):
         assert ("bytes of free disk space, found" in caplog.text) is not can_punch
         assert digest(store) == expected
     assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
+
+
+def test_space_that_holes_do_not_free(tmp_path, monkeypatch):
+    """O541: as on btrfs, the space is freed by the commit after a rewrite, unless a snapshot shares the data.
+
+    The rewrite stops when it costs space, and the next attempt repeats it although there is nothing left to punch.
+    """
+    monkeypatch.setattr(reclaiming, "REWRITE_STEP_BYTES", MB // 4)
+    volume = {"free": MB, "freed": 0, "per_byte": 0}
+    write_at = reclaiming.write_at
+
+    def rewrite(descriptor, buffers, offset):
+        size = write_at(descriptor, buffers, offset)
+        volume["free"] -= size
+        volume["freed"] += volume["per_byte"] * size
+        return size
+
+    def commit(_):
+        volume.update(free=volume["free"] + volume["freed"], freed=0)
+
+    monkeypatch.setattr(reclaiming, "write_at", rewrite)
+    monkeypatch.setattr(reclaiming, "sync_file_system", commit)
+    with opened(tmp_path) as (store, host):
+        mostly_deleted(store)
+        expected = digest(store)
+        monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: volume["free"])
+        store.compact(MB // 2)
+        finish(store, host)
+        assert (store.space().has_failed, volume["free"]) == (True, MB // 2)
+        volume["per_byte"] = 3
+        store.compact(MB // 2)
+        finish(store, host)
+        assert not store.space().has_failed
+        assert store.space().file_bytes < 3 * MB
+        assert digest(store) == expected
 
 
 def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
