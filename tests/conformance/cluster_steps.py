@@ -133,6 +133,18 @@ async def publish_again(client: RawClient, channel: str, data: bytes) -> pb.PubA
                     return ack
 
 
+async def rejoin(nodes: ThreeNodes, node: ClusterNode) -> None:
+    """Start a node that has lost its data, and wait until it has received a snapshot and is a member again."""
+
+    def promotions() -> int:
+        return sum(one.log.count(f'node "{node.node_id}" has caught up and becomes') for one in nodes.nodes.values())
+
+    before = promotions()
+    node.spawn()
+    await asyncio.to_thread(node.wait_for_log, "done restoring from snapshot")
+    await asyncio.to_thread(nodes.wait_until, lambda: promotions() > before, "the node as a member")
+
+
 async def make_lead(nodes: ThreeNodes, client: RawClient, chosen: ClusterNode, last: bytes) -> None:
     """Make a follower the leader.
 

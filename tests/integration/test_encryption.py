@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.cluster_steps import all_follow, end_alike, leader_of, make_lead
+from tests.conformance.cluster_steps import all_follow, end_alike, leader_of, make_lead, rejoin
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ClusterNode, ThreeNodes
@@ -213,8 +213,7 @@ async def test_cluster_of_different_keys(tmp_path: Path) -> None:
                 node.wipe()
                 await publish(nodes.url, last + 1, last + 20, cluster_id=CLUSTER_ID)
                 last += 20
-                node.spawn()
-                await asyncio.to_thread(node.wait_for_log, "done restoring from snapshot")
+                await rejoin(nodes, node)
 
             await replace(first)
             assert files_with(first.home) == files_with(leader.home) == []

@@ -8,7 +8,7 @@ import pytest
 from store.sql.database import Database
 from store.sql.sealing import ENCRYPTED
 from store.sql.source import parse_source
-from tests.conformance.cluster_steps import all_follow, leader_of, make_lead
+from tests.conformance.cluster_steps import all_follow, leader_of, make_lead, rejoin
 from tests.integration.test_encryption import (
     DEADLINE_S,
     SECRET,
@@ -159,8 +159,7 @@ async def test_cluster_of_files_and_databases() -> None:
                     node.options = (*node.options[:-6], *sql_options("postgres", created("postgres")))
                 await publish(nodes.url, last + 1, last + 20, cluster_id=CLUSTER_ID)
                 last += 20
-                node.spawn()
-                await asyncio.to_thread(node.wait_for_log, "done restoring from snapshot")
+                await rejoin(nodes, node)
                 await all_follow(nodes, client.nats)
                 await lead(nodes, client, lost)
                 await read(nodes.url, last, cluster_id=CLUSTER_ID)

@@ -159,7 +159,8 @@ class Process(Server):
     @property
     def unready(self) -> str:
         """The reason why the readiness probe fails, or an empty string."""
-        return ready(self._source.health(), needs_leader=False)
+        with self.loop.running():
+            return ready(self._source.health(), needs_leader=False)
 
     def note(self, text: str) -> None:
         """Add a line to the trace."""
