@@ -394,8 +394,10 @@ class RaftCore:
         if not self._accepts_leader(member, message.term):
             return
         if (now := self._stickiness.heard_s) >= self._sample_due_s:
+            # After a gap, this process may have been paused, and the message may have waited in its socket.
+            if now < self._sample_due_s + self._timing.election_max_s:
+                self._catch_up.sample(message.commit_index, self._held_index, now)
             self._sample_due_s = now + self._timing.heartbeat_s
-            self._catch_up.sample(message.commit_index, self._held_index, now)
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and not self._ports.may_apply()

@@ -160,3 +160,18 @@ def followers_that_fall_behind(world: Scenario) -> None:
     world.process("n5").kill()
     stay_ready(3.0, *world.others("n5"))
     world.start(world.hosts["n5"])
+
+
+@scenario()
+def follower_that_was_paused(world: Scenario) -> None:
+    """After a long pause, a follower finds old heartbeats in its socket. Its link has failed in the meantime."""
+    world.begin("n1")
+    world.process("n3").loop.pause(DETECTION_S)
+    world.wait(0.5)
+    heal = world.part("n3", ["n1", "n2"])
+    commit(world, "two nodes do not commit")
+    world.wait(DETECTION_S)
+    if not world.process("n3").unready:
+        raise ViolationError("O648", "n3 is ready although it lacks old commits")
+    heal()
+    recover(world)
