@@ -142,7 +142,7 @@ def _no_leader(facts: Facts) -> Problem:
     text = "no leader is known, so clients are not served"
     if facts.unreachable:
         text += f'; node "{facts.own.id}" cannot reach ' + ", ".join(f'"{one}"' for one in facts.unreachable)
-    advice = "A quorum needs more than half of the nodes: start those that are down, and check their NATS routes"
+    advice = "Start the nodes that are down, and check their NATS routes: a quorum needs over half, a new cluster all"
     return Problem("no_quorum", ERROR, CLUSTER, text, advice)
 
 
@@ -199,7 +199,7 @@ def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
     serving = known.get(facts.leader_id, facts.own)
     for node_id in leader.missing:
         text = "it is a configured peer but not a member, so the cluster has fewer copies of its data than intended"
-        advice = "Start it with empty directories and check its NATS routes, or remove it from `-cluster_peers`"
+        advice = "If it is down, start it with empty directories or remove it from `-cluster_peers`. Check its routes"
         yield _at_node(node_id, "not_member", WARNING, text, advice)
     for member in leader.members:
         node = known.get(member.id)

@@ -78,7 +78,9 @@ class StatusView:
 
     def _report(self, internals: Internals, health: Health) -> Report:
         free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
-        has_peers = internals.raft is not None and len(internals.raft.members) > 1
+        cluster = self._source.options().cluster
+        peers = () if cluster is None else cluster.peers
+        has_peers = internals.raft is not None and len({*internals.raft.members, *peers}) > 1
         own = NodeFacts(
             id=self._source.server().node_id,
             version=VERSION,
@@ -97,8 +99,7 @@ class StatusView:
         leader = None if survey is None else survey.latest
         if leader is not None and internals.raft is not None and own.id:
             awaited = [] if internals.level is None else internals.level.awaited()
-            cluster = self._source.options().cluster
-            configured = {own.id, *(() if cluster is None else cluster.peers)}
+            configured = {own.id, *peers}
             is_short = len(internals.raft.members) < len(configured)  # a peer may have been replaced under another ID
             missing = sorted(configured.difference(internals.raft.members)) if is_short else []
             leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited, missing=missing)
