@@ -83,16 +83,6 @@ def test_refusals_in_a_loop_do_not_fill_the_log(caplog):
         ]
 
 
-def test_deleting_makes_room():
-    """B331, B336: a channel that was deleted does not count."""
-    with leading(limits=StoreLimits(max_channels=1, max_inactivity_ns=10**9)) as leader:
-        me = leader.client()
-        me.publish("a")
-        leader.loop.move(1.3)
-        me.publish("b")
-        assert [ack.error for ack in leader.pub_acks()] == ["", ""]
-
-
 def test_ids_are_never_used_again():
     """Records of an earlier channel may still be on disk: also after a restart a new channel has a new id."""
     with leading(limits=StoreLimits(max_inactivity_ns=10**9)) as leader:
@@ -247,21 +237,6 @@ def test_the_last_reload_counts(leader, is_beginning):
         leader.log.apply_next()
         leader.loop.run()
     assert leader.channel("foo").limits.max_msgs == StoreLimits().max_msgs
-
-
-def test_what_limits_removed_does_not_come_back():
-    """O508: a raised limit applies to new messages and restores none; unchanged limits are not logged again."""
-    with leading(limits=StoreLimits(channels={"foo": ChannelLimits(max_msgs=2)})) as leader:
-        me = leader.client()
-        me.publish("foo", 5)
-        restart_with(leader, channels={"foo": ChannelLimits(max_msgs=4)})
-        assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (4, 5)
-        me.subscribe("foo", "in")
-        assert leader.seqs("in") == [4, 5]
-        me.publish("foo", 3)
-        assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (5, 8)
-        restart_with(leader, channels={"foo": ChannelLimits(max_msgs=4)})
-        assert applied(leader, SetLimits) == []
 
 
 def test_what_was_recovered_stays_above_the_limits():

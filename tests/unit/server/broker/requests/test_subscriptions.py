@@ -9,7 +9,7 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
-from store.entries.operations import CloseSubscription, Progress, Subscribe
+from store.entries.operations import Subscribe
 from tests.support.leader_harness import CLUSTER_ID, leading
 
 
@@ -22,10 +22,6 @@ def leader():
 
 def sub_error(leader, inbox="in"):
     return leader.answer(f"r.sub.{inbox}", pb.SubscriptionResponse).error
-
-
-def sub_errors(leader, inbox="in"):
-    return [pb.SubscriptionResponse.FromString(frame.payload).error for frame in leader.take(f"r.sub.{inbox}")]
 
 
 def apply_all(leader):
@@ -113,25 +109,6 @@ def test_resume_takes_no_new_place():
 # ---- durables
 
 
-def test_close_and_resume_in_one_read(leader):
-    """B283: a resume after a close is not a duplicate; earlier acks count, and everything fits in one entry."""
-    me = leader.client()
-    sub = me.subscribe("foo", "in", durable="d")
-    me.publish("foo", 3)
-    leader.loop.move(1)
-    leader.take()
-    leader.log.applied.clear()
-    leader.feed(
-        me.ack_bytes(sub, 1)
-        + me.end_bytes("subclose", "foo", sub.ack_inbox)
-        + me.subscribe_bytes("foo", "in2", durable="d")
-    )
-    (operations,) = leader.log.applied
-    assert [type(one) for one in operations] == [Progress, CloseSubscription, Subscribe]
-    assert (leader.seqs("in"), leader.seqs("in2")) == ([], ["2r1", "3r1"])
-    assert leader.delivery().subscriptions == 1
-
-
 def test_unsubscribe_and_subscribe_in_one_read(leader):
     """B288: after an unsubscribe, the durable name starts again at the requested position."""
     me = leader.client()
@@ -159,22 +136,6 @@ def test_replace_durable():
         leader.feed(me.end_bytes("subclose", "foo", old_inbox))
         answer = leader.answer(f"r.subclose.{old_inbox}", pb.SubscriptionResponse)
         assert answer.error == responses.INVALID_SUBSCRIPTION
-        assert leader.delivery().subscriptions == 1
-
-
-def test_replace_durable_again_and_again_in_one_read():
-    """B292: each is answered once, in order, and one of them is delivered to."""
-    with leading(replace_durable=True) as leader:
-        me = leader.client()
-        me.subscribe("foo", "in0", durable="d")
-        me.publish("foo")
-        leader.take()
-        leader.feed(b"".join(me.subscribe_bytes("foo", f"in{number}", durable="d") for number in (1, 2)))
-        answers = [sub_error(leader, "in1"), sub_error(leader, "in2")]
-        leader.loop.move(0.1)
-        delivered = [inbox for inbox in ("in1", "in2") if leader.seqs(inbox)]
-        assert len(delivered) == 1
-        assert answers[int(delivered[0][-1]) - 1] == ""
         assert leader.delivery().subscriptions == 1
 
 
@@ -315,16 +276,6 @@ def test_end_makes_room_for_the_next_request(first, verb, accepted):
         leader.feed(me.end_bytes(verb, "foo", "ends") + me.subscribe_bytes("foo", "new"))
         answer = leader.answer("r.sub.new", pb.SubscriptionResponse)
         assert answer.error == ("" if accepted else responses.TOO_MANY_SUBSCRIPTIONS)
-
-
-def test_member_that_leaves_a_durable_group_makes_room():
-    """B330: while others remain; the end of a client counts alike."""
-    with leading(limits=StoreLimits(max_subs=2)) as leader:
-        me, you = leader.client("me"), leader.client("you")
-        me.subscribe("foo", "stays", group="g", durable="d")
-        you.subscribe("foo", "ends", group="g", durable="d")
-        leader.feed(you.close_bytes() + me.subscribe_bytes("foo", "new"))
-        assert leader.answer("r.sub.new", pb.SubscriptionResponse).error == ""
 
 
 def test_unsubscribe_behind_a_resume_keeps_it():

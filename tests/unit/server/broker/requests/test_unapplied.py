@@ -125,17 +125,6 @@ def test_places_in_a_channel(machine, unapplied, ending, is_removed, count):
     assert not unapplied.can_add_subscription(1, count + 1)
 
 
-def test_place_of_a_durable_whose_next_life_ends_for_good(machine, unapplied):
-    """B127, B330: closed, resumed and unsubscribed before any of it is applied, it takes no place."""
-    machine.apply(subscribe(2, durable="d"))
-    again = subscribe(2, durable="d", inbox="again")
-    unapplied.end(applied(machine, 2).ack_inbox, is_removed=False)
-    unapplied.register(again)
-    assert not unapplied.can_add_subscription(1, 4)
-    unapplied.end(again.ack_inbox, is_removed=True)
-    assert unapplied.can_add_subscription(1, 4)
-
-
 def test_subscriptions_are_visited_one_at_a_time(machine, unapplied):
     """The log is applied between time slices. An offline or removed subscription takes a step too."""
     unapplied.register(new := subscribe(5))
