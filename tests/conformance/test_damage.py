@@ -16,6 +16,8 @@ from tests.conformance.test_start_and_stop import fatal_line, refused_start
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
+pytestmark = pytest.mark.slow
+
 MESSAGES = 40
 
 
@@ -250,7 +252,6 @@ async def publish_until_refused(client: RawClient) -> list[int]:
     return acked
 
 
-@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 @pytest.mark.parametrize(

@@ -124,6 +124,7 @@ async def test_backup(release: str, options: Sequence[str], tmp_path: Path) -> N
         await check_served(server.url)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @each_release
 async def test_cluster(release: str, tmp_path: Path) -> None:

@@ -23,7 +23,15 @@ from tests.simulation.violation import ViolationError
 SEED = 0
 """Any seed will do: it decides only latencies, timeouts and identities."""
 
-SLOW = ("followers_that_fall_behind",)
+SLOW = (
+    "followers_that_fall_behind",
+    "healthy_moves_delay_publishers_briefly",
+    "stuck_disk",
+    "dead_letters_without_an_owner",
+    "abandoned_subscription_after_a_failover",
+    "dead_letters_while_both_channels_move",
+    "restores_of_an_outbox",
+)
 
 
 def run_until_it_fails(scenario: str) -> None:

@@ -16,6 +16,8 @@ from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
 from tests.unit.server.cluster.peers import DEADLINE_S, Peer, until
 
+pytestmark = pytest.mark.slow
+
 QUICK_S = 0.05
 
 

@@ -17,6 +17,8 @@ from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import RawNats
 from tests.unit.server.cluster.peers import Peer, until
 
+pytestmark = pytest.mark.slow
+
 ME = Member("a", "a" * 32)
 OTHER = Member("b.example", "b" * 32)
 MEMBER = NodeInfo(genesis=b"g" * GENESIS_BYTES)
@@ -97,7 +99,6 @@ def old_nats() -> Iterator[NatsProcess]:
         yield process
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subject", [">", "_STAN.raft.>", "_STAN.raft.*.*"])
 @pytest.mark.parametrize("reply", [None, b"", b'{"stream":"all","seq":1}'], ids=["silent", "empty", "json"])
 @pytest.mark.asyncio
@@ -122,7 +123,6 @@ async def test_forms_on_old_nats_beside_a_cluster_group(old_nats: NatsProcess, t
             await until(lambda: peer.members == ("a",))
 
 
-@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_waits_for_a_cluster_without_quorum(
     old_nats: NatsProcess, tmp_path: Path, cluster_id: str, caplog: pytest.LogCaptureFixture

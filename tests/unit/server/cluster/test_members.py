@@ -14,6 +14,8 @@ from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NoRespondersError, RawNats
 from tests.unit.server.cluster.peers import DEADLINE_S, Peer, until
 
+pytestmark = pytest.mark.slow
+
 INCARNATION = "0" * 32
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from server.runtime.signals import ignored_signals
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[4]
 
 PROGRAM = """
@@ -167,7 +169,6 @@ def test_log_file_is_reopened_by_name(tmp_path: Path) -> None:
         assert (tmp_path / "server.log.1").read_text() == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", ignored_signals(), ids=lambda number: number.name)
 def test_signals_without_a_meaning_are_ignored(number: signal.Signals) -> None:
     """Others than those listed end nothing (O228)."""

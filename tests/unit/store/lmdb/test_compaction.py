@@ -26,6 +26,8 @@ from tests.unit.store.lmdb.test_archiver import Archived, content
 from tests.unit.store.lmdb.test_live import answer, child
 from tests.unit.store.random_log import RandomLog
 
+pytestmark = pytest.mark.slow
+
 REPOSITORY = Path(__file__).resolve().parents[4]
 OWNER = StoreIdentity(**IDENTITY)
 MB = 1024 * 1024
@@ -192,7 +194,6 @@ def test_unfinished_copy_is_removed(tmp_path, ending):
         assert digest(store) == expected
 
 
-@pytest.mark.slow
 def test_backup_beside_compaction(tmp_path):
     """One process holds the old file open during the switch, and another copies the new one afterwards."""
     (tmp_path / "copy").mkdir()
@@ -244,7 +245,6 @@ def check_recovery(directory, output):
     check_file(directory / "store" / "data.mdb")
 
 
-@pytest.mark.slow
 def test_order_of_system_calls(traced, tmp_path):
     """R8: the copy is on disk before it gets the name, and the name is on disk before anything is written to it."""
     status, output, calls = traced()
@@ -263,7 +263,6 @@ def test_order_of_system_calls(traced, tmp_path):
     check_recovery(tmp_path, output)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "calls", "number"),
     [
@@ -283,7 +282,6 @@ def test_killed_at_each_step(traced, tmp_path, name, calls, number):
     check_recovery(tmp_path, output)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("calls", "error"), [("pwrite64", "ENOSPC"), ("fdatasync", "EIO")])
 def test_copy_that_cannot_be_written_costs_nothing(traced, tmp_path, calls, error):
     status, output, _ = traced("-P", f"{tmp_path}/store/compact.mdb", "-e", f"inject={calls}:error={error}:when=3+")
@@ -293,7 +291,6 @@ def test_copy_that_cannot_be_written_costs_nothing(traced, tmp_path, calls, erro
     check_recovery(tmp_path, output)
 
 
-@pytest.mark.slow
 def test_failed_rename_stops_the_server(traced, tmp_path):
     """Nothing may be written to a file that a restart would not find."""
     status, output, _ = traced("-e", f"inject={RENAMES}:error=EIO")

@@ -13,6 +13,8 @@ from tests.support.tiers import slow
 from tests.unit.store.builders import opened
 from tests.unit.store.lmdb.test_compaction import MB, apply, digest, file_names, finish, mostly_deleted
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def environment(tmp_path):

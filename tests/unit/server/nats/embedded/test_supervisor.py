@@ -30,6 +30,8 @@ from tests.support.raw_nats import RawNats
 from tests.support.steady_loop import steady_loop
 from tests.unit.server.nats.harness import Changes
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[5]
 CONFIG = ChildConfig(host=HOST, port=-1, http_port=-1)
 
