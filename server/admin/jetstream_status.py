@@ -108,18 +108,20 @@ def _describe(server: ServerInfo) -> str:
 
 def describe_losses(row: CopyInfo) -> str:
     """Return a sentence that names the messages that a mirror or source has lost."""
-    parts, lost = [], row.lost - _count(row.unmirrored)
-    if lost:
-        more = "" if _count(row.lost_sequences) >= lost else ", and earlier ones in the log"
-        parts.append(
-            f"{counted(lost, 'message')} could not be copied {row.direction} stream {quote(row.stream)};"
-            f" stream sequences: {_listed(row.lost_sequences)}{more}"
-        )
-    if row.unmirrored:
-        parts.append(
-            f"stream {quote(row.stream)} lacks {counted(_count(row.unmirrored), 'message')} that had not been mirrored"
-            f" when it became the source; channel sequences: {_listed(row.unmirrored)}"
-        )
+    stream, opposite = f"stream {quote(row.stream)}", "from" if row.direction == "to" else "to"
+    kinds = (
+        (row.lost_sequences, "", f"could not be copied {row.direction} {stream}; stream"),
+        (row.unmirrored, f"{stream} lacks ", "that had not been mirrored when it became the source; channel"),
+        (row.deleted_sequences, f"{stream} may lack ", "of a deleted channel of this name; channel"),
+        (row.opposite_sequences, "", f"could not be copied {opposite} the stream before the direction changed; stream"),
+    )
+    parts = [
+        f"{before}{counted(_count(ranges), 'message')} {after} sequences: {_listed(ranges)}"
+        for ranges, before, after in kinds
+        if ranges
+    ]
+    if (unlisted := row.lost - sum(_count(ranges) for ranges, _, _ in kinds)) > 0:
+        parts.append(f"only the log lists {counted(unlisted, 'earlier lost message')}")
     return f"channel {quote(row.channel)}: {'; '.join(parts)}"
 
 

@@ -73,6 +73,10 @@ class ChannelInfo(Reply):
     """The cluster group that has the channel, None without cluster groups, or "" if the server does not report it."""
     first_kept: int
     """The first sequence that would remain after the purge."""
+    stream: str = ""
+    """The stream to which the channel is mirrored, or ""."""
+    first_uncopied: int = 0
+    """The first sequence of a mirrored channel that JetStream has not confirmed."""
 
 
 class ChannelPage(Reply):
@@ -399,6 +403,9 @@ class ResetDurable(Request[Repositioned]):
 
 # ---- JetStream
 
+SequenceRanges = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)]
+"""The first and last sequence of each range."""
+
 
 class CopyInfo(Reply):
     """The status of one mirror or source. `server/extensions/jetstream/status.py` describes the fields."""
@@ -411,8 +418,13 @@ class CopyInfo(Reply):
     trouble: str
     offset: int = 0
     lost: int = 0
-    lost_sequences: Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)] = ()
-    unmirrored: Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)] = ()
+    """The total of the four kinds of loss below. Each kind lists only its last 16 ranges."""
+    lost_sequences: SequenceRanges = ()
+    unmirrored: SequenceRanges = ()
+    deleted_sequences: SequenceRanges = ()
+    """The sequences of deleted channels of this name that were lost, or that JetStream had not confirmed."""
+    opposite_sequences: SequenceRanges = ()
+    """The stream sequences that were lost while the channel was copied in the other direction."""
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""
 
