@@ -14,10 +14,12 @@ from server.config.model import Options
 from server.config.nats_jetstream import Identity, NatsJetStream
 from server.config.option_error import OptionError
 from server.config.units import quote
-from server.errors import DataError
+from server.errors import ChildError, DataError
+from server.nats.embedded import binary
 from server.nats.embedded.supervisor import keep_private
 from server.storage.streams.identity import check_identity, record_identity
 from server.storage.streams.layout import SUBDIRECTORY, has_key, streams
+from server.storage.streams.versions import record_version
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
 from store.files.system import is_owned_by_user
@@ -52,9 +54,11 @@ def prepare(options: Options) -> StreamStorage:
         if not found.is_temporary:
             _check_identity(options, found.directory)
         if found.directory is not None:
-            key = _open(options, nats, found.directory, operator_key)
+            version = _nats_version(options)
+            key = _open(options, nats, version, found.directory, operator_key)
             if (identity := Identity.of(options)) is not None:
                 record_identity(found.directory, identity, nats.domain, is_encrypted=bool(key or nats.key))
+            record_version(found.directory, version)
             return StreamStorage(found.directory, key=key)
         if found.is_temporary and options.encryption.is_on and not nats.has_own_key:
             return StreamStorage(is_temporary=True, key=f"stan{secrets.token_hex(32)}")
@@ -79,6 +83,14 @@ def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
             _check_identity(new, Path(nats.store_dir) if nats.store_dir else storage.directory)
     except DataError as error:
         raise OptionError(str(error), option="jetstream") from error
+
+
+def _nats_version(options: Options) -> str:
+    """Return the version of the embedded nats-server, or "" if it reports none, as a wrapper script may."""
+    try:
+        return binary.version(binary.find(options.nats_server_binary))
+    except ChildError:
+        return ""
 
 
 def _check_identity(options: Options, directory: Path | None) -> None:
@@ -141,7 +153,9 @@ def _lasting_temporary_directory(options: Options) -> Path:
     return Path(tempfile.gettempdir(), f"stan-jetstream-{sha256(identity.encode()).hexdigest()[:16]}")
 
 
-def _open(options: Options, nats: NatsJetStream, directory: Path, operator_key: OperatorKey | None) -> str:
+def _open(
+    options: Options, nats: NatsJetStream, version: str, directory: Path, operator_key: OperatorKey | None
+) -> str:
     """Return the key of the streams in `directory`, or an empty string if this server does not encrypt them."""
     if not has_key(directory) and (operator_key is None or nats.has_own_key):
         return ""
@@ -152,7 +166,7 @@ def _open(options: Options, nats: NatsJetStream, directory: Path, operator_key: 
         check_stored_key(options, operator_key)  # a mistyped key must not become the key of the streams
         if not (operator_key and operator_key.must_encrypt):
             return ""
-    return open_streams(directory, operator_key, nats, partial(_check_stopped, options, directory))
+    return open_streams(directory, operator_key, nats, version, partial(_check_stopped, options, directory))
 
 
 def _check_stopped(options: Options, directory: Path) -> None:

@@ -24,21 +24,29 @@ from store.files.directory import DirectoryLock
 
 from .conversion import clean_up, convert, current_keys
 from .layout import KEY_DIRECTORY, has_key
+from .versions import check_version
 
 logger = logging.getLogger(__name__)
 
 
 def open_streams(
-    directory: Path, operator_key: OperatorKey | None, nats: NatsJetStream, check_stopped: Callable[[], None]
+    directory: Path,
+    operator_key: OperatorKey | None,
+    nats: NatsJetStream,
+    version: str,
+    check_stopped: Callable[[], None],
 ) -> str:
     """Bring the streams to the key with which nats-server will run, and return it if it is this server's. Blocks.
 
     A key in the operator's NATS settings takes precedence, and then only the streams that have this server's key are
-    changed. `check_stopped` must raise an error if another server may be using the streams.
+    changed. `version` is that of nats-server. `check_stopped` must raise an error if another server may be using the
+    streams.
 
     Raises DataError if nats-server would be unable to decrypt a stream. Also raises StoreError and OSError.
     """
     with _locked(directory):
+        if not has_key(directory):  # a stored key would make every later start attempt the conversion
+            check_version(directory, version)
         ours = _nats_keys(open_key_file(directory / KEY_DIRECTORY, operator_key))
         found = current_keys(directory, (*ours, nats.previous_key))
         is_ours = bool(ours) and not nats.has_own_key
@@ -46,6 +54,7 @@ def open_streams(
         for store, key in found.items():
             if key == wanted or not (is_ours or key in ours):
                 continue
+            check_version(directory, version)
             if key is None:
                 raise DataError(
                     f"{quote(str(store))} is encrypted with an unknown key: set that key in the jetstream section of"
@@ -63,9 +72,10 @@ def open_streams(
 
 
 def check_streams(directory: Path, operator_key: OperatorKey) -> None:
-    """Raise DataError unless `directory` exists and `operator_key` opens its key, if it has one."""
+    """Raise DataError unless `directory` exists, its format is known, and `operator_key` opens its key, if any."""
     if not directory.is_dir():
         raise DataError(f"JetStream directory {quote(str(directory))} does not exist")
+    check_version(directory)
     with _explained(directory):
         stored_keyring(read_key_file(directory / KEY_DIRECTORY), operator_key)
 
