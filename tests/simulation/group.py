@@ -1,7 +1,8 @@
 """A simulated cluster group: its hosts, their configuration, and its checks and faults."""
 
 import shutil
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from raft.membership import Member
 from server.config.channel_limits import ChannelLimits
@@ -16,6 +17,9 @@ from .profile import CLUSTER_ID, LISTS
 from .stores import offline_store
 
 if TYPE_CHECKING:
+    from store.machine.state import Result
+
+    from .network import Socket
     from .simulation import Simulation
 
 
@@ -27,6 +31,12 @@ class Group:
         self.hosts: dict[str, Host] = {}
         self.journals: dict[Member, JournalImage] = {}
         """The journals of all past and present members. A member that lost its disk keeps its last state here."""
+        self.settings: dict[str, Any] = {}
+        """The options that replace those of the profile."""
+        self.jetstream: Callable[[Process], Socket] | None = None
+        """Connects a node to JetStream."""
+        self.on_entry: Callable[[Process, list[Result]], None] = lambda _process, _results: None
+        """Called with the results of each entry, by the first node that applies it."""
         ids = tuple(f"{name or 'n'}{number + 1}" for number in range(node_count))
         for node_id in ids:
             peers = ids[:1] * (node_id == ids[0]) if world.profile.is_grown else ids
@@ -64,7 +74,7 @@ class Group:
             allow_data_requests=True,
             limits=StoreLimits(channels=channels, **inherited),
             cluster=cluster if self.name or len(self.hosts) > 1 else None,
-        )
+        ).model_copy(update=self.settings)
 
     # ---- hosts
 

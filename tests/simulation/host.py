@@ -27,9 +27,12 @@ from server.nats.address import Address
 from server.nats.dial import DialError
 from server.node.app import Server
 from server.node.nats_access import NatsAccess
+from server.node.reload_plan import plan
 from server.node.shutdown import Shutdown
+from server.node.stream_storage import StreamStorage
 from server.storage.opening import Data
 from store.lmdb.environment import StoreIdentity
+from store.machine.owners import mark_restored
 from store.store import Callbacks
 
 from .clock import ProcessLoop
@@ -118,7 +121,7 @@ class Process(Server):
         early = SimpleNamespace(
             server_id=f"{host.node_id}-{loop.number}",
             shutdown=shutdown,
-            reloader=SimpleNamespace(options=options),
+            reloader=SimpleNamespace(options=options, stream_storage=StreamStorage()),
             nats=NatsAccess(lambda: options, shutdown),
             stops=AsyncExitStack(),
             slow_stops=AsyncExitStack(),
@@ -207,20 +210,33 @@ class Process(Server):
         data.host, self._source.data = host, data
         self._stops.callback(lambda: self.loop.is_dead or data.close())
         self.group.checks.loaded(self)
+        if host.stored_index == self.group.checks.restored_index:
+            mark_restored(self.store.state)
+            self.store.state.changes.is_cluster_changed = True
         if world.profile.compaction_interval_s:
             self.loop.call_later(world.random.random(), self.store.keep_compacting, world.profile.compaction_interval_s)
         return data
 
     async def dial(self, address: Address, name: str) -> Dialled:
-        """Connect to this host's NATS server."""
+        """Connect to this host's NATS server, or to that of JetStream."""
         await asyncio.sleep(0.001)
         network, server, max_payload = self.world.network, self.host.node_id, self.world.profile.max_payload
         if server in network.offline:
             raise DialError("connection refused", is_refused=True)
         on_publish = functools.partial(self.group.checks.sends, self) if name.endswith("-raft") else None
         self.sockets = [one for one in self.sockets if one.is_up]
-        self.sockets.append(Socket(network, server, self.loop, max_payload, on_publish))
+        if name.endswith("-jetstream"):
+            self.sockets.append(self.group.jetstream(self))
+        else:
+            self.sockets.append(Socket(network, server, self.loop, max_payload, on_publish))
         return Dialled(self.sockets[-1], address, {"max_payload": max_payload})
+
+    def reload(self) -> None:
+        """Adopt the cluster group's current options, as on SIGHUP."""
+        changes = plan(self._reloader.options, self.group.options_of(self.host))
+        self._reloader.options = changes.options
+        if not self.is_stopping:
+            self._apply_reload(changes)
 
     # ---- ending
 

@@ -278,22 +278,25 @@ class Socket(Connection):
         for line, payload in lines:
             if not self.is_up:
                 return
-            match line.decode().split():
-                case ["PUB", subject, *reply, size] if int(size) <= self._max_payload:
-                    if self._on_publish is not None:
-                        self._on_publish(subject, payload)
-                    self.network.publish(self, subject, "".join(reply), payload)
-                case ["SUB", subject, *queue, sid]:
-                    self.network.subscribe(self, int(sid), subject, *queue)
-                case ["UNSUB", sid]:
-                    self.network.unsubscribe(self, int(sid))
-                case ["PING"]:
-                    self.network.time.later(2 * LOCAL_S, self.receive, b"PONG\r\n")
-                case ["CONNECT", *_]:
-                    pass
-                case words:
-                    self._loop.fail(ViolationError("wire", f"NATS would refuse {words} from {self.server}"))
-                    return
+            self.handle(line.decode().split(), payload)
+
+    def handle(self, words: list[str], payload: bytes | None) -> None:
+        """Carry out one protocol frame."""
+        match words:
+            case ["PUB", subject, *reply, size] if int(size) <= self._max_payload:
+                if self._on_publish is not None:
+                    self._on_publish(subject, payload)
+                self.network.publish(self, subject, "".join(reply), payload)
+            case ["SUB", subject, *queue, sid]:
+                self.network.subscribe(self, int(sid), subject, *queue)
+            case ["UNSUB", sid]:
+                self.network.unsubscribe(self, int(sid))
+            case ["PING"]:
+                self.network.time.later(2 * LOCAL_S, self.receive, b"PONG\r\n")
+            case ["CONNECT", *_]:
+                pass
+            case _:
+                self._loop.fail(ViolationError("wire", f"NATS would refuse {words} from {self.server}"))
 
     def pause_reading(self) -> None:
         """Buffer incoming data until reading resumes."""

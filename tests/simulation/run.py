@@ -10,9 +10,10 @@ import traceback
 from collections import Counter
 from collections.abc import Sequence
 
+from .bridge import seeds as bridge
 from .defects import DEFECTS, planted
 from .profile import WEATHERS, draw
-from .simulation import run_seed
+from .simulation import Simulation, run_seed
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -22,15 +23,19 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--nodes", default="", help="the size of the cluster, or of two cluster groups as in 3,1")
     parser.add_argument("--weather", choices=WEATHERS, default="", help="any faults, harmless ones, or none")
     parser.add_argument("--defect", choices=sorted(DEFECTS), default="")
+    parser.add_argument("--bridge", action="store_true", help="run the seeds of the JetStream bridge")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     options = parser.parse_args(arguments)
     seeds = range(*map(int, options.seeds.split(":")))
     node_counts = tuple(int(one) for one in options.nodes.split(",") if one)
     chosen = "".join(f" --{name} {value}" for name in ("nodes", "weather", "defect") if (value := vars(options)[name]))
+    chosen += " --bridge" * options.bridge
+    kind, profile_of = (bridge.Seed, bridge.draw) if options.bridge else (Simulation, draw)
     counts, failed, begin = Counter[str](), 0, time.process_time()
     for seed in seeds:
+        profile = profile_of(seed, node_counts, options.weather)
         with planted(options.defect):
-            simulation, violation = run_seed(seed, draw(seed, node_counts, options.weather), is_traced=options.trace)
+            simulation, violation = run_seed(seed, profile, is_traced=options.trace, kind=kind)
         counts += simulation.counts
         if options.trace:
             print(*simulation.trace, sep="\n")

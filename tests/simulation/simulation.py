@@ -284,9 +284,11 @@ class Simulation:
             raise ViolationError("R17", f"{name} has {len(kept)} messages, and max_msgs is {max_msgs}")
 
 
-def run_seed(seed: int, profile: Profile, *, is_traced: bool = False) -> tuple[Simulation, ViolationError | None]:
+def run_seed(
+    seed: int, profile: Profile, *, is_traced: bool = False, kind: type[Simulation] = Simulation
+) -> tuple[Simulation, ViolationError | None]:
     """Run a seed to its end or to its first violation."""
-    with Simulation(seed, profile, is_traced=is_traced) as simulation:
+    with kind(seed, profile, is_traced=is_traced) as simulation:
         try:
             simulation.run()
         except ViolationError as violation:

@@ -77,6 +77,12 @@ class WatchedStore(Store):
 
         return super().apply(watched())
 
+    def _apply_one(self, entry: CommittedEntry) -> list[Result]:
+        results, group = super()._apply_one(entry), self.process.group
+        if entry.index > len(group.checks.log):
+            group.on_entry(self.process, results)
+        return results
+
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot."""
         self.copied_index, term = super().copy(directory)

@@ -22,7 +22,7 @@ def split(data: bytes) -> tuple[list[tuple[bytes, bytes | None]], bytes]:
     position = 0
     while (end := data.find(b"\r\n", position)) >= 0:
         line, payload = data[position:end], None
-        if line.startswith((b"PUB ", b"MSG ", b"HMSG ")):
+        if line.startswith((b"PUB ", b"HPUB ", b"MSG ", b"HMSG ")):
             begin, end = end + 2, end + 2 + int(line.rpartition(b" ")[2])
             if end + 2 > len(data):
                 break

@@ -23,6 +23,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "simulation": lambda n: (
         f"python -m tests.simulation.run --seeds {n * SIMULATION_SEEDS}:{(n + 1) * SIMULATION_SEEDS}"
     ),
+    "bridge": lambda n: KINDS["simulation"](n) + " --bridge",
     "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1",
     "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
     "properties": lambda n: f"python -m pytest -q --hypothesis-profile seeded --hypothesis-seed {n} {PROPERTIES}",
@@ -33,7 +34,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
         f"python tools/cluster_campaign.py --rounds 1 --classes F{n % 16 + 1} --seed {n}" + " --groups" * (n // 16 % 2)
     ),
 }
-"""The command for a round's seed. The first four kinds need nothing but Python."""
+"""The command for a round's seed. The first five kinds need nothing but Python."""
 
 
 def rounds(kinds: Sequence[str], first_seed: int, end_s: float) -> Iterator[Step]:

@@ -1,0 +1,215 @@
+"""The checker of the bridge. It sees the committed messages, the model's history, and what `stan-admin` reports.
+
+Every payload is unique. A message counts as acknowledged once it is committed, whether or not its PubAck arrives.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from server.admin.stream_comparison import Summary
+from server.protocol.data_requests import CopyInfo
+from server.protocol.stan_pb2 import MsgProto
+from store.entries import block
+from store.machine.state import Result
+from store.machine.tail import Block
+from tests.simulation.host import EPOCH_NS, Process
+from tests.simulation.simulation import Simulation
+from tests.simulation.violation import ViolationError
+
+from .model import Model, Stored, Stream
+
+NAME: Final = "orders"
+"""The name of the channel, of its stream, and of the stream's subject."""
+
+RANGES_MAX: Final = 16
+"""The number of ranges from which a list in a status may omit older ones."""
+
+NO_ROW: Final = CopyInfo(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
+"""What a status implies by not listing the channel."""
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """A message that was committed to the channel."""
+
+    data: bytes
+    seq: int
+    time: float
+    is_copy: bool
+    """Whether it came from the stream."""
+    deleted_at: float = math.inf
+    """When its channel was deleted."""
+
+
+@dataclass(slots=True)
+class Timeline:
+    """The part of the ledger that a restore takes back."""
+
+    messages: list[Message] = field(default_factory=list)
+    channel: tuple[str, int] | None = None
+    """The cluster group that has the channel, and its ID there."""
+    first_seq: int = 1
+    named: frozenset[bytes] = frozenset()
+    """The payloads that a status has named as lost."""
+
+    def copy(self) -> "Timeline":
+        return replace(self, messages=list(self.messages))
+
+    def current(self) -> list[Message]:
+        """Return the messages that the present channel has or once had."""
+        return [one for one in self.messages if one.deleted_at == math.inf]
+
+    def held(self) -> list[Message]:
+        """Return the messages that the channel has now."""
+        return [one for one in self.current() if one.seq >= self.first_seq]
+
+
+def _numbers(*lists: Iterable[tuple[int, int]]) -> set[int]:
+    return {seq for ranges in lists for first, last in ranges for seq in range(first, last + 1)}
+
+
+def _forbid(rule: str, text: str, found: Iterable[object]) -> None:
+    if listed := list(found):
+        raise ViolationError(rule, f"{text}: {len(listed)}, such as {listed[:3]}")
+
+
+class Ledger:
+    """Follows one channel and its stream, which is in the first of `models`. The checks raise ViolationError."""
+
+    def __init__(self, world: Simulation, models: list[Model]) -> None:
+        self._world, self._time, self._models = world, world.time, models
+        self.timeline = Timeline()
+        self.known: set[bytes] = set()
+        """The payloads that this cluster's clients or the stream's applications have published."""
+        self.doomed: set[tuple[str, int]] = set()
+        """The channels whose deletion an operator has requested."""
+        self.reversed_at = 0.0
+        self._restored_at = 0.0
+        self._excused: set[bytes] = set()
+        self._edits: int | None = None
+        """The number of the model's edits when a source was first seen to work."""
+
+    @property
+    def stream(self) -> Stream:
+        return self._models[0].streams.get(NAME) or Stream({}, 0)
+
+    def _arrived(self, time: float) -> list[Stored]:
+        """Return the messages that reached the stream, without placeholders and those lost before `time`."""
+        return [one for one in self.stream.history if one.packet.data and one.dropped_at >= time]
+
+    def _absent(self, messages: list[Message], time: float) -> list[Message]:
+        """Return those of the clients' `messages` that the stream lacked from `time` on, and that have no excuse."""
+        kept_until = {one.packet.data: one.dropped_at for one in self.stream.history}
+        due = (one for one in messages if not one.is_copy and one.data not in self._excused)
+        return [one for one in due if kept_until.get(one.data, 0.0) < min(time, one.deleted_at)]
+
+    def _has_latest_offset(self, message: Message) -> bool:
+        return message.time > max(self.reversed_at, self._restored_at) and message.deleted_at == math.inf
+
+    # ---- events
+
+    def applied(self, process: Process, results: list[Result]) -> None:
+        """Record the effects of a log entry that is applied for the first time."""
+        state, group, line = process.store.state, process.group.name, self.timeline
+        if NAME in state.arriving or state.homes.get(NAME, group) != group:
+            return
+        if line.channel and line.channel[0] == group and line.channel[1] not in state.channels_by_id:
+            self._deleted()
+        if (channel := state.channels.get(NAME)) is None:
+            return
+        line.channel, line.first_seq = (group, channel.channel_id), channel.first_seq
+        for result in results:
+            if isinstance(result, Block) and result.channel_id == channel.channel_id:
+                for one in map(MsgProto.FromString, block.split(result.data)):
+                    line.messages.append(Message(one.data, one.sequence, self._time.now, one.data in self.known))
+                    self._world.note(f"committed {line.messages[-1]}")
+                    self.known.add(one.data)
+
+    def _deleted(self) -> None:
+        line, now = self.timeline, self._time.now
+        self._world.note("the channel is deleted")
+        self._world.counts["deletions" if line.channel in self.doomed else "expiries"] += 1
+        if line.channel not in self.doomed:
+            arrived = {one.packet.data for one in self.stream.history}
+            uncopied = (one for one in line.held() if one.data not in arrived and self._has_latest_offset(one))
+            _forbid("inactivity", "max_inactivity deleted messages that were not copied", uncopied)
+        line.channel, line.messages = None, [replace(one, deleted_at=min(one.deleted_at, now)) for one in line.messages]
+
+    def restored(self, backup: Timeline, time: float, last_seq: int) -> None:
+        """Return to a backup that was made at `time`, when the stream ended at `last_seq`.
+
+        The backup lacks the later messages, and the later records of losses that the stream has since moved past.
+        """
+        if self.stream.last_seq != last_seq or len(self._arrived(time)) != len(self._arrived(math.inf)):
+            waiting = {one.data for one in self.timeline.held() if one.time > self.reversed_at}
+            absent = {one.data for one in self._absent(backup.current(), self._time.now)}
+            self._excused |= absent - waiting - backup.named
+        if self.reversed_at > time:  # the source that copied them is no longer configured
+            self._excused |= {one.packet.data for one in self._published(self.reversed_at)}
+        self.timeline, self._restored_at = backup.copy(), self._time.now
+
+    def _published(self, time: float) -> list[Stored]:
+        """Return what applications published to the stream before `time`, unless JetStream itself has lost it."""
+        end_ns = EPOCH_NS + time * 1e9
+        return [one for one in self._arrived(math.inf) if not one.packet.headers and one.time_ns < end_ns]
+
+    # ---- checks
+
+    def check(self) -> None:
+        """Check the rules that hold at all times."""
+        in_stream = Counter(one.packet.data for one in self._arrived(math.inf))
+        in_channel = Counter((one.data, one.deleted_at) for one in self.timeline.messages)
+        for place, counts in (("stream", in_stream), ("channel", in_channel)):
+            _forbid("duplicate", f"messages are in the {place} twice", (one for one in counts if counts[one] > 1))
+        _forbid("foreign", "the stream has messages of another cluster", sorted(in_stream.keys() - self.known))
+        strays = (one for model in self._models[1:] for stream in model.streams.values() for one in stream.history)
+        _forbid("misrouted", "messages went to another JetStream", strays)
+        if self._edits is not None:
+            _forbid("edited", "the server changed a source's stream", self._models[0].edits[self._edits :])
+        elif any(one.is_copy for one in self.timeline.messages):
+            self._edits = len(self._models[0].edits)
+
+    def check_status(self, row: CopyInfo, time: float) -> None:
+        """Check that a row without an error, requested at `time`, accounts for all earlier messages."""
+        line, is_mirror = self.timeline, row.direction == "to"
+        if not is_mirror and self._edits is None:
+            self._edits = len(self._models[0].edits)
+        ranges, deleted = (row.lost_sequences, row.opposite_sequences), row.deleted_sequences
+        lost_to, lost_from = map(_numbers, ranges if is_mirror else ranges[::-1])
+        copied = {one.data for one in line.messages} | self._excused
+        uncopied = [one for one in self._published(time) if one.packet.data not in copied]
+        absent = self._absent([one for one in line.messages if one.time < time], time)
+        unnamed, shifted = [], []
+        for one in absent:
+            if one.seq in _numbers(row.unmirrored, deleted if one.deleted_at < math.inf else ()):
+                continue
+            if not self._has_latest_offset(one):
+                shifted.append(one)
+            elif one.seq + row.offset in lost_to:
+                lost_to.remove(one.seq + row.offset)
+                line.named |= {one.data}
+            else:
+                unnamed.append(one)
+        # A status shows only the latest offset, so the losses under earlier ones are matched by their number.
+        unnamed += shifted[len(lost_to) :] + [one for one in uncopied if one.seq not in lost_from]
+        is_cut = any(len(one) == RANGES_MAX for one in (*ranges, row.unmirrored, deleted))
+        if len(absent) + len(uncopied) > row.lost + row.lag or (len(unnamed) > row.lag and not is_cut):
+            _forbid("unreported", f"the status ({row}) omits missing messages", unnamed or absent + uncopied)
+
+    def check_comparison(self, summary: Summary, messages: list[Message], time: float) -> None:
+        """Check a `verify` that found no difference. It began at `time`, when the channel had `messages`."""
+        arrived = {(one.seq - summary.start.mirror.offset, one.packet.data) for one in self._arrived(time)}
+        compared = (one for one in messages if summary.first <= one.seq < summary.next)
+        _forbid("verify", "verify missed differences", (one for one in compared if (one.seq, one.data) not in arrived))
+
+    def check_consumer(self, name: str, unacked: list[Message], time: float) -> None:
+        """Check the consumer that replaces a durable, which had yet to acknowledge `unacked` at `time`."""
+        consumer, messages = self.stream.consumers[name], [one for one in self.stream.messages if one.packet.data]
+        offered = {one.packet.data for one in messages if one.seq > consumer.passed or one.seq in consumer.unacked}
+        due = {one.data for one in self.timeline.messages if one.time >= time} | {one.data for one in unacked}
+        _forbid("consumer", "the consumer gets messages that its durable would not", sorted(offered - due))
+        due &= {one.data for one in self.timeline.held()} & {one.packet.data for one in messages}
+        _forbid("consumer", "the consumer skips messages that its durable would get", sorted(due - offered))

@@ -1,0 +1,310 @@
+"""A model of the part of JetStream that the bridge uses. `test_model.py` compares it with nats-server.
+
+It has streams with literal subjects, `max_msgs` and `max_age`, and pull consumers that never redeliver. Messages are
+too small to reach a byte limit. A request that is not modelled raises NotImplementedError.
+"""
+
+import json
+import math
+from base64 import b64encode
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+from tests.support.moved_loop import NS, Clock
+from tests.support.nats_wire import NO_RESPONDERS
+
+Json = dict[str, Any]
+
+LIMITS: Final = {"max_msgs": -1, "max_bytes": -1, "max_age": 0}
+STREAM_DEFAULTS: Final = LIMITS | {"retention": "limits", "max_msg_size": -1, "num_replicas": 1}
+
+INACTIVE_S: Final = 5.0
+"""The time without a pull request after which an ephemeral consumer is deleted, in seconds."""
+
+
+class Packet(NamedTuple):
+    """A NATS message. A consumer's deliveries show their original `subject`, and not the inbox that they go to."""
+
+    subject: str
+    reply: str = ""
+    headers: bytes = b""
+    data: bytes = b""
+
+
+class ApiError(Exception):
+    """An error reply. The arguments are JetStream's error code and the description."""
+
+
+@dataclass(slots=True)
+class Stored:
+    """A message that a stream has, or once had."""
+
+    seq: int
+    time_ns: int
+    packet: Packet
+    dropped_at: float = math.inf
+    """When JetStream lost it in a crash."""
+
+
+@dataclass(slots=True)
+class Pull:
+    """An open pull request."""
+
+    inbox: str
+    left: int
+
+
+@dataclass(slots=True)
+class Consumer:
+    """A pull consumer, which has passed the stream sequence `passed` and made `delivered` deliveries."""
+
+    name: str
+    config: Json
+    passed: int
+    delivered: int = 0
+    unacked: set[int] = field(default_factory=set)
+    pull: Pull | None = None
+    used_at: float = 0.0
+
+
+@dataclass(slots=True)
+class Stream:
+    """A stream. `history` also has the messages that it has removed or lost."""
+
+    config: Json
+    created_ns: int
+    last_seq: int = 0
+    last_ns: int = 0
+    messages: list[Stored] = field(default_factory=list)
+    history: list[Stored] = field(default_factory=list)
+    consumers: dict[str, Consumer] = field(default_factory=dict)
+
+    def after(self, seq: int) -> list[Stored]:
+        return [one for one in self.messages if one.seq > seq]
+
+
+def _time(time_ns: int) -> str:
+    seconds = datetime.fromtimestamp(time_ns // NS, UTC)
+    return f"{seconds:%Y-%m-%dT%H:%M:%S}.{time_ns % NS:09}Z" if time_ns else "0001-01-01T00:00:00Z"
+
+
+class Model:
+    """One JetStream server, whose wall clock is `epoch_ns` ahead of `clock`. It passes its output to `send`."""
+
+    def __init__(self, clock: Clock, epoch_ns: int, send: Callable[[str, Packet], None]) -> None:
+        self._clock, self._epoch_ns, self._send = clock, epoch_ns, send
+        self._numbers = count(1)
+        self.streams: dict[str, Stream] = {}
+        self.edits: list[str] = []
+        """A description of each request that changed a stream's limits or removed messages."""
+
+    @property
+    def _now_ns(self) -> int:
+        return self._epoch_ns + self._clock.now_ns
+
+    def crash(self, lost: int) -> None:
+        """Forget the ephemeral consumers, and the last `lost` messages of each stream, whose sequences are reused."""
+        self._apply_limits()
+        for stream in self.streams.values():
+            for consumer in stream.consumers.values():
+                consumer.pull = None
+            stream.consumers = {name: one for name, one in stream.consumers.items() if "durable_name" in one.config}
+            for _ in range(min(lost, len(stream.messages))):
+                stream.messages.pop().dropped_at = self._clock.now
+                stream.last_seq -= 1
+                stream.last_ns = max((one.time_ns for one in stream.history if one.dropped_at == math.inf), default=0)
+
+    def receive(self, packet: Packet) -> None:
+        """Handle an API request, an ack or a publish."""
+        self._apply_limits()
+        try:
+            match packet.subject.split("."):
+                case ["$JS", "API", "CONSUMER", "MSG", "NEXT", stream, name]:
+                    self._pull(self.streams.get(stream), name, packet)
+                case ["$JS", "API", *words]:
+                    self._reply(packet, self._request(words, json.loads(packet.data or b"{}")))
+                case ["$JS", "ACK", stream, name, _, seq, *_]:
+                    if packet.data == b"+ACK" and (consumer := self.streams[stream].consumers.get(name)):
+                        consumer.unacked.discard(int(seq))
+                    self._send(packet.reply, Packet(packet.reply))
+                case _:
+                    self._publish(packet)
+        except ApiError as error:
+            self._reply(packet, {"error": {"err_code": error.args[0], "description": error.args[1]}})
+
+    def _reply(self, request: Packet, body: Json) -> None:
+        if request.reply:
+            self._send(request.reply, Packet(request.reply, data=json.dumps(body, separators=(",", ":")).encode()))
+
+    def _status(self, inbox: str, text: str) -> None:
+        self._send(inbox, Packet(inbox, headers=f"NATS/1.0 {text}\r\n\r\n".encode()))
+
+    def _request(self, words: list[str], body: Json) -> Json:
+        match words:
+            case ["STREAM", "NAMES"]:
+                return {"streams": self._names(body["subject"]) or None}
+            case ["STREAM", "CREATE", name]:
+                return self._create(name, body)
+            case ["STREAM", "INFO" | "UPDATE" | "PURGE" as verb, name] | ["STREAM", "MSG", "GET" as verb, name]:
+                return getattr(self, f"_{verb.lower()}")(self._stream(name), body)
+            case ["CONSUMER", "CREATE", name, *_]:
+                return self._put_consumer(self._stream(name), body["config"], body.get("action", ""))
+            case ["CONSUMER", "LIST", name]:
+                stream = self._stream(name)
+                found = [self._describe(stream, one) for _, one in sorted(stream.consumers.items())]
+                return {"consumers": found, "total": len(found), "limit": 256}
+            case ["CONSUMER", "INFO" | "DELETE" as verb, name, consumer]:
+                if consumer not in (stream := self._stream(name)).consumers:
+                    raise ApiError(10014, "consumer not found")
+                return (self._describe if verb == "INFO" else self._delete)(stream, stream.consumers[consumer])
+        raise NotImplementedError(words)
+
+    # ---- streams
+
+    def _stream(self, name: str) -> Stream:
+        if name not in self.streams:
+            raise ApiError(10059, "stream not found")
+        return self.streams[name]
+
+    def _names(self, subject: str) -> list[str]:
+        return [name for name, one in self.streams.items() if subject in one.config["subjects"]]
+
+    def _apply_limits(self) -> None:
+        for stream in self.streams.values():
+            if (max_msgs := stream.config["max_msgs"]) > 0:
+                del stream.messages[:-max_msgs]
+            if max_age := stream.config["max_age"]:
+                stream.messages = [one for one in stream.messages if one.time_ns + max_age > self._now_ns]
+
+    def _create(self, name: str, body: Json) -> Json:
+        config = STREAM_DEFAULTS | body
+        if name not in self.streams and any(map(self._names, config["subjects"])):
+            raise ApiError(10065, "subjects overlap with an existing stream")
+        if self.streams.setdefault(name, Stream(config, self._now_ns)).config != config:
+            raise ApiError(10058, "stream name already in use with a different configuration")
+        return self._info(self.streams[name], {})
+
+    def _update(self, stream: Stream, body: Json) -> Json:
+        before, stream.config = stream.config, STREAM_DEFAULTS | body
+        self.edits += (f"set {key} to {stream.config[key]}" for key in LIMITS if before[key] != stream.config[key])
+        self._apply_limits()
+        return self._info(stream, {})
+
+    def _info(self, stream: Stream, _body: Json) -> Json:
+        packets = [one.packet for one in stream.messages]
+        state = {
+            "messages": len(packets),
+            "bytes": sum(
+                30 + 4 * bool(one.headers) + len(one.subject) + len(one.headers + one.data) for one in packets
+            ),
+            "first_seq": stream.last_seq and stream.last_seq + 1 - len(packets),
+            "last_seq": stream.last_seq,
+            "last_ts": _time(stream.last_ns),
+        }
+        config = stream.config | {"metadata": stream.config.get("metadata", {}) | {"_nats.ver": "model"}}
+        return {"config": config, "created": _time(stream.created_ns), "state": state, "ts": _time(self._now_ns)}
+
+    def _purge(self, stream: Stream, body: Json) -> Json:
+        last, before = body.get("seq", stream.last_seq + 1) - 1, len(stream.messages)
+        stream.messages, stream.last_seq = stream.after(last), max(stream.last_seq, last)
+        if purged := before - len(stream.messages):
+            self.edits.append(f"purged {purged} messages")
+        return {"success": True, "purged": purged}
+
+    def _get(self, stream: Stream, body: Json) -> Json:
+        for one in stream.after(body["seq"] - 1):
+            if one.seq == body["seq"] or "next_by_subj" in body:
+                parts = {"hdrs": one.packet.headers, "data": one.packet.data}
+                encoded = {key: b64encode(value).decode() for key, value in parts.items() if value}
+                return {"message": {"seq": one.seq, "time": _time(one.time_ns), **encoded}}
+        raise ApiError(10037, "no message found")
+
+    def _publish(self, packet: Packet) -> None:
+        if not (names := self._names(packet.subject)):
+            self._send(packet.reply, Packet(packet.reply, headers=NO_RESPONDERS))
+            return
+        stream = self.streams[names[0]]
+        headers = dict(line.split(": ", 1) for line in packet.headers.decode().split("\r\n")[1:-2])
+        if headers.get("Nats-Expected-Stream", names[0]) != names[0]:
+            raise ApiError(10060, "expected stream does not match")
+        if int(headers.get("Nats-Expected-Last-Sequence", stream.last_seq)) != stream.last_seq:
+            raise ApiError(10071, f"wrong last sequence: {stream.last_seq}")
+        stream.last_seq, stream.last_ns = stream.last_seq + 1, max(self._now_ns, stream.last_ns + 1)
+        stream.history.append(Stored(stream.last_seq, stream.last_ns, packet))
+        stream.messages.append(stream.history[-1])
+        self._apply_limits()
+        self._reply(packet, {"stream": names[0], "seq": stream.last_seq})
+        for consumer in stream.consumers.values():
+            self._deliver(stream, consumer)
+
+    # ---- consumers
+
+    def _put_consumer(self, stream: Stream, config: Json, action: str) -> Json:
+        name = config.get("durable_name") or config.get("name") or f"c{next(self._numbers)}"
+        config = {key: value for key, value in config.items() if value}
+        if action == "update" and name not in stream.consumers:
+            raise ApiError(10149, "consumer does not exist")
+        consumer = stream.consumers.setdefault(name, Consumer(name, config, config.get("opt_start_seq", 1) - 1))
+        if action == "create" and consumer.config != config:
+            raise ApiError(10148, "consumer already exists")
+        consumer.config, consumer.used_at = config, self._clock.now
+        return self._describe(stream, consumer)
+
+    def _describe(self, stream: Stream, consumer: Consumer) -> Json:
+        unacked = consumer.unacked & {one.seq for one in stream.messages}
+        return {
+            "name": consumer.name,
+            "config": consumer.config,
+            "delivered": {"consumer_seq": consumer.delivered},
+            "ack_floor": {"stream_seq": min(unacked, default=consumer.passed + 1) - 1},
+            "num_ack_pending": len(unacked),
+            "num_pending": len(stream.after(consumer.passed)),
+        }
+
+    def _delete(self, stream: Stream, consumer: Consumer) -> Json:
+        self._end_pull(consumer, consumer.pull, "409 Consumer Deleted")
+        del stream.consumers[consumer.name]
+        return {"success": True}
+
+    def _pull(self, stream: Stream | None, name: str, packet: Packet) -> None:
+        consumer, request = stream and stream.consumers.get(name), json.loads(packet.data)
+        if not consumer or ("durable_name" not in consumer.config and consumer.used_at + INACTIVE_S < self._clock.now):
+            self._status(packet.reply, "503")
+            return
+        consumer.pull = pull = Pull(packet.reply, request["batch"])
+        self._deliver(stream, consumer)
+        if request.get("no_wait"):
+            self._end_pull(consumer, pull, "404 No Messages")
+        else:
+            self._clock.later(request["expires"] / NS, self._end_pull, consumer, pull, "408 Request Timeout")
+            self._clock.later(interval_s := request["idle_heartbeat"] / NS, self._beat, consumer, pull, interval_s)
+
+    def _beat(self, consumer: Consumer, pull: Pull, interval_s: float) -> None:
+        if consumer.pull is pull:
+            self._status(pull.inbox, f"100 Idle Heartbeat\r\nNats-Last-Consumer: {consumer.delivered}")
+            self._clock.later(interval_s, self._beat, consumer, pull, interval_s)
+
+    def _end_pull(self, consumer: Consumer, pull: Pull | None, status: str) -> None:
+        if pull is not None and consumer.pull is pull:
+            consumer.pull, consumer.used_at = None, self._clock.now
+            if status:
+                self._status(pull.inbox, status)
+
+    def _deliver(self, stream: Stream, consumer: Consumer) -> None:
+        if (pull := consumer.pull) is None:
+            return
+        for one in stream.after(consumer.passed)[: pull.left]:
+            consumer.passed, consumer.delivered, pull.left = one.seq, consumer.delivered + 1, pull.left - 1
+            if consumer.config["ack_policy"] != "none":
+                consumer.unacked.add(one.seq)
+            subject, _, headers, data = one.packet
+            if consumer.config.get("headers_only"):
+                headers, data = b"%bNats-Msg-Size: %d\r\n\r\n" % (headers[:-2] or b"NATS/1.0\r\n", len(data)), b""
+            numbers = f"1.{one.seq}.{consumer.delivered}.{one.time_ns}.{stream.last_seq - one.seq}"
+            reply = f"$JS.ACK.{stream.config['name']}.{consumer.name}.{numbers}"
+            self._send(pull.inbox, Packet(subject, reply, headers, data))
+        if not pull.left:
+            self._end_pull(consumer, pull, "")

@@ -1,0 +1,135 @@
+"""Scripted situations of the bridge. Each ends with a checked status, which by default must be clean."""
+
+from collections.abc import Callable
+from typing import Any
+
+from server.config.jetstream import JetStreamOptions
+from server.protocol import stan_pb2 as pb
+from server.protocol.subjects import Subjects
+from tests.simulation.client import SUBJECTS
+from tests.simulation.group import Group
+from tests.simulation.profile import Profile
+from tests.simulation.scenarios import SCENARIOS
+from tests.simulation.violation import ViolationError
+
+from .ledger import NAME
+from .model import Packet
+from .world import MIRROR, SOURCE, World
+
+
+def scenario(*, is_clean: bool = True, **fields: Any) -> Callable[[Callable[[World], None]], None]:
+    """Register a scenario, which begins with a running standalone server unless `fields` has other `node_counts`."""
+
+    def register(steps: Callable[[World], None]) -> None:
+        def run(seed: int) -> None:
+            with World(seed, Profile(**{"node_counts": (1,)} | fields)) as world:
+                world.form()
+                steps(world)
+                world.site.start()
+                (world.catch_up if is_clean else world.status)()
+
+        SCENARIOS[steps.__name__] = run
+
+    return register
+
+
+def _fall_behind(world: World) -> None:
+    """Mirror two messages, and publish five more while JetStream is down."""
+    world.publish(2)
+    world.site.crash()
+    world.publish(5)
+
+
+@scenario()
+def outage_beyond_max_inactivity(world: World) -> None:
+    world.reload(max_inactivity_s=2)
+    _fall_behind(world)
+    world.wait(5.0)
+
+
+@scenario()
+def limits_and_purge_ahead_of_the_mirror(world: World) -> None:
+    _fall_behind(world)
+    world.reload(max_msgs=3)
+    world.purge(keep=1)
+
+
+@scenario()
+def deletion_ahead_of_the_mirror(world: World) -> None:
+    _fall_behind(world)
+    world.delete()
+    world.wait(10.0)
+    world.restart(MIRROR)
+
+
+@scenario()
+def durable_moves_after_a_purge(world: World) -> None:
+    world.leave_durable(ack_share=0.0)
+    world.publish(10)
+    world.purge(keep=3)
+    world.move_durable()
+    assert world.counts["moved durables"]
+
+
+@scenario()
+def lower_limits_after_a_reversal(world: World) -> None:
+    world.publish(5)
+    world.reverse()
+    world.catch_up()
+    world.reload(max_msgs=2)
+    world.wait(6.0)
+    world.reverse()
+
+
+@scenario()
+def second_cluster_id_on_one_jetstream(world: World) -> None:
+    world.publish(2)
+    other, subjects = Group(world, "other", 1), Subjects("other")
+    other.name, other.jetstream, other.settings = "", world.site.accept, {"cluster_id": "other", "jetstream": MIRROR}
+    (host,) = other.hosts.values()
+    world.groups.append(other)
+    other.start(host)
+    world.form()
+    connect = pb.ConnectRequest(clientID="stranger", heartbeatInbox="unused")
+    publish = pb.PubMsg(clientID="stranger", guid="1", subject=NAME, data=b"foreign")
+    for subject, request in ((subjects.connect, connect), (f"{subjects.publish_prefix}.{NAME}", publish)):
+        world.do(world.client.ask(subject, request.SerializeToString()))
+    world.wait(2.0)
+    assert host.process.store.state.channels[NAME].count
+    world.publish(2)
+
+
+@scenario(node_counts=(1, 1))
+def move_to_another_jetstream(world: World) -> None:
+    world.groups[1].jetstream = world.other_site.accept
+    world.restart(MIRROR)
+    world.form()
+    world.publish(2)
+    world.move()
+    world.wait(2.0)
+
+
+@scenario(node_counts=(1, 1), is_clean=False)
+def source_in_the_wrong_cluster_group(world: World) -> None:
+    world.create_stream()
+    world.restart(JetStreamOptions(), SOURCE)
+    world.form()
+    if (row := world.status()) and not row.trouble:
+        raise ViolationError("unlisted", f"a source that does not run has no error: {row}")
+
+
+@scenario(is_clean=False)
+def upgraded_source_without_its_position_channel(world: World) -> None:
+    """The channel has copies of messages but no position, as release 0.3.0 leaves it after `max_inactivity`."""
+    world.create_stream()
+    world.restart(JetStreamOptions())
+    world.form()
+    for data in (b"first", b"second", b"third"):
+        world.ledger.known.add(data)
+        world.site.model.receive(Packet(NAME, data=data))
+        world.do(world.client.connect())
+        copy = pb.PubMsg(clientID=world.client.name, guid="1", subject=NAME, data=data)
+        world.do(world.client.ask(f"{SUBJECTS.publish_prefix}.{NAME}", copy.SerializeToString()))
+    assert len(world.ledger.timeline.held()) == 3
+    world.restart(SOURCE)
+    world.publish(2, wait_s=3.0)

@@ -1,0 +1,107 @@
+"""Runs one seed of the bridge: random steps of an operator under faults, then healing and a final status."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Final
+
+from tests.simulation.client import Client
+from tests.simulation.profile import Profile
+
+from .site import ROUTES
+from .world import SOURCE, World
+
+NODE_FAULTS: Final = ("crash", "crash_leader", "crash_at_moment", "stop", "give_way", "pause", "isolate", "reconnect")
+JETSTREAM_FAULTS: Final = ("outage", "lost_tail", "cut", "lossy_link")
+
+
+def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Profile:
+    """Return the profile of a seed. Only rough weather has faults."""
+    random = Random(f"bridge {seed}")
+    drawn_counts = random.choices(((1,), (3,), (1, 1), (3, 1)), (9, 4, 6, 1))[0]
+    return Profile(
+        node_counts=node_counts or drawn_counts,
+        weather=weather or "rough",
+        places=(0.0, random.choice((0.0005, 0.005, 0.05))),
+        busy_s=30.0,
+        faults=tuple(one for one in NODE_FAULTS if random.random() < 0.3),
+        fault_interval_s=random.choice((5.0, 15.0)),
+        burst_interval_s=random.choice((0.5, 2.0, 6.0)),
+        command_interval_s=random.choice((0.3, 1.0)),
+    )
+
+
+class Seed(World):
+    """Each seed uses its own selection of the steps and of JetStream's faults."""
+
+    def run(self) -> None:
+        random, profile = self.random, self.profile
+        if random.random() < 0.15:
+            self.create_stream(max_msgs=random.choice((-1, 5)))
+            self.restart(SOURCE)
+        if len(self.groups) > 1 and random.random() < 0.2:
+            self.groups[1].jetstream = self.other_site.accept
+        self.form()
+        self.catch_up()
+        tasks = [self.loop.create_task(self._publish())]
+        if profile.weather == "rough":
+            tasks += [self.loop.create_task(self._disrupt(one)) for one in JETSTREAM_FAULTS if random.random() < 0.45]
+            for group in self.groups:
+                group.faults.begin()
+        steps, end = self._steps(), self.time.now + profile.busy_s
+        while self.time.now < end:
+            random.choice(steps)()
+            self.wait(random.choice((0, 1, 2)) * random.expovariate(1 / profile.command_interval_s))
+            self.ledger.check()
+        self.note("-- heal")
+        for task in tasks:
+            task.cancel()
+        self.network.heal()
+        for group in self.groups:
+            group.faults.heal()
+        self.wait(1.0)
+        self.catch_up()
+        self.publish(1)
+        self.catch_up()
+        self.verify()
+        self.counts["messages"] = len(self.ledger.known)
+
+    def _steps(self) -> list[Callable[[], object]]:
+        choice, backups = self.random.choice, []
+        kinds = (
+            [lambda: self.reload(choice((0, 2, 10)), choice((0, 0, 3)), choice((0, 1, 3)))],
+            [lambda: self.purge(choice((0, 3)))],
+            [self.delete],
+            [self.reverse],
+            [lambda: backups.pop()() if backups else backups.append(self.back_up())],
+            [lambda: self.leave_durable(choice((0.0, 0.7, 1.0))), self.move_durable],
+            [self.verify],
+        )
+        always = [self.status, lambda: self.publish(choice((1, 5)), choice((0.0, 0.01))), self.move]
+        return always + [step for steps in kinds if self.random.random() < 0.6 for step in steps]
+
+    async def _publish(self) -> None:
+        client = Client(self, "publisher", is_judged=False)
+        while True:
+            await self.send(client, self.random.choice((1, 1, 3, 8)))
+            await asyncio.sleep(self.random.expovariate(1 / self.profile.burst_interval_s))
+
+    async def _disrupt(self, fault: str) -> None:
+        """Inject one kind of fault into JetStream repeatedly, until the task is cancelled."""
+        random, site = self.random, self.site
+        while True:
+            await asyncio.sleep(random.expovariate(1 / 12))
+            self.note(f"-- {fault}")
+            self.counts["JetStream faults"] += 1
+            if fault == "cut":
+                heal = site.network.cut(random.sample(ROUTES, random.randint(1, 2)))
+            elif fault == "lossy_link":
+                site.loss, heal = random.choice((0.05, 0.3)), partial(setattr, site, "loss", 0.0)
+            else:
+                site.crash(random.choice((1, 3, 10)) * (fault == "lost_tail"), with_leaf=random.random() < 0.5)
+                heal = site.start
+            try:
+                await asyncio.sleep(random.choice((0.2, 1.0, 4.0, 12.0)))
+            finally:
+                heal()

@@ -1,0 +1,255 @@
+"""A cluster whose channel is copied to or from JetStream, and the steps that its users and its operator can take."""
+
+import json
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from typing import Any, Final, Self
+
+from server.admin.data_requests import DataLink
+from server.admin.jetstream_status import collect
+from server.admin.stream_comparison import compare
+from server.config.channel_limits import ChannelLimits
+from server.config.jetstream import JetStreamOptions
+from server.config.model import StoreLimits
+from server.errors import ServerError
+from server.nats.address import Address
+from server.nats.dial import Security
+from server.nats.link import Link
+from server.protocol.data_requests import CopyInfo
+from tests.simulation.checks import Checks
+from tests.simulation.client import SUBJECTS, Client, Subscription
+from tests.simulation.group import Group
+from tests.simulation.network import Dialled, Socket
+from tests.simulation.profile import CLUSTER_ID
+from tests.simulation.simulation import Simulation
+from tests.simulation.violation import ViolationError
+from tests.support.history import Kind
+
+from .ledger import NAME, NO_ROW, Ledger
+from .model import Packet
+from .site import Site
+
+MIRROR: Final = JetStreamOptions(mirror=(NAME,))
+SOURCE: Final = JetStreamOptions(source=(f"{NAME}={NAME}",), refuse_publishes=True)
+
+RESTORE_S: Final = 2.0
+"""The time that a restore takes, in seconds."""
+
+
+class World(Simulation):
+    """The channel begins in the first cluster group, and is mirrored. A step does nothing if a fault prevents it."""
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self.site, self.other_site = Site(self), Site(self)
+        self.ledger = Ledger(self, [self.site.model, self.other_site.model])
+        self.client = Client(self, "me", is_judged=False)
+        self.has_applications = False
+        """Whether the publishers use the stream instead of the channel."""
+        for group in self.groups:
+            group.jetstream, group.on_entry = self.site.accept, self.ledger.applied
+            group.settings["jetstream"] = MIRROR
+        self.reload()
+        self.loop.owner = self
+        with self.loop.running():
+            self._link = Link(name="admin", servers=("nats://127.0.0.1:1",), security=Security())
+        self.do(self._link.connect())
+        return self
+
+    async def dial(self, address: Address, _name: str) -> Dialled:
+        """Connect `stan-admin` to the simulated network."""
+        max_payload = self.profile.max_payload
+        return Dialled(Socket(self.network, "c0", self.loop, max_payload), address, {"max_payload": max_payload})
+
+    @property
+    def is_source(self) -> bool:
+        return any(group.settings["jetstream"].source for group in self.groups)
+
+    @property
+    def owner(self) -> Group:
+        """The cluster group that has the channel, or the first if it does not exist."""
+        name, _ = self.ledger.timeline.channel or (self.groups[0].name, 0)
+        return next(one for one in self.groups if one.name == name)
+
+    def _admin(self, work: Callable[[DataLink], Coroutine[Any, Any, Any]]) -> Any:
+        """Run code of `stan-admin`, and return its result, or None after an error."""
+
+        async def attempt() -> Any:
+            try:
+                return await work(DataLink(self._link, CLUSTER_ID))
+            except ServerError as error:
+                self.note(f"stan-admin: {error}")
+
+        return self.do(attempt(), "stan-admin did not finish", 200.0)
+
+    def _command(self, verb: str, **fields: object) -> Any:
+        return self.do(self.client.command(verb, channel=NAME, **fields))
+
+    # ---- users
+
+    def create_stream(self, **limits: int) -> None:
+        """Create the stream, as an application would."""
+        config = json.dumps({"name": NAME, "subjects": [NAME], **limits}).encode()
+        self.site.model.receive(Packet(f"$JS.API.STREAM.CREATE.{NAME}", data=config))
+
+    async def send(self, client: Client, count: int) -> None:
+        """Publish to the channel, or to the stream if the publishers have migrated."""
+        if not self.is_source:
+            await client.connect()
+            for _ in range(count):
+                client.publish(NAME)
+        for _ in range(count * (self.has_applications and self.site.is_up)):
+            self.ledger.known.add(data := b"application:%d" % next(self.numbers))
+            self.site.model.receive(Packet(NAME, data=data))
+            self.note(f"published {data!r} as {self.ledger.stream.last_seq}")
+
+    def publish(self, count: int, wait_s: float = 0.5) -> None:
+        self.do(self.send(self.client, count))
+        self.wait(wait_s)
+
+    def leave_durable(self, ack_share: float) -> None:
+        """Create a durable that acknowledges a share of the messages and goes offline."""
+        recording = self.record(NAME, Kind.DURABLE)
+        subscription = Subscription(self.client, recording, lambda: 1e6 * (self.random.random() >= ack_share))
+        self.do(self.client.connect())
+        self.do(subscription.open())
+        self.wait(0.2)
+        self.do(subscription.end(SUBJECTS.close))
+
+    # ---- changes
+
+    def reload(self, max_msgs: int = 0, max_age_s: int = 0, max_inactivity_s: int = 0) -> None:
+        """Set the channel's limits in all cluster groups."""
+        limits = {"max_msgs": max_msgs, "max_age_ns": max_age_s * 10**9, "max_inactivity_ns": max_inactivity_s * 10**9}
+        self.note(f"-- limits: {limits}")
+        for group, name in zip(self.groups, (NAME, "other"), strict=False):
+            group.settings["limits"] = StoreLimits(channels={name: ChannelLimits()}, **limits)
+            for host in group.hosts.values():
+                if host.process is not None:
+                    host.process.loop.call_soon(host.process.reload)
+
+    def purge(self, keep: int) -> None:
+        for one in (self._command("read.channels", keep=keep) or {}).get("channels", ()):
+            self._command("change.channels.purge", id=one["id"], first=one["first_kept"])
+
+    def delete(self) -> None:
+        if channel := self.ledger.timeline.channel:
+            self.ledger.doomed.add(channel)
+            self._command("change.channels.delete", id=channel[1])
+
+    def move(self) -> None:
+        """Begin to move the channel to the other cluster group."""
+        for group in [one for one in self.groups if one is not self.owner]:
+            self._command("change.channels.move", to=group.name)
+
+    def _stop(self, groups: list[Group], seconds: float) -> None:
+        """Kill all nodes of `groups`, and keep them down for a while."""
+        for host in (hosts := [host for group in groups for host in group.hosts.values()]):
+            host.is_wanted = False
+            if host.process is not None:
+                host.process.kill()
+        self.wait(seconds)
+        for host in hosts:
+            host.is_wanted = True
+
+    def restart(self, options: JetStreamOptions, second: JetStreamOptions | None = None) -> None:
+        """Restart all nodes with another `jetstream` section. The `second` cluster group may get a different one."""
+        self.note(f"-- restart with {options.mirror=} {options.source=}")
+        self._stop(self.groups, 0.5)
+        self.ledger.reversed_at, self.has_applications = self.time.now, bool(options.source)
+        for group, own in zip(self.groups, (options, second or options), strict=False):
+            group.settings["jetstream"] = own
+            for host in group.hosts.values():
+                group.start(host)
+
+    def reverse(self) -> None:
+        """Change the direction. A mirror may be behind, but a source must have no lag, as the manual demands."""
+        self.has_applications = False
+        row = self.status() if self.is_source else NO_ROW
+        if NAME in self.site.model.streams and row and not (row.trouble or row.lag):
+            self.counts["reversals"] += 1
+            self.restart(MIRROR if self.is_source else SOURCE)
+        self.has_applications = self.is_source
+
+    def back_up(self) -> Callable[[], None]:
+        """Back up the channel's cluster group. The returned function restores it, unless the channel has moved."""
+        group = self.owner
+        if not self.time.run_until(group.is_converged, self.time.now + 2.0) or not self._is_home(group):
+            return lambda: None
+        self.note("-- backup")
+        applied, moves = list(group.checks.log), self.counts["moves"]
+        logs = {one: replace(one.journal.log, entries=list(one.journal.log.entries)) for one in group.hosts.values()}
+        backup = (self.ledger.timeline.copy(), self.time.now, self.ledger.stream.last_seq)
+
+        def restore() -> None:
+            if self.counts["moves"] != moves or not self._is_home(group):
+                return
+            self.note("-- restore")
+            self.counts["restores"] += 1
+            self._stop([group], RESTORE_S)
+            self.ledger.restored(*backup)
+            group.checks = Checks(group)
+            group.checks.log, group.checks.restored_index = list(applied), len(applied)
+            for host, log in logs.items():
+                host.journal.log = replace(log, entries=list(log.entries))
+                group.rewind(host, len(applied))
+                group.start(host)
+
+        return restore
+
+    def _is_home(self, group: Group) -> bool:
+        """Return whether `group` is known to own the channel, and no move is under way."""
+        states = [one.leader() and one.leader().store.state for one in self.groups]
+        return not group.name or all(
+            one and not (one.arriving or one.offered) and one.homes.get(NAME, "eu") == group.name for one in states
+        )
+
+    # ---- commands whose results are checked
+
+    def move_durable(self) -> None:
+        """Replace the oldest offline durable with a consumer."""
+        leader, time = self.owner.leader(), self.time.now
+        for durable in (
+            [one for one in leader.store.state.subscriptions.values() if not one.is_online][:1] if leader else ()
+        ):
+            held = self.ledger.timeline.held()
+            unacked = [one for one in held if one.seq > durable.floor and one.seq not in durable.acked]
+            result = self._command("change.jetstream.move", id=durable.subscription_id)
+            if result and not result.get("existed"):
+                self.counts["moved durables"] += 1
+                self.ledger.check_consumer(result["consumer"], unacked, time)
+
+    def verify(self) -> None:
+        line, time = self.ledger.timeline.copy(), self.time.now
+        summary = line.channel and self._admin(lambda data: compare(data, NAME, None, lambda _done, _total: None))
+        if summary and not summary.differences and line.channel == self.ledger.timeline.channel:
+            self.counts["verifications"] += 1
+            self.ledger.check_comparison(summary, line.held(), time)
+
+    def status(self) -> CopyInfo | None:
+        """Request and check the status. Return the channel's row, or None if the status is incomplete."""
+        time = self.time.now
+        report = self._admin(lambda data: collect(data, [one.name for one in self.groups if one.name]))
+        self.note(f"status: {report}")
+        self.ledger.check()
+        if report is None or report.errors:
+            return None
+        rows = [one for one in report.rows if one.channel == NAME]
+        if self.is_source and not any(one.direction == "from" for one in rows):
+            raise ViolationError("unlisted", f"the status omits a configured source: {report}")
+        row = max(rows, key=lambda one: (one.trouble, one.lost, one.lag or 0), default=NO_ROW)
+        if report.is_clean:
+            self.counts["clean statuses"] += 1
+            self.ledger.check_status(row, time)
+        return row
+
+    def catch_up(self) -> None:
+        """Wait until the status is clean and shows no lag. Follow the advice of a mirror that an application blocks."""
+
+        def unrest() -> str:
+            row = self.status()
+            if row and "another publisher" in row.trouble and self.counts["reversals"] and not self.is_source:
+                self.restart(SOURCE)
+            return f"the status is {row}" if row is None or row.trouble or row.lag else ""
+
+        self.settle(unrest)
