@@ -86,8 +86,8 @@ def test_past_losses_are_shown_but_do_not_fail_the_status(server):
     ]
     assert done.exit_code == 0
     assert done.stderr == (
-        'stan-admin: warning: channel "a": 5 messages could not be copied to stream "A\\x1b";'
-        " stream sequences: 2, 5 to 7, and earlier ones in the log\n"
+        'stan-admin: warning: channel "a": 4 messages could not be copied to stream "A\\x1b";'
+        " stream sequences: 2, 5 to 7; only the log lists 1 earlier lost message\n"
     )
 
 
