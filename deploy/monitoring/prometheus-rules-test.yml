@@ -506,6 +506,10 @@ tests:
         values: "1x60"
       - series: stan_disk_free_bytes{job="stan", instance="a"}
         values: "10000000000-10000000x60"
+      - series: stan_disk_stream_bytes{job="stan", instance="a", stream="orders"}
+        values: "394264576x60"
+      - series: stan_disk_stream_bytes{job="stan", instance="b", stream="bills"}
+        values: "1x60"
       - series: stan_disk_free_bytes{job="stan", instance="b"}
         values: "90000000000-10000000x60"
       - series: stan_journal_sync_seconds_sum{job="stan", instance="a"}
@@ -524,7 +528,7 @@ tests:
           - exp_labels: {severity: critical, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a is nearly full"
-              description: "a is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected."
+              description: "a is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected. JetStream streams occupy the volume: orders (376MiB). Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source."
       - alertname: StanDiskFillsUp
         eval_time: 25m
         exp_alerts: []
@@ -534,7 +538,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a will be full within a day"
-              description: "At the rate of the last 6 hours, the disk will be full within 24 hours. Lower the channel limits or add disk space."
+              description: "At the rate of the last 6 hours, the disk will be full within 24 hours. Lower the channel limits or add disk space. JetStream streams occupy the volume: orders (376MiB). Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source."
       - alertname: StanJournalSlow
         eval_time: 9m
         exp_alerts: []

@@ -196,7 +196,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "{{ $labels.instance }} is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected."
+          description: "{{ $labels.instance }} is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected.{{ with printf `sort_desc(stan_disk_stream_bytes{job=%q,instance=%q})` $labels.job $labels.instance | query }} JetStream streams occupy the volume:{{ range . }} {{ .Labels.stream }} ({{ .Value | humanize1024 }}B){{ end }}. Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source.{{ end }}"
 
       - alert: StanDiskFillsUp
         expr: predict_linear(stan_disk_free_bytes[6h], 24 * 3600) < 0
@@ -205,7 +205,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
-          description: "At the rate of the last 6 hours, the disk will be full within 24 hours. Lower the channel limits or add disk space."
+          description: "At the rate of the last 6 hours, the disk will be full within 24 hours. Lower the channel limits or add disk space.{{ with printf `sort_desc(stan_disk_stream_bytes{job=%q,instance=%q})` $labels.job $labels.instance | query }} JetStream streams occupy the volume:{{ range . }} {{ .Labels.stream }} ({{ .Value | humanize1024 }}B){{ end }}. Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source.{{ end }}"
 
       - alert: StanJournalSlow
         expr: rate(stan_journal_sync_seconds_sum[5m]) / rate(stan_journal_sync_seconds_count[5m]) > 0.1

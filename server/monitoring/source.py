@@ -20,6 +20,7 @@ from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.moves.service import RunningMove
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
+from server.storage.streams.usage import StreamSize
 from store.machine.state import State
 
 from .losses import Dispatchers
@@ -88,6 +89,8 @@ class StorageStatistics:
     disk_free_bytes: int
     """Free space on the file system of the data directory; -1 if unknown."""
     is_disk_low: bool
+    stream_sizes: Sequence[StreamSize] = ()
+    """The embedded JetStream's streams, largest first, if they fill a notable part of the node's volume (O614)."""
     journal_first_index: int
     journal_bytes: int
     """Total size of the journal's files; 0 with the MEMORY store."""

@@ -30,6 +30,7 @@ from server.node.nats_access import NatsAccess
 from server.node.raft_role import RaftRole
 from server.node.reload_plan import ReloadPlan
 from server.node.routing import ClientRouter
+from server.node.stream_storage import current_directory
 from server.protocol.subjects import Subjects
 from server.runtime import allocator, garbage_collection
 from server.runtime.background import start_in_thread
@@ -169,6 +170,7 @@ class Server:
         self._role = role = RaftRole(
             lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
         )
+        role.space.stream_directory = lambda: current_directory(self._reloader.options, self._reloader.stream_storage)
         self._source.raft, self._source.level = role.raft, role.level
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:

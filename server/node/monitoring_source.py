@@ -237,6 +237,7 @@ class NodeMonitoringSource:
             map_bytes=map_bytes,
             disk_free_bytes=-1 if volume is SIZELESS else volume.free_bytes,
             is_disk_low=self.router is not None and bool(self.router.refusal),
+            stream_sizes=() if self.router is None else self.router.stream_sizes,
             journal_first_index=data.log.first_index,
             journal_bytes=written.disk_bytes,
             journal_sync_count=written.writes,

@@ -107,7 +107,7 @@ class RaftRole:
             timing=None if clustering is None else clustering.timing(),
         )
         self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
-        self._space = SpaceGuard(data, self.raft, router, loop, options())
+        self.space = SpaceGuard(data, self.raft, router, loop, options())
         self._gate = CommitGate(self.raft.propose, data.store.durable_index, self.raft.fail)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
         self._apply_limits()
@@ -122,7 +122,7 @@ class RaftRole:
         A standalone server then waits until it serves clients or a shutdown has been requested, and raises the error
         that prevents it from serving.
         """
-        self._space.start()
+        self.space.start()
         if self._cluster is not None:
             self.raft.start()
             self._cluster.start(self.raft, self.step_down.request)
@@ -140,7 +140,7 @@ class RaftRole:
 
     async def stop(self) -> None:
         """Finish the client requests in progress, transfer leadership and close the Raft node."""
-        self._space.stop()
+        self.space.stop()
         await self.step_down.stop()
         await self._end_leadership()
         if self._cluster is not None:
@@ -176,7 +176,7 @@ class RaftRole:
     def _link_changed(self) -> None:
         if self._cluster is not None:
             self._cluster.link_changed()
-            self._space.update()
+            self.space.update()
 
     def _on_leading(self, term: int) -> None:
         """Start the broker, because this node is now the leader and has applied every entry committed before `term`."""
@@ -189,7 +189,7 @@ class RaftRole:
         store, ft_group, check_lease = self._data.store, self._ft_group, self.raft.check_lease
         wall_ns, monotonic_ns = clock_functions()
         try:
-            self._space.leading()
+            self.space.leading()
             self._router.leadership = leadership = Leadership(
                 NodeServices(
                     options=self._options(),

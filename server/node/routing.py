@@ -11,6 +11,7 @@ from server.config.nats_urls import QueueGroupMode
 from server.monitoring.source import Traffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
 from server.node.leader.leadership import Leadership
+from server.storage.streams.usage import StreamSize
 
 logger = logging.getLogger(__name__)
 
@@ -39,6 +40,8 @@ class ClientRouter:
         """The error with which publishes are refused while a disk or the store is nearly full. Otherwise empty."""
         self.shortage = ""
         """The description, for operators, of the lack of storage space that is affecting this node. Otherwise empty."""
+        self.stream_sizes: list[StreamSize] = []
+        """The embedded JetStream's streams, largest first, if they fill a notable part of this node's volume."""
         self.connects = 0
         self._earlier_traffic = Traffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""

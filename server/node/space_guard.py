@@ -5,6 +5,8 @@ Depending on which nodes are affected, it refuses publishes, pauses replication 
 
 import asyncio
 import logging
+from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from raft.engine import Role
@@ -26,6 +28,7 @@ from server.storage.archiving import Archiving
 from server.storage.compaction import Compactor
 from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage
 from server.storage.opening import Data
+from server.storage.streams.usage import describe_streams, measure_streams
 
 logger = logging.getLogger(__name__)
 
@@ -34,6 +37,9 @@ IDLE_ROUNDS: Final = 10
 
 ARCHIVE_RESTART_S: Final = 10.0
 """The delay in seconds before the task that archives messages on a nearly full disk is restarted after an error."""
+
+STREAMS_INTERVAL_S: Final = 60.0
+"""The interval in seconds between measurements of JetStream's streams while there is enough disk space."""
 
 UNAPPLIED_COUNTED_MAX: Final = 4096
 """The maximum number of unapplied log entries whose sizes are summed to estimate the disk space still needed.
@@ -87,6 +93,11 @@ class SpaceGuard:
         self._quorum = DiskWatch(self._quorum_space, loop, lambda _before, _space: self.update())
         self._compactor = Compactor(data.store, options.file, loop, self._storage_space)
         self._archive_watch: asyncio.Task[None] | None = None
+        self.stream_directory: Callable[[], Path | None] = lambda: None
+        """Returns the directory of the embedded JetStream, which a reload can change."""
+        self._stream_watch: asyncio.Task[None] | None = None
+        self._stream_advice = ""
+        """The description of the streams that fill a volume that is low on space. Otherwise empty."""
 
     def start(self) -> None:
         """Measure free disk space now, and then periodically. Call this before the Raft node starts."""
@@ -95,6 +106,7 @@ class SpaceGuard:
         self._compactor.start()
         if (archiving := self._data.archiving) is not None:
             self._archive_watch = self._loop.create_task(self._watch_archive(archiving))
+        self._stream_watch = self._loop.create_task(self._watch_streams())
         self._timer = self._loop.call_later(MEASURE_INTERVAL_S, self._tick)
 
     async def _watch_archive(self, archiving: Archiving) -> None:
@@ -105,15 +117,34 @@ class SpaceGuard:
                 logger.exception("the archive watch failed, retrying in %gs", ARCHIVE_RESTART_S)
             await asyncio.sleep(ARCHIVE_RESTART_S)
 
+    async def _watch_streams(self) -> None:
+        """Measure JetStream's streams in a thread, and report them if they fill a volume that is low (O614)."""
+        space, due_s = self._storage_space, 0.0
+        while True:
+            start_s, low = self._loop.time(), space.directories(SpaceLevel.LOW)
+            if (low or start_s >= due_s) and (directory := self.stream_directory()) is not None:
+                due_s = 0.0 if low else start_s + STREAMS_INTERVAL_S
+                try:
+                    sizes = await asyncio.to_thread(measure_streams, directory, low or space.directories())
+                except (OSError, RuntimeError) as error:  # the latter if no thread can be started
+                    logger.debug("JetStream's streams cannot be measured: %s", error)
+                    sizes = []
+                advice = describe_streams(sizes) if low else ""
+                if advice and not self._stream_advice:
+                    logger.warning("disk space is low, and %s", advice)
+                self._router.stream_sizes, self._stream_advice = sizes, advice
+                self.update()
+            # With many streams, measuring takes at most a tenth of the time.
+            await asyncio.sleep(max(MEASURE_INTERVAL_S, 9 * (self._loop.time() - start_s)))
+
     def stop(self) -> None:
         """Stop the measurements and the background compaction."""
         self._storage_space.stop()
         self._quorum.stop()
         self._compactor.stop()
-        if self._archive_watch is not None:
-            self._archive_watch.cancel()
-        if self._timer is not None:
-            self._timer.cancel()
+        for pending in (self._archive_watch, self._stream_watch, self._timer):
+            if pending is not None:
+                pending.cancel()
 
     def leading(self) -> None:
         """Check the followers' free disk space before this newly elected leader accepts its first publish."""
@@ -159,6 +190,8 @@ class SpaceGuard:
             return f"publishes are refused: no quorum has free space, disk space is low on {_quoted(self._blocking)}"
         if not own:
             return ""
+        if self._stream_advice:
+            own += f". {self._stream_advice}"
         if self._is_paused:
             return f"replication to this node is paused: {own}"
         return f"publishes are refused{'' if is_leader else ' if this node becomes leader'}: {own}"

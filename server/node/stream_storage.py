@@ -85,6 +85,16 @@ def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
         raise OptionError(str(error), option="jetstream") from error
 
 
+def current_directory(options: Options, storage: StreamStorage) -> Path | None:
+    """Return where this node's streams are, even if JetStream is disabled. Return None if they are temporary."""
+    nats = NatsJetStream.of(options)
+    if nats.store_dir:
+        return Path(nats.store_dir)
+    if storage.directory or storage.is_temporary:
+        return storage.directory
+    return _shared_directory() if nats.is_enabled else _own_directory(options)
+
+
 def _nats_version(options: Options) -> str:
     """Return the version of the embedded nats-server, or "" if it reports none, as a wrapper script may."""
     try:

@@ -209,6 +209,10 @@ class StorageSpace:
             if watch.level is not SpaceLevel.OK
         )
 
+    def directories(self, level_min: SpaceLevel = SpaceLevel.OK) -> list[Path]:
+        """Return one directory for each monitored volume whose level is `level_min` or worse."""
+        return [directory for directory, watch in self._watches.items() if directory and watch.level >= level_min]
+
     def claim(self, size: int) -> bool:
         """Return whether a follower has the disk space to append `size` bytes of log entries, and if so set it aside.
 

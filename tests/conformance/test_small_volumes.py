@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Mapping
@@ -17,6 +18,7 @@ from tests.conformance.steps import Clients, until
 from tests.conformance.test_archive import SCRIPT, archived
 from tests.conformance.test_bad_volumes import fill
 from tests.conformance.test_start_and_stop import LOW_SPACE, MIB, mount_tmpfs
+from tests.integration.test_jetstream_storage import ask
 from tests.support.admin_process import in_process
 from tests.support.pages import fetch
 from tests.support.ports import free_port
@@ -122,6 +124,22 @@ async def test_removing_messages_makes_room(tmp_path: Path, verb: str) -> None:
             await fill_up(client, at_least_mib=36)
             await change(server, verb)
             await fill_up(client, at_least_mib=36)
+
+
+async def test_streams_that_fill_the_volume_are_named(tmp_path: Path) -> None:
+    """O614: the channel is small, so only shrinking the stream helps."""
+    with volume(tmp_path / "disk", 64) as disk:
+        (tmp_path / "stan.conf").write_text(f'jetstream {{ store_dir: "{disk}/js", max_file: 1GB }}')
+        options = ("-c", str(tmp_path / "stan.conf"))
+        with ServerProcess(directory=disk / "data", options=options, monitoring=True) as server:
+            count = (shutil.disk_usage(disk).free - 12 * MIB) // len(BODY)
+            await asyncio.to_thread(ask, server.url, ("$JS.API.STREAM.CREATE.s", {"name": "s"}), *[("s", BODY)] * count)
+            server.wait_for_log("nats stream purge")
+            for text in (server.log, health(server)[1]["error"], in_process("status", "-m", server.monitoring_url).out):
+                assert re.search(r'"s"\s+\([\d.]+\s+MB\)', text)
+            await asyncio.to_thread(ask, server.url, ("$JS.API.STREAM.PURGE.s", {"keep": 1}))
+            async with Clients(server.url) as clients:
+                await wait_accepted(await clients.connect())
 
 
 async def test_expiry_after_a_restart_makes_room(tmp_path: Path) -> None:

@@ -328,6 +328,14 @@ JOURNAL_SYNCS: Final = Metric(
     "Number and total duration of journal writes, including their fsync.",
     unit="seconds",
 )
+DISK_STREAMS: Final = Metric(
+    MetricType.GAUGE,
+    "stan_disk_stream_bytes",
+    "Size of each of the embedded JetStream's three largest streams, if all streams together occupy at least a tenth "
+    "of the used space on this node's volume. Measured every minute, or more often while disk space is low.",
+    ("stream",),
+    "bytes",
+)
 DISK_FREE: Final = Metric(
     MetricType.GAUGE, "stan_disk_free_bytes", "Free space on the data directory's file system.", unit="bytes"
 )
@@ -406,7 +414,7 @@ def node_metrics() -> Iterator[Metric]:
     yield from (BUILD_INFO, GROUP_INFO, *_metrics(HEALTH), *_metrics(STORED), *_metrics(TRAFFIC), *_metrics(DELIVERY))
     yield from (UNOWNED, STALE)
     yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
-    yield from (*_metrics(STORAGE), JOURNAL_SYNCS, DISK_FREE)
+    yield from (*_metrics(STORAGE), JOURNAL_SYNCS, DISK_FREE, DISK_STREAMS)
     yield from (*_metrics(NODE), *_metrics(CHILD))
     yield from (PROCESS_START, *_metrics(PROCESS))
 

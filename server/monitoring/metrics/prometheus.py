@@ -15,6 +15,7 @@ from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.response import EndpointResponse
 from server.monitoring.routes import parameters
 from server.monitoring.source import ROLES, Internals, MonitoringSource, ServerState, ServerSummary, StorageStatistics
+from server.storage.streams.usage import NAMED_MAX
 from server.version import COMMIT, VERSION
 
 from . import channels, jetstream
@@ -136,6 +137,7 @@ def _storage(storage: StorageStatistics) -> str:
         f"{format_metrics(definitions.STORAGE, storage)}{syncs.head()}"
         f"{syncs.name}_sum {storage.journal_sync_ns / SECOND_NS}\n{syncs.name}_count {storage.journal_sync_count}\n"
     )
+    text += _each(definitions.DISK_STREAMS, list(storage.stream_sizes[:NAMED_MAX]))
     return text if storage.disk_free_bytes < 0 else text + _single(definitions.DISK_FREE, storage.disk_free_bytes)
 
 

@@ -23,6 +23,8 @@ class NodeFacts:
     """The reason why the node fails its readiness check."""
     shortage: str = ""
     """The description of a lack of storage space, and of its effect."""
+    stream_advice: str = ""
+    """The JetStream streams that fill its volume, and what shrinks them. `shortage` includes this where it applies."""
     is_backlog_full: bool = False
     """Whether publishes are refused because the Raft log does not keep up with them."""
     is_nats_unresponsive: bool = False

@@ -39,6 +39,7 @@ CLUSTER: Final = "cluster"
 
 _UPGRADE: Final = "Finish the upgrade: docs/operate/upgrade.md"
 
+_SHRINK_STREAMS: Final = "Shrink the streams, or free or add space: docs/operate/troubleshoot.md#streams-fill-the-disk"
 _MAKE_ROOM: Final = "Free or add space, or purge channels: docs/operate/run.md#disk-space"
 
 _LOSSES: Final = {
@@ -171,7 +172,8 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
             f"a snapshot {verdict} on its disk: it needs {space.size_bytes >> 20} MiB, and {space.room_bytes >> 20} MiB"
             " are available. Without one, a new or lagging member cannot catch up"
         )
-        yield _at_node(node.id, "snapshot_space", WARNING, text, _MAKE_ROOM)
+        text = f"{text}. {node.stream_advice}" if node.stream_advice else text
+        yield _at_node(node.id, "snapshot_space", WARNING, text, _space_advice(node, text))
     if node.is_nats_unresponsive:
         text = "its NATS server does not answer pings"
         yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")
@@ -181,7 +183,7 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
         yield _at_node(node.id, "requests_blocked", ERROR, text, advice)
     if node.shortage:
         kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
-        yield _at_node(node.id, kind, severity, node.shortage, _MAKE_ROOM)
+        yield _at_node(node.id, kind, severity, node.shortage, _space_advice(node, node.shortage))
     elif node.is_backlog_full:
         text = "publishes are refused: they arrive faster than they can be stored"
         advice = "Look for a slow disk or database, on the followers too"
@@ -192,6 +194,10 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
             "If this persists, partition the channels across several servers or clusters: docs/operate/partitioning.md"
         )
         yield _at_node(node.id, "load", WARNING, text, advice)
+
+
+def _space_advice(node: NodeFacts, text: str) -> str:
+    return _SHRINK_STREAMS if node.stream_advice and node.stream_advice in text else _MAKE_ROOM
 
 
 def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:

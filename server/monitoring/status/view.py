@@ -9,6 +9,7 @@ from server.config.units import SECOND_NS
 from server.monitoring.chunks import Fragment, Fragments
 from server.monitoring.endpoints.health import ready
 from server.monitoring.source import ROLES, Health, Internals, MonitoringSource
+from server.storage.streams.usage import describe_streams
 from server.version import VERSION
 
 from .facts import Facts, LeaderFacts, Member, NodeFacts, Report
@@ -87,6 +88,7 @@ class StatusView:
             is_serving=health.is_serving,
             unready=ready(health, needs_leader=False),
             shortage=health.space_shortage,
+            stream_advice="" if internals.storage is None else describe_streams(internals.storage.stream_sizes),
             is_backlog_full=health.is_backlog_full,
             is_nats_unresponsive=health.is_nats_unresponsive,
             are_queue_groups_blocked=health.are_queue_groups_blocked,

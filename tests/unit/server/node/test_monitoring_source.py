@@ -84,6 +84,7 @@ def router(
         connects=connects,
         refusal=refusal,
         shortage=refusal,
+        stream_sizes=(),
         silent_subscriptions=0,
     )
 

@@ -47,6 +47,7 @@ async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_s
     guard.start()
     loop.move(rounds * MEASURE_INTERVAL_S)
     guard.stop()
+    loop.run()
     await node.close()
     data.close()
     assert loop.timers() == []

@@ -18,6 +18,7 @@ from server.monitoring.metrics.process import ProcessStatistics
 from server.monitoring.metrics.prometheus import METRICS, metrics
 from server.monitoring.source import Internals, ServerState, StorageStatistics
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
+from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource
@@ -57,6 +58,7 @@ STORAGE = StorageStatistics(
     map_bytes=1_000_000,
     disk_free_bytes=5_000_000_000,
     is_disk_low=True,
+    stream_sizes=[StreamSize(name, 7) for name in "abcd"],
     journal_first_index=600,
     journal_bytes=123_456,
     journal_sync_count=50,
@@ -383,6 +385,10 @@ def test_peer_that_is_being_replaced_has_one_series(source):
     peers = (PeerStatistics("a", False, 990, 991, 0), PeerStatistics("a", True, 10, 11, 0))
     source.rest = replace(INTERNALS, raft=replace(RAFT, members=("a", "b"), peers=peers))
     assert shown(source)["stan_raft_peer_up"].values("peer") == {("a",): 1}
+
+
+def test_largest_streams(source):
+    assert shown(source)["stan_disk_stream_bytes"].values("stream") == {("a",): 7, ("b",): 7, ("c",): 7}
 
 
 def test_journal_syncs(source):

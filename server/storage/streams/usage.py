@@ -1,0 +1,60 @@
+"""Finds the streams of the embedded JetStream that fill a node's volume (O614).
+
+It measures files, because JetStream's API covers only one account and may not respond on a full disk.
+"""
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from server.config.units import friendly_bytes, quote
+from store.files.volume import read_volume
+
+from .layout import streams
+
+NAMED_MAX: Final = 3
+
+SHARE_MIN: Final = 0.1
+"""The fraction of a volume's used space that all streams together must occupy to be reported."""
+
+
+class StreamSize(NamedTuple):
+    """The size of a stream's message files. Outside the default account, `name` is `ACCOUNT/STREAM`."""
+
+    name: str
+    size_bytes: int
+
+
+def measure_streams(directory: Path, volumes: Iterable[Path]) -> list[StreamSize]:
+    """Return the streams, largest first, if they fill a notable part of one of `volumes`. Blocks. Raises OSError."""
+    if not directory.is_dir() or directory.stat().st_dev not in {one.stat().st_dev for one in volumes}:
+        return []
+    volume = read_volume(directory)
+    found = sorted(map(_measure, streams(directory)), key=lambda one: -one.size_bytes)
+    is_notable = sum(one.size_bytes for one in found) >= SHARE_MIN * (volume.total_bytes - volume.free_bytes)
+    return found if is_notable else []
+
+
+def _measure(stream: Path) -> StreamSize:
+    size = 0
+    with suppress(FileNotFoundError), os.scandir(stream / "msgs") as files:  # nats-server deletes files meanwhile
+        for file in files:
+            with suppress(FileNotFoundError):
+                size += file.stat().st_size
+    return StreamSize(f"{stream.parents[1].name}/{stream.name}".removeprefix("$G/"), size)
+
+
+def describe_streams(found: Sequence[StreamSize]) -> str:
+    """Name the largest streams and what frees their space, or return "" if there are none."""
+    if not found:
+        return ""
+    named = ", ".join(f"{quote(name)} ({friendly_bytes(size)})" for name, size in found[:NAMED_MAX])
+    if rest := found[NAMED_MAX:]:
+        named += f" and {len(rest)} more ({friendly_bytes(sum(one.size_bytes for one in rest))})"
+    return (
+        f"JetStream streams occupy the volume: {named}. Purging or deleting a channel does not shrink its stream: lower"
+        " a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has"
+        " been a source"
+    )
