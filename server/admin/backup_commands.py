@@ -53,6 +53,12 @@ OMITTED_TEXT: Final = (
     " ({0.omitted_consumers:,}): back up and restore the JetStream directory separately"
 )
 
+MIRRORED_TEXT: Final = (
+    "warning: the backup has channels that were mirrored to JetStream ({0.mirrored_channels:,}). Messages that were"
+    " acknowledged after the backup survive only if they had reached the stream. The restored server cannot list the"
+    " others, so `stan-admin jetstream status` does not report them as lost"
+)
+
 
 @app.command()
 def backup(  # noqa: PLR0913, PLR0917  options of a command
@@ -179,6 +185,8 @@ def restore(  # noqa: PLR0913, PLR0917  options of a command
     with _exit_on_error(), _seekable(file) as source_path:
         done = restore_file(source_path, directory, node, operator_key(key), dry_run=dry_run)
     _warn_of_streams(done)
+    if done.mirrored_channels:
+        typer.echo(MIRRORED_TEXT.format(done), err=True)
     if dry_run:
         effect = f'Restoring creates "{done.path}" with the data that cluster "{done.cluster_id}" had at {done.created}'
         planned = dataclasses.asdict(done) | ({} if clustered else {"node_id": None})  # a single server's ID is random

@@ -2,7 +2,7 @@
 
 import shutil
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -11,12 +11,17 @@ from server.storage.new_directory import Clustered, NewDirectory, NewNode, creat
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
+from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 from store.lmdb.snapshot import prepare_copy
 from store.machine.owners import mark_restored
+from store.machine.state import State
 
 STAGING_SUFFIX: Final = ".restoring"
 """The suffix of a restore's staging directories. If a restore is killed, the next one removes them."""
+
+MIRROR_KEY: Final = "jetstream.mirror"
+"""The key of a mirror's record in a channel's extension state. This layer cannot import the extension."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +39,8 @@ class Restored:
     omitted_streams: int | None = None
     """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
     omitted_consumers: int | None = None
+    mirrored_channels: int | None = None
+    """The number of channels that record a JetStream mirror, current or past. None if there are none."""
 
 
 def restore(
@@ -46,7 +53,7 @@ def restore(
 ) -> Restored:
     """Create the data directory of a new node from the backup `file`. `directory` must be absent or empty. Blocks.
 
-    `operator_key` is needed for encrypted data. A dry run checks the target and the file's checksum, but not the key.
+    `operator_key` is needed for encrypted data. A dry run checks the target and the file, but not the key.
 
     Raises BackupError, DataError, OptionError, StoreError, RaftError, OSError. In that case the partial result is
     removed.
@@ -65,7 +72,7 @@ def restore(
         omitted_consumers=manifest.omitted_consumers,
     )
     if dry_run:
-        return restored
+        return replace(restored, mirrored_channels=_count_mirrored(check_file(file).state))
     with ExitStack() as undo:
 
         def remove(path: Path) -> None:
@@ -76,14 +83,18 @@ def restore(
         remove(target.staging)
         target.clear()
         remove(target.staged_journal(node))
-        _populate(file, target, node, operator_key)
+        state = _populate(file, target, node, operator_key)
         target.finish(node, remove)
         undo.pop_all()
         lock.unlock()
-    return restored
+    return replace(restored, mirrored_channels=_count_mirrored(state))
 
 
-def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None) -> None:
+def _count_mirrored(state: State) -> int | None:
+    return sum(MIRROR_KEY in channel.extension_state for channel in state.channels.values()) or None
+
+
+def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None) -> State:
     """Durably create the store and the journal from the backup `file`, in their staging directories."""
     copy = target.staging / "copy"
     copy.mkdir(mode=0o700)
@@ -105,3 +116,4 @@ def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: Ope
     except BaseException:
         prepared.discard()
         raise
+    return prepared.state

@@ -13,11 +13,14 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.option_error import OptionError
 from server.errors import BackupError, DataError
+from server.extensions.jetstream.binding import BINDING_KEY
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from server.storage.new_directory import Clustered
 from server.storage.opening import open_data
+from store.entries.operations import SetExtensionState
 from store.machine.owners import mark_restored
+from tests.support.admin_process import in_process
 from tests.support.store_digest import digest_state
 from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
 
@@ -152,3 +155,15 @@ def test_killed_restore_leaves_all_or_nothing(backup, tmp_path, kind):
             assert names in ([], [".restoring"])
             assert left == (["data", "log"] if kind == "clustered" else ["data"])
     assert interrupted <= (0 if kind == "standalone" else 2)
+
+
+def test_restore_warns_of_mirrored_channels(backup, tmp_path, monkeypatch):
+    assert in_process("restore", str(backup), "--dir", str(tmp_path / "plain")).err == ""
+    mirrored = machine()
+    mirrored.apply(SetExtensionState(1, BINDING_KEY, b"record"))
+    monkeypatch.setattr(f"{machine.__module__}.machine", lambda: mirrored)
+    file = make_backup(tmp_path)
+    for words in (["--dry-run"], []):
+        done = in_process("restore", str(file), "--dir", str(tmp_path / "data"), "--json", *words)
+        assert "survive only if they had reached the stream" in done.err
+        assert done.document["mirrored_channels"] == 1
