@@ -3,7 +3,7 @@
 Their dependencies are imported only when a command runs, so that `--help` is fast.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
@@ -12,7 +12,7 @@ import typer
 from server.admin.cluster_commands import run_cluster_request
 from server.admin.confirmation import DryRun, IgnoredYes, Yes, confirm, counted, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
-from server.admin.output import AsJson, fail, show, show_result
+from server.admin.output import AsJson, fail, show, show_result, warn
 from server.admin.view_commands import channels_app, clients_app
 
 if TYPE_CHECKING:
@@ -34,15 +34,20 @@ def delete_channels(
     address: ClusterAddress, names: Names, yes: Yes = False, dry_run: DryRun = False, as_json: AsJson = False
 ) -> None:
     """Delete channels with their messages and subscriptions. Publishing to a deleted channel recreates it."""
-    from server.admin.channel_changes import delete, deletion_table, find  # noqa: PLC0415
+    from server.admin.channel_changes import delete, deletion_table, find, mirror_fields, mirror_notices  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
 
     found = run_requests(address, lambda data: find(data, names))
+    notices = mirror_notices(found.channels, is_deletion=True)
     if dry_run:
         fields = ("name", "messages", "first", "last", "subscriptions", "online")
-        planned = [{name: getattr(one, name) for name in fields} for one in found.channels]
-        _finish_dry_run_with_table(deletion_table(found.channels), found.deletion_effect, planned, as_json=as_json)
-    _confirm_with_table(lambda: deletion_table(found.channels), found.deletion_effect, yes=yes)
+        planned = [
+            {name: getattr(one, name) for name in fields} | mirror_fields(one, one.last + 1) for one in found.channels
+        ]
+        _finish_dry_run_with_table(
+            deletion_table(found.channels), notices, found.deletion_effect, planned, as_json=as_json
+        )
+    _confirm_with_table(lambda: deletion_table(found.channels), notices, found.deletion_effect, yes=yes)
     results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
     _report_results(results, "deleted", as_json=as_json)
 
@@ -69,7 +74,7 @@ def purge_channels(
     Without --keep, --before or --to-seq, all messages are removed. Subscriptions are kept, and continue with the next
     remaining message.
     """
-    from server.admin.channel_changes import find, purge, purge_table  # noqa: PLC0415
+    from server.admin.channel_changes import find, mirror_fields, mirror_notices, purge, purge_table  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
     from server.admin.time_options import past_time_ns  # noqa: PLC0415
 
@@ -81,14 +86,16 @@ def purge_channels(
         for one in found.channels:
             one.first_kept = max(one.first, min(one.first_kept, to_seq + 1))
     wanted = [one for one in found.channels if one.first_kept > one.first]
+    notices = mirror_notices(wanted, is_deletion=False)
     if dry_run:
         planned = [
             {"name": one.name, "messages": one.first_kept - one.first, "first": one.first, "last": one.first_kept - 1}
+            | mirror_fields(one, one.first_kept)
             for one in wanted
         ]
-        _finish_dry_run_with_table(purge_table(found.channels), found.purge_effect, planned, as_json=as_json)
+        _finish_dry_run_with_table(purge_table(found.channels), notices, found.purge_effect, planned, as_json=as_json)
     if wanted:
-        _confirm_with_table(lambda: purge_table(found.channels), found.purge_effect, yes=yes)
+        _confirm_with_table(lambda: purge_table(found.channels), notices, found.purge_effect, yes=yes)
     results = run_requests(address, lambda data: purge(data, wanted)) if wanted else []
     _report_results(results, "purged", as_json=as_json)
 
@@ -169,19 +176,23 @@ async def _count_subscriptions(data: "DataLink", client: str) -> int | None:
 
 
 def _finish_dry_run_with_table(
-    table: "Columns", effect: str, planned: list[dict[str, Any]], *, as_json: bool
+    table: "Columns", notices: Iterable[str], effect: str, planned: list[dict[str, Any]], *, as_json: bool
 ) -> NoReturn:
     if not as_json:
         show(planned, as_json=False, render=lambda: table)
+    for line in notices:
+        warn(line)
     finish_dry_run(effect, planned, as_json=as_json)
 
 
-def _confirm_with_table(table: Callable[[], "Columns"], effect: str, *, yes: bool) -> None:
+def _confirm_with_table(table: Callable[[], "Columns"], notices: Iterable[str], effect: str, *, yes: bool) -> None:
     """Show the affected channels and prompt. The table goes to stderr, so that stdout has only the result."""
     if not yes:
         from rich.console import Console  # noqa: PLC0415
 
         Console(stderr=True).print(table())
+    for line in notices:
+        warn(line)
     confirm(f"{effect}. Continue?", yes=yes)
 
 

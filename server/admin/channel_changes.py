@@ -1,7 +1,7 @@
 """Finds channels by name or pattern, and deletes or purges them (`stan-admin channels delete` and `purge`)."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -52,6 +52,32 @@ class MatchedChannels:
         messages = _messages([(one.first, one.first_kept - 1) for one in self.channels])
         kept = sum(one.last + 1 - one.first_kept for one in self.channels)
         return f"Purging {self.text} removes {messages}, and keeps {kept:,}"
+
+
+def unconfirmed(channel: ChannelInfo, end: int) -> range:
+    """Return the stored sequences below `end` that the stream of a mirrored channel has not confirmed."""
+    return range(max(channel.first, channel.first_uncopied), end)
+
+
+def mirror_fields(channel: ChannelInfo, end: int) -> dict[str, Any]:
+    """Return what a dry run's `--json` adds for a mirrored channel whose messages below `end` are removed."""
+    return {"stream": channel.stream, "unconfirmed": len(unconfirmed(channel, end))} if channel.stream else {}
+
+
+def mirror_notices(channels: Iterable[ChannelInfo], *, is_deletion: bool) -> Iterator[str]:
+    """Yield the lines that state what a deletion or purge means for the streams of mirrored channels."""
+    mirrored = [one for one in channels if one.stream]
+    for one in mirrored:
+        if at_risk := unconfirmed(one, one.last + 1 if is_deletion else one.first_kept):
+            yield (
+                f"warning: channel {quote(one.name)}: stream {quote(one.stream)} has not confirmed"
+                f" {counted_range(at_risk[0], at_risk[-1])}, which will be reported as lost unless the mirror copies"
+                f" {'them' if len(at_risk) > 1 else 'it'} first"
+            ) + (". The deletion waits a few seconds for a working mirror" if is_deletion else "")
+    if len(mirrored) == 1:
+        yield f"stream {quote(mirrored[0].stream)} keeps the messages that have been copied to it"
+    elif mirrored:
+        yield f"the streams of {len(mirrored):,} mirrored channels keep the messages that have been copied to them"
 
 
 def _messages(ranges: Sequence[tuple[int, int]]) -> str:
