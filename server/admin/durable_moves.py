@@ -74,6 +74,8 @@ class _Move:
         if self.result is not None:
             return document | self.result.document()
         assert self.plan is not None
+        if not self.plan.existed:  # an offline durable still counts pending messages that the channel has removed
+            document["unacked"] = min(self.durable.unacked, self.plan.pending + self.plan.missing)
         return document | self.plan.document("unique_name") | {"keep": self.options.keep or bool(self.plan.missing)}
 
 

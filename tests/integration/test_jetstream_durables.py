@@ -95,6 +95,10 @@ class Scene:
             in_process, "jetstream", "move-durable", self.channel, *words, "--server", self.url
         )
 
+    async def purge(self, last: int) -> None:
+        words = ("channels", "purge", self.channel, "--to-seq", str(last), "--yes", "--server", self.url)
+        assert (await asyncio.to_thread(in_process, *words)).status == 0
+
     async def moved(self, *words: str) -> Any:
         return (await self.move(*words, "--yes", "--json")).document
 
@@ -291,6 +295,23 @@ async def test_offset(scene: Scene) -> None:
     await scene.wait_for_stream(7)
     assert await scene.moved("d") == {"consumer": "d", "stream": scene.stream, "next": 5}
     assert await scene.drain("d") == [5, 7]
+
+
+@pytest.mark.parametrize("group", ["", "g"], ids=["plain", "queue"])
+async def test_purged(scene: Scene, group: str) -> None:
+    """O742: the stream keeps purged messages, but a consumer skips them as its durable would."""
+    await scene.publish(7)
+    await scene.use("d", 7, (3, 5), queue_group=group)
+    for name in ("idle", "used"):
+        await scene.moved("d", "--keep", "--consumer", name)
+    await scene.drain("used")
+    await scene.purge(2)
+    assert "the channel has removed" in await scene.refusal("d", "--consumer", "idle")
+    assert (await scene.moved("d", "--keep", "--consumer", "used"))["existed"]
+    plan = await scene.moved("d", "--consumer", "new", "--dry-run")
+    assert (plan["next"], plan["pending"], plan["unacked"], plan["unsent"]) == (4, 3, 3, 0)
+    await scene.moved("d", "--consumer", "new")
+    assert await scene.drain("new") == [4, 6, 7]
 
 
 async def test_placeholder(scene: Scene) -> None:

@@ -1,41 +1,49 @@
-"""Runs the handlers of the data API's requests that inspect mirrors and sources, each request as a task."""
+"""Runs each of the data API's JetStream requests as a task, and turns its errors into refusals."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Final
 
-from server.errors import RequestError
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.errors import RequestError, ServerError
+from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.durable_moves import Move
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.reports import Reports
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.jetstream.verification import Verification
 from server.extensions.port import BrokerPort, Handlers, Respond
+from server.protocol import data_requests as requests
 from server.protocol.data_api import Request
-from server.protocol.data_requests import BeginComparison, CompareMessages, ReadCopies, ReadJetStream
 from store.errors import CorruptionError
 from store.machine.state import Channel, Refusal
 
+POLL_S: Final = 4.0
+"""Time after which a polling request is answered although its move continues, in seconds.
 
-class _Mirrors(Protocol):
-    async def complete(self) -> None: ...
-    def mirrors_and_sources(self) -> Sequence[MirrorOrSource]: ...
-    def mirror_of(self, channel: Channel) -> Mirror: ...
+`stan-admin` resends a request after 10 seconds without a reply.
+"""
 
 
-def handlers(port: BrokerPort, jetstream: JetStream, mirrors: _Mirrors) -> Handlers:
-    reports = Reports(port, jetstream.link, mirrors.mirrors_and_sources)
-    verification = Verification(port, jetstream, mirrors.mirror_of)
+def handlers(
+    port: BrokerPort,
+    jetstream: JetStream,
+    start_mirrors: Callable[[], Awaitable[object]],
+    copies: Callable[[], Sequence[MirrorOrSource]],
+    mirror_of: Callable[[Channel], Mirror],
+) -> Handlers:
+    """Return the handlers of one leadership. `mirror_of` raises RequestError for a channel that is not mirrored."""
+    reports, verification = Reports(port, jetstream.link, copies), Verification(port, jetstream, mirror_of)
+    new_move, move_lock = partial(Move, port, jetstream, mirror_of), asyncio.Lock()
+    moves: dict[requests.MoveDurable, asyncio.Future[object]] = {}
 
     def handle(work: Callable[[Any], Awaitable[object]], request: Request[Any], done: Respond[object]) -> None:
         async def run() -> None:
             try:
-                await mirrors.complete()
+                await start_mirrors()
                 result = await work(request)
-            except RequestError as error:
-                result = Refusal(error.wire_text)
-            except (JetStreamError, CorruptionError) as error:
-                result = Refusal(str(error))
+            except (ServerError, CorruptionError) as error:
+                result = Refusal(error.wire_text if isinstance(error, RequestError) else str(error))
             except Exception as error:  # noqa: BLE001  a malformed reply from JetStream must not stop the node
                 port.shell.report(error)
                 result = Refusal(f"unexpected error, see the server log: {error!r}")
@@ -43,9 +51,23 @@ def handlers(port: BrokerPort, jetstream: JetStream, mirrors: _Mirrors) -> Handl
 
         port.shell.start(run, f"Handling {request.verb}", retry_s=None)
 
+    async def move(request: requests.MoveDurable) -> object:
+        async with move_lock:
+            return await new_move(request).run(keep=request.keep)
+
+    async def join_move(request: requests.MoveDurable) -> object:
+        """Wait for a move. It has its own task, so that it outlasts a poll and a repeated request can join it."""
+        if (outcome := moves.get(request)) is None:
+            outcome = moves[request] = asyncio.Future()
+            handle(move, request, lambda result: moves.pop(request).set_result(result))
+        await asyncio.wait([outcome], timeout=POLL_S if request.poll else None)
+        return outcome.result() if outcome.done() else None
+
     return {
-        ReadJetStream: partial(handle, reports.everything),
-        ReadCopies: partial(handle, reports.page),
-        BeginComparison: partial(handle, verification.begin),
-        CompareMessages: partial(handle, verification.step),
+        requests.ReadJetStream: partial(handle, reports.everything),
+        requests.ReadCopies: partial(handle, reports.page),
+        requests.BeginComparison: partial(handle, verification.begin),
+        requests.CompareMessages: partial(handle, verification.step),
+        requests.PlanDurableMove: partial(handle, lambda request: new_move(request).preview()),
+        requests.MoveDurable: partial(handle, join_move),
     }

@@ -4,8 +4,7 @@ The result is a list of consecutive ranges of channel sequences, each with one `
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Self, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from server.extensions.jetstream.frames import mark_of
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
@@ -24,52 +23,21 @@ _USUAL_HEADERS: Final = b"\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n"
 Copy: TypeAlias = tuple[int, bytes, bytes]
 """A message of the stream: the channel sequence that its place corresponds to, its header block and its payload."""
 
-
-class Range(NamedTuple):
-    """The channel sequences `first` to `last`, for which the comparison has the same `finding`."""
-
-    finding: Finding
-    first: int
-    last: int
+Range: TypeAlias = tuple[Finding, int, int]
+"""A finding, and the first and last of the consecutive channel sequences that have it."""
 
 
-@dataclass(frozen=True, slots=True)
-class StreamState:
-    """What a stream holds, and its limits. `first` and `last` are channel sequences. A limit below 1 is not set."""
+def limits_exclude(info: Mapping[str, Any], stored: bytes, now_ns: int) -> bool:
+    """Return whether a stream's limits leave no room for `stored`, the channel's message before the stream's first.
 
-    first: int
-    last: int
-    messages: int = 0
-    size: int = 0
-    max_messages: int = 0
-    max_bytes: int = 0
-    max_age_ns: int = 0
-
-    @classmethod
-    def parse(cls, info: Mapping[str, Any], offset: int) -> Self:
-        """Convert JetStream's reply to a STREAM.INFO request."""
-        state, config = info["state"], info["config"]
-        counts = [limit for key in ("max_msgs", "max_msgs_per_subject") if (limit := config.get(key, 0)) > 0]
-        return cls(
-            first=(state["first_seq"] if state["messages"] else state["last_seq"] + 1) - offset,
-            last=state["last_seq"] - offset,
-            messages=state["messages"],
-            size=state["bytes"],
-            max_messages=min(counts, default=0),
-            max_bytes=config["max_bytes"],
-            max_age_ns=config["max_age"],
-        )
-
-    def limits_exclude(self, stored: bytes, now_ns: int) -> bool:
-        """Return whether the limits leave no room for `stored`, the channel's message before the stream's first.
-
-        If they do not, someone has purged the stream. A message is never older in the stream than in the channel.
-        """
-        return (
-            0 < self.max_messages <= self.messages
-            or 0 < self.max_bytes < self.size + len(stored) + OVERHEAD_MAX_BYTES
-            or 0 < self.max_age_ns <= now_ns - timestamp_ns(stored) + CLOCK_SKEW_MAX_NS
-        )
+    If they do not, someone has purged the stream. A message is never older in the stream than in the channel.
+    """
+    state, config = info["state"], info["config"]
+    return (
+        any(0 < config.get(key, 0) <= state["messages"] for key in ("max_msgs", "max_msgs_per_subject"))
+        or 0 < config["max_bytes"] < state["bytes"] + len(stored) + OVERHEAD_MAX_BYTES
+        or 0 < config["max_age"] <= now_ns - timestamp_ns(stored) + CLOCK_SKEW_MAX_NS
+    )
 
 
 def compare(copies: Sequence[Copy], first: int, stored: Sequence[bytes]) -> list[Range]:
@@ -102,41 +70,37 @@ def _compare(seq: int, headers: bytes, payload: bytes, stored: bytes | None) -> 
 
 
 def complete(
-    found: Iterable[Range], first: int, last: int, *, channel_first: int, stream: StreamState, is_limited: bool
+    found: Iterable[Range], first: int, last: int, *, channel_first: int, stream: range, is_limited: bool
 ) -> list[Range]:
     """Return ranges that cover `first` to `last`: those `found` in the stream, and the gaps between them.
 
-    `channel_first` and `stream` must be from after the stream was read, since limits may have removed messages
-    meanwhile. `is_limited` is whether the stream's limits explain where it begins.
+    `channel_first` and the sequences that the `stream` spans must be from after it was read, since limits may have
+    removed messages meanwhile. `is_limited` is whether the stream's limits explain where it begins.
     """
+    gap_ends: tuple[tuple[Finding, int], ...] = (
+        ("removed", min(channel_first, stream.start) - 1),
+        ("channel_only" if is_limited else "purged", stream.start - 1),
+        ("missing", stream.stop - 1),
+        ("not_copied", last),
+    )
 
     def gap(begin: int, end: int) -> Iterator[Range]:
-        ends: tuple[tuple[Finding, int], ...] = (
-            ("removed", min(channel_first, stream.first) - 1),
-            ("channel_only" if is_limited else "purged", stream.first - 1),
-            ("missing", stream.last),
-            ("not_copied", end),
-        )
-        for finding, finding_end in ends:
-            if begin <= (until := min(finding_end, end)):
-                yield Range(finding, begin, until)
+        for finding, gap_end in gap_ends:
+            if begin <= (until := min(gap_end, end)):
+                yield finding, begin, until
                 begin = until + 1
 
     ranges: list[Range] = []
-    for one in found:
-        ranges += (*gap(first, one.first - 1), one)
-        first = one.last + 1
+    for finding, begin, end in found:
+        ranges += (*gap(first, begin - 1), (finding, begin, end))
+        first = end + 1
     return merged((*ranges, *gap(first, last)))
 
 
-def merged(ranges: Iterable[tuple[Finding, int, int]]) -> list[Range]:
+def merged(ranges: Iterable[Range]) -> list[Range]:
     """Join adjacent ranges that have the same finding."""
-    starts: list[tuple[Finding, int]] = []
-    ends: list[int] = []
+    joined: list[Range] = []
     for finding, first, last in ranges:
-        if ends and first == ends[-1] + 1 and finding == starts[-1][0]:
-            ends[-1] = last
-        else:
-            starts.append((finding, first))
-            ends.append(last)
-    return [Range(*start, end) for start, end in zip(starts, ends, strict=True)]
+        continues = joined and joined[-1][0] == finding and joined[-1][2] == first - 1
+        joined.append((finding, joined.pop()[1] if continues else first, last))
+    return joined

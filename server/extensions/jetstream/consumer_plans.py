@@ -5,18 +5,22 @@ all the state that a move has, so any leader can repeat it.
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import quote
-from server.errors import RequestError
+from server.errors import ServerError
 from server.extensions.jetstream import names
 from server.protocol.names import is_inbox
 from store.machine.state import Group, Subscription
 
-Metadata = Mapping[str, str]
+Config = dict[str, Any]
+"""A consumer's configuration, with the keys of the JetStream API."""
+
+Consumers = dict[str, dict[str, Any]]
+"""JetStream's description of each consumer of a stream, by name."""
 
 DURABLE_ID: Final = "stan_durable_id"
 """The metadata key by which a repeated request finds the consumer after the durable has been removed."""
@@ -49,12 +53,10 @@ class Origin:
         return cls(cluster, channel, client, one.durable_name, queue_group)
 
     @classmethod
-    def read(cls, metadata: Metadata) -> "Origin | None":
+    def read(cls, found: dict[str, Any]) -> "Origin | None":
         """Return the durable for which a consumer was created, or None if its metadata names none."""
-        return cls(*(metadata.get(f"stan_{key}", "") for key in cls.__match_args__)) if STATE in metadata else None
-
-    def metadata(self) -> dict[str, str]:
-        return {f"stan_{key}": getattr(self, key) for key in self.__match_args__}
+        values = (metadata_of(found, f"stan_{key}") for key in cls.__match_args__)
+        return cls(*values) if metadata_of(found, STATE) else None
 
     def consumer_names(self) -> tuple[str, ...]:
         """Return the names for the durable's consumer, in order of preference. The last is unique to the durable."""
@@ -107,59 +109,58 @@ class Position:
         return before(start) + sum(later)
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
-    """The consumer for a durable. If `is_finished`, it already exists and may be in use."""
-
-    name: str
-    is_finished: bool = False
-    leftovers: tuple[str, ...] = ()
-    """The consumers that interrupted moves of the same durable left unfinished. They are deleted."""
+def metadata_of(found: dict[str, Any], key: str) -> str:
+    return str((found["config"].get("metadata") or {}).get(key, ""))
 
 
-def choose(origin: Origin, position: Position, wanted: str | None, existing: Mapping[str, Metadata]) -> Choice:
+def next_of(found: dict[str, Any]) -> int:
+    """Return the stream sequence at which an existing consumer resumes."""
+    return int(max(found["config"].get("opt_start_seq", 1), found["ack_floor"]["stream_seq"] + 1))
+
+
+def choose(origin: Origin, position: Position, wanted: str | None, existing: Consumers) -> tuple[str, bool, list[str]]:
     """Choose the consumer for a durable, given the name that the operator `wanted` and the stream's consumers.
 
-    Raises RequestError if only the operator can tell which consumer the application should use.
+    Returns its name, whether it is already finished, and the consumers that interrupted moves of the durable left
+    unfinished. Raises ServerError if only the operator can tell which consumer the application should use.
     """
-    own = [name for name, metadata in existing.items() if Origin.read(metadata) == origin]
-    leftovers = tuple(name for name in own if existing[name][STATE] != FINISHED)
+    own = [name for name, found in existing.items() if Origin.read(found) == origin]
+    leftovers = [name for name in own if metadata_of(existing[name], STATE) != FINISHED]
     finished = [name for name in own if name not in leftovers and wanted in (None, name)]
     for name in finished:
-        if existing[name].get(POSITION) == position.fingerprint():
-            return Choice(name, is_finished=True, leftovers=leftovers)
+        if metadata_of(existing[name], POSITION) == position.fingerprint():
+            return name, True, leftovers
     if finished:
-        raise _conflict(
-            finished[0],
-            "was created for this durable, but the durable's position has changed since, so the consumer would repeat"
-            " or skip messages. To continue from the durable's position, delete the consumer and run the command again,"
-            " or pass --consumer with a new name. To continue from the consumer's, remove the durable with"
-            " `stan-admin durables rm`",
-        )
+        raise outdated(finished[0], "the durable's position has changed since, so it would repeat or skip messages")
     for name in origin.consumer_names() if wanted is None else (wanted,):
         if name not in existing or name in leftovers:
             if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
-                return Choice(name, leftovers=leftovers)
+                return name, False, leftovers
         elif Origin.read(existing[name]) is None:
-            raise _conflict(
-                name,
-                "already exists, and does not record a durable: an application or a release before 0.4.0 created it."
-                " If it already replaces this durable, remove the durable with `stan-admin durables rm`. Otherwise"
-                f" pass --consumer with a new name, such as {quote(origin.consumer_names()[-1])}",
+            raise ServerError(
+                f"consumer {quote(name)} already exists, and does not record a durable: an application or a release"
+                " before 0.4.0 created it. If it already replaces this durable, remove the durable with"
+                " `stan-admin durables rm`. Otherwise pass --consumer with a new name,"
+                f" such as {quote(origin.consumer_names()[-1])}"
             )
-    raise _conflict(name, "belongs to another durable: pass --consumer with a new name")
+    raise ServerError(f"consumer {quote(name)} belongs to another durable: pass --consumer with a new name")
 
 
-def _conflict(name: str, problem: str) -> RequestError:
-    return RequestError(f"consumer {quote(name)} {problem}", field="consumer", value=name)
+def outdated(name: str, reason: str) -> ServerError:
+    return ServerError(
+        f"consumer {quote(name)} was created for this durable, but {reason}. To continue from the durable's position,"
+        " delete the consumer and run the command again, or pass --consumer with a new name. To continue from the"
+        " consumer's, remove the durable with `stan-admin durables rm`"
+    )
 
 
 def finished_metadata(origin: Origin, durable_id: int, position: Position) -> dict[str, str]:
     """Return the metadata of a finished consumer that was created for a durable at `position`."""
-    return origin.metadata() | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
+    identity = {f"stan_{key}": value for key, value in asdict(origin).items()}
+    return identity | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
 
 
-def start_settings(name: str, position: Position) -> dict[str, Any]:
+def start_settings(name: str, position: Position) -> Config:
     """Return the settings of a durable consumer that starts at the first unacknowledged message of `position`."""
     start = {"deliver_policy": "by_start_sequence", "opt_start_seq": position.first}
     return {"durable_name": name, "ack_policy": "explicit", **start}
@@ -167,7 +168,7 @@ def start_settings(name: str, position: Position) -> dict[str, Any]:
 
 def delivery_settings(
     one: Subscription | Group, limits: EffectiveLimits, max_ack_pending: int | None, *, is_prepared: bool
-) -> tuple[dict[str, Any], list[str]]:
+) -> tuple[Config, list[str]]:
     """Return the consumer settings that correspond to a durable's, and notes on where the two differ.
 
     `is_prepared` is whether copying the acks delivers the pending messages once, which JetStream counts.
@@ -195,7 +196,7 @@ def delivery_settings(
         elif is_prepared:
             notes.append("the move uses one of the max_deliver attempts of each pending message")
     ack_wait_ns = (last.ack_wait_s or DEFAULT_ACK_WAIT_S) * 1_000_000_000
-    settings: dict[str, Any] = {"ack_wait": ack_wait_ns, "max_ack_pending": max_ack_pending, "max_deliver": max_deliver}
+    settings: Config = {"ack_wait": ack_wait_ns, "max_ack_pending": max_ack_pending, "max_deliver": max_deliver}
     if limits.redelivery_backoff_ns:
         # JetStream's list begins with the ack wait, and must not be longer than max_deliver.
         settings["backoff"] = [ack_wait_ns, *limits.redelivery_backoff_ns][: max_deliver if max_deliver > 0 else None]
@@ -203,14 +204,12 @@ def delivery_settings(
 
 
 def push_settings(origin: Origin, name: str, template: str) -> dict[str, str]:
-    """Return the settings that make the consumer `name` a push consumer. Raises RequestError."""
+    """Return the settings that make the consumer `name` a push consumer. Raises ServerError."""
     subject = template.replace(CONSUMER_MARK, name)
     if not is_inbox(subject) or subject.startswith(("$", "_STAN.")):
-        raise RequestError(
+        raise ServerError(
             f"deliver subject cannot be {quote(subject)}, allowed: a subject without whitespace, wildcards or empty"
-            " tokens that does not begin with $ or _STAN.",
-            field="deliver_subject",
-            value=subject,
+            " tokens that does not begin with $ or _STAN."
         )
     if not origin.queue_group:
         return {"deliver_subject": subject}

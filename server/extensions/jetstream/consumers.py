@@ -12,15 +12,12 @@ from typing import Any, Final
 
 from server.config.units import quote
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError, stream_info
-from server.extensions.jetstream.consumer_plans import STATE, Position
+from server.extensions.jetstream.consumer_plans import STATE, Config, Consumers, Position, metadata_of
 from server.extensions.jetstream.reading import consumer_sequence_of, sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from server.protocol.tokens import new_token
 from store.entries.ranges import Ranges
-
-Config = dict[str, Any]
-"""A consumer's configuration, with the keys of the JetStream API."""
 
 BATCH_MAX: Final = 500
 """Maximum number of messages that a preparation receives or acknowledges at once."""
@@ -39,27 +36,22 @@ _DISTURBED: Final = (
 )
 
 
-async def list_consumers(jetstream: JetStream, stream: str) -> dict[str, dict[str, Any]]:
+async def list_consumers(jetstream: JetStream, stream: str) -> Consumers:
     """Return JetStream's description of each consumer of `stream`, by name. Raises JetStreamError."""
-    found: dict[str, dict[str, Any]] = {}
+    found: Consumers = {}
     offset = 0
     while True:
         page = await jetstream.request(f"CONSUMER.LIST.{stream}", offset=offset)
-        consumers = page["consumers"] or ()
         for name in page.get("missing", ()):  # its server is down, or it has just been deleted
             try:
-                found[name] = await _describe(jetstream, stream, name)
+                found[name] = await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
             except JetStreamError as error:
                 if error.code != CONSUMER_NOT_FOUND:
                     raise JetStreamError(f"cannot read consumer {quote(name)}: {error}", error.code) from error
-        found |= {one["name"]: one for one in consumers}
+        found |= {one["name"]: one for one in page["consumers"] or ()}
         offset += page["limit"]
         if offset >= page["total"]:
             return found
-
-
-async def _describe(jetstream: JetStream, stream: str, name: str) -> Any:
-    return await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
 
 
 async def create_consumer(jetstream: JetStream, stream: str, config: Config, position: Position) -> None:
@@ -68,10 +60,7 @@ async def create_consumer(jetstream: JetStream, stream: str, config: Config, pos
     The stream must have reached `position.last_acked`. JetStream refuses the creation if the name is taken.
     """
     try:
-        if position.acked:
-            await _Preparation(jetstream, stream, config, position).run()
-        else:
-            await _put(jetstream, stream, config, "create")
+        await _Creation(jetstream, stream, config, position).run()
     except JetStreamError as error:
         is_limited = error.code == MAX_ACK_PENDING_EXCEEDS_LIMIT
         advice = ": raise that limit, or pass a lower --max-ack-pending" if is_limited else ""
@@ -79,12 +68,7 @@ async def create_consumer(jetstream: JetStream, stream: str, config: Config, pos
         raise JetStreamError(text, error.code) from error
 
 
-async def _put(jetstream: JetStream, stream: str, config: Config, action: str) -> Any:
-    verb = f"CONSUMER.CREATE.{stream}.{config['durable_name']}"
-    return await jetstream.request(verb, stream_name=stream, config=config, action=action)
-
-
-class _Preparation:
+class _Creation:
     """One attempt to create a consumer and copy a durable's acks to it.
 
     A pull consumer cannot become a push consumer, so the latter is prepared with a private deliver subject. Its
@@ -114,23 +98,29 @@ class _Preparation:
         self._held: list[bytes] = []
         """The ack subjects of the delivered messages that the durable has not acknowledged."""
 
+    async def _request(self, verb: str, **fields: object) -> Any:
+        return await self._jetstream.request(f"CONSUMER.{verb}.{self._stream}.{self._name}", **fields)
+
+    async def _put(self, config: Config, action: str) -> Any:
+        return await self._request("CREATE", stream_name=self._stream, config=config, action=action)
+
     async def run(self) -> None:
         try:
-            await self._copy_acks()
-            await self._hand_back()
-            await _put(self._jetstream, self._stream, self._final, "update")
+            if self._position.acked:
+                await self._copy_acks()
+                await self._hand_back()
+            await self._put(self._final, "update" if self._position.acked else "create")
         except JetStreamError:
             with suppress(JetStreamError):  # the next move deletes it, as it does after a crash
-                found = await _describe(self._jetstream, self._stream, self._name)
-                if found["config"].get("metadata", {}).get(STATE) == self._state:
-                    await self._jetstream.request(f"CONSUMER.DELETE.{self._stream}.{self._name}")
+                if self._position.acked and metadata_of(await self._request("INFO"), STATE) == self._state:
+                    await self._request("DELETE")
             raise
 
     async def _copy_acks(self) -> None:
         link, acked, last = self._jetstream.link, Ranges(self._position.acked), self._position.last_acked
         sid = link.listen_to_reads(self._inbox, self._on_read)
         try:
-            created = await _put(self._jetstream, self._stream, self._config, "create")
+            created = await self._put(self._config, "create")
             self._batch = min(self._batch, created["config"].get("max_batch") or BATCH_MAX)
             seq = self._position.first - 1
             while seq < last:
@@ -179,7 +169,7 @@ class _Preparation:
 
     async def _update(self, **changes: object) -> None:
         if (config := self._config | changes) != self._config:
-            await _put(self._jetstream, self._stream, config, "update")
+            await self._put(config, "update")
             self._config = config
 
     async def _reply(self, subjects: Sequence[bytes], verdict: bytes) -> None:
@@ -199,7 +189,7 @@ class _Preparation:
 
     async def _check_removed(self, first: int, last: int) -> None:
         """Raise JetStreamError unless the messages `first` to `last` did not arrive because the stream lacks them."""
-        found = await _describe(self._jetstream, self._stream, self._name)
+        found = await self._request("INFO")
         state = (await stream_info(self._jetstream, self._stream))["state"]
         is_drained = not found["num_pending"] and found["delivered"]["consumer_seq"] == self._delivered
         holes = last + 1 - max(first, state["first_seq"])
@@ -210,18 +200,16 @@ class _Preparation:
         """Make the held messages available to the application at once, with their payloads."""
         # JetStream watches for subscribers in the deliver group that is set before the deliver subject changes.
         await self._update(headers_only=False, deliver_group=self._final.get("deliver_group", ""))
-        found = await _describe(self._jetstream, self._stream, self._name)
         if not self._is_push:
-            if found["delivered"]["consumer_seq"] > self._delivered:
+            if (await self._request("INFO"))["delivered"]["consumer_seq"] > self._delivered:
                 raise JetStreamError(_DISTURBED)
             await self._reply(self._held, b"-NAK")
             return
         # A new deliver subject makes JetStream redeliver, but is refused while the old one has a subscriber.
         for _ in range(int(REQUEST_TIMEOUT_S / POLL_INTERVAL_S)):
-            if not found.get("push_bound"):
+            if not (await self._request("INFO")).get("push_bound"):
                 return
             await asyncio.sleep(POLL_INTERVAL_S)
-            found = await _describe(self._jetstream, self._stream, self._name)
         raise JetStreamError(_DISTURBED)
 
 

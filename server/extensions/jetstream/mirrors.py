@@ -144,10 +144,9 @@ class Mirrors(Extension):
             mirror.wake()
 
     def data_handlers(self) -> Handlers:
-        from server.extensions.jetstream import commands, durable_moves  # noqa: PLC0415  their models slow the start
+        from server.extensions.jetstream import commands  # noqa: PLC0415  its models slow the start
 
-        moves = durable_moves.DurableMoves(self._port, self._jetstream, self.mirror_of)
-        return commands.handlers(self._port, self._jetstream, self) | moves.handlers()
+        return commands.handlers(self._port, self._jetstream, self.complete, self.mirrors_and_sources, self.mirror_of)
 
     async def complete(self) -> None:
         """Start the mirrors that are still missing: those of channels without messages, and of a new leader."""

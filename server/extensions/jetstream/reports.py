@@ -7,7 +7,7 @@ import asyncio
 import json
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from operator import itemgetter
 from typing import Final
 
@@ -68,14 +68,8 @@ class Reports:
         if _fitting(rows, self.port.max_payload) == len(rows):
             return rows
         rows.sort(key=lambda row: (not row.trouble, not row.lag))
-        rest = CopyInfo(
-            channel="...",
-            stream="...",
-            direction="to",
-            last_sequence=0,
-            lag=None,
-            trouble=f"not all {len(rows)} mirrors and sources fit into one reply: upgrade stan-admin to see them",
-        )
+        trouble = f"not all {len(rows)} mirrors and sources fit into one reply: upgrade stan-admin to see them"
+        rest = CopyInfo(channel="...", stream="...", direction="to", last_sequence=0, lag=None, trouble=trouble)
         return [*rows[: _fitting((rest, *rows), self.port.max_payload) - 1], rest]
 
     def _select(self, after: str, selected: list[tuple[str, MirrorOrSource | None]]) -> Iterator[None]:
@@ -103,41 +97,34 @@ class Reports:
 
     async def _check(self, copies: Sequence[MirrorOrSource], timeout_s: float) -> tuple[list[CopyInfo], bool]:
         """Return the current status of each of `copies`, and whether the time ran out before all checks had begun."""
-        shell = self.port.shell
-        checked: dict[int, CopyInfo] = {}
+        checked: dict[int, CopyStatus] = {}
         waiting = enumerate(copies)
         is_connected = self.link.connection.is_connected
+        reason = TIMED_OUT if is_connected else NOT_CONNECTED
+        rows: list[CopyInfo] = []
         finished = asyncio.Event()
 
         async def check_next() -> None:
             for index, copy in waiting:
                 await copy.refresh()
-                checked[index] = copy_info(copy.copy_status())
+                checked[index] = copy.copy_status()
                 await asyncio.sleep(0)  # `refresh` need not yield
             if len(checked) == len(copies):
                 finished.set()
 
+        def add_row(index: int) -> None:
+            rows.append(row := CopyInfo(**asdict(checked.get(index) or copies[index].copy_status())))
+            if index not in checked:
+                row.trouble = f"{reason}; last error: {row.trouble}" if row.trouble else reason
+
         if is_connected and timeout_s:
-            tasks = [shell.start(check_next, "Checking JetStream", retry_s=0) for _ in range(CHECKING_MAX)]
-            timer = shell.call_later(timeout_s, finished.set)
+            tasks = [self.port.shell.start(check_next, "Checking JetStream", retry_s=0) for _ in range(CHECKING_MAX)]
+            timer = self.port.shell.call_later(timeout_s, finished.set)
             await finished.wait()
             for one in (timer, *tasks):
                 one.cancel()
-        is_stalled = is_connected and next(waiting, None) is not None
-        reason = TIMED_OUT if is_connected else NOT_CONNECTED
-        rows: list[CopyInfo] = []
-        every = (checked.get(n) or copy_info(_unchecked(copy.copy_status(), reason)) for n, copy in enumerate(copies))
-        await shell.run_in_slices(map(rows.append, every))
-        return rows, is_stalled
-
-
-def copy_info(status: CopyStatus) -> CopyInfo:
-    return CopyInfo(**asdict(status))
-
-
-def _unchecked(status: CopyStatus, reason: str) -> CopyStatus:
-    """Return `status` with an error that begins with the `reason` why it could not be checked."""
-    return replace(status, trouble=f"{reason}; last error: {status.trouble}" if status.trouble else reason)
+        await self.port.shell.run_in_slices(map(add_row, range(len(copies))))
+        return rows, is_connected and next(waiting, None) is not None
 
 
 def _fitting(rows: Iterable[CopyInfo | str], max_payload: int) -> int:

@@ -8,21 +8,20 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final
 
 from server.broker.loading import read_loaded, until_loaded
-from server.errors import RequestError
+from server.errors import RequestError, ServerError
 from server.extensions.jetstream.api import JetStream, JetStreamError, stream_info
-from server.extensions.jetstream.comparison import Copy, Range, StreamState, compare, complete, merged
+from server.extensions.jetstream.comparison import Copy, Range, compare, complete, limits_exclude, merged
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.reading import read_batches
-from server.extensions.jetstream.reports import copy_info
 from server.extensions.port import BrokerPort
 from server.protocol.data_api import InvalidValueError, allowed_sequences, format_value
-from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
+from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart, CopyInfo
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel
 
@@ -42,15 +41,16 @@ READ_MAX: Final = 256
 READ_MAX_BYTES: Final = 256 * 1024
 """READ_MAX and READ_MAX_BYTES limit the messages that are compared without a chance for other work to run."""
 
+_CHANGED: Final = "the channel or its stream was deleted or moved during the comparison: run the command again"
+
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """Compares channels with their streams. Its methods raise RequestError, JetStreamError or CorruptionError."""
+    """Compares channels with their streams. Its methods raise ServerError or CorruptionError."""
 
     port: BrokerPort
     jetstream: JetStream
     mirror_of: Callable[[Channel], Mirror]
-    """Returns a channel's mirror. Raises RequestError if it has none."""
 
     async def begin(self, request: BeginComparison) -> ComparisonStart:
         channel, mirror = self._find(request.channel)
@@ -62,18 +62,18 @@ class Verification:
         await _briefly(mirror.refresh())
         status = mirror.copy_status()
         try:
-            stream = await self._state(status.stream, status.offset)
+            stream, _ = await self._span(status.stream, status.offset)
         except JetStreamError as error:
             raise JetStreamError(status.trouble or str(error)) from error
         return ComparisonStart(
             id=channel.channel_id,
-            mirror=copy_info(status),
-            first=request.first or min(channel.first_seq, max(stream.first, mirror.start), last + 1),
+            mirror=CopyInfo(**asdict(status)),
+            first=request.first or min(channel.first_seq, max(stream.start, mirror.start), last + 1),
             last=last,
-            extra=(channel.last_seq + 1, stream.last) if stream.last > channel.last_seq else None,
+            extra=(channel.last_seq + 1, stream.stop - 1) if stream.stop > channel.last_seq + 1 else None,
         )
 
-    async def step(self, request: CompareMessages) -> list[tuple[str, int, int]]:
+    async def step(self, request: CompareMessages) -> list[Range]:
         channel, mirror = self._find(request.channel)
         if mirror.offset != request.offset:
             await _briefly(mirror.refresh())  # a new leader may not have found the mirror's position yet
@@ -83,22 +83,25 @@ class Verification:
             raise InvalidValueError("last", last, allowed_sequences(channel.name, 1, channel.last_seq))
         if not 1 <= first <= last:
             raise InvalidValueError("first", first, f"1 to {last}, the value of last")
-        stream = await self._state(name, request.offset)
-        if first > stream.last and not mirror.copy_status().trouble:
+        stream, info = await self._span(name, request.offset)
+        if first >= stream.stop and not mirror.copy_status().trouble:
             await _briefly(mirror.wait_for_sequence(first))
-            stream = await self._state(name, request.offset)
-        if max(first, stream.first) < mirror.start:  # only the latest offset is known
-            return [Range("shifted", first, min(last, mirror.start - 1))]
+            stream, info = await self._span(name, request.offset)
+        if max(first, stream.start) < mirror.start:  # only the latest offset is known
+            return [("shifted", first, min(last, mirror.start - 1))]
         found: list[Range] = []
-        if first <= stream.last:
+        if first < stream.stop:
             # The consumer may be placed on a replica that still has messages that the stream's leader removed.
-            begin = max(first, stream.first)
-            found, last = await self._read(channel, name, request.offset, begin, min(last, stream.last))
-            stream = await self._state(name, request.offset)
-        is_limited = await read_loaded(self.port.shell, partial(self._is_limited, channel, stream))
+            begin = max(first, stream.start)
+            found, last = await self._read(channel, name, request.offset, begin, min(last, stream.stop - 1))
+            stream, info = await self._span(name, request.offset)
+        is_limited = False
+        if channel.first_seq < stream.start <= channel.last_seq + 1:
+            _, stored = await read_loaded(self.port.shell, partial(self._stored, channel, stream.start - 1))
+            is_limited = bool(stored) and limits_exclude(info, stored[0], self.port.shell.wall_ns())
         self._check_unchanged(request, mirror)
         ranges = complete(found, first, last, channel_first=channel.first_seq, stream=stream, is_limited=is_limited)
-        return [*ranges[:RANGES_MAX]]
+        return ranges[:RANGES_MAX]
 
     def _find(self, name: str) -> tuple[Channel, Mirror]:
         if name in self.port.options.jetstream.sources():
@@ -110,25 +113,27 @@ class Verification:
     def _check_unchanged(self, request: CompareMessages, mirror: Mirror) -> None:
         channel = self.port.store.state.channels_by_id.get(request.id)
         if channel is None or channel.name != request.channel or mirror.offset != request.offset:
-            text = "the channel or its stream was deleted or moved during the comparison: run the command again"
-            raise RequestError(text, field="id", value=request.id)
+            raise ServerError(_CHANGED)
 
-    async def _state(self, stream: str, offset: int) -> StreamState:
+    async def _span(self, stream: str, offset: int) -> tuple[range, dict[str, Any]]:
+        """Return the channel sequences from the stream's first message to its last, and the stream's description."""
         info = await stream_info(self.jetstream, stream)
         if (retention := info["config"]["retention"]) != "limits":
             raise JetStreamError(
                 f"stream {format_value(stream)} has the retention policy {format_value(retention)}, which removes "
                 'consumed messages: only a stream with the policy "limits" can be compared'
             )
-        state = StreamState.parse(info, offset)
-        if state.messages < state.last + 1 - state.first:
+        state = info["state"]
+        end = state["last_seq"] + 1 - offset
+        span = range(state["first_seq"] - offset if state["messages"] else end, end)
+        if state["messages"] < len(span):
             for replica in info.get("cluster", {}).get("replicas", ()):
                 if not (replica["current"] or replica.get("offline")):
                     raise JetStreamError(
                         f"messages were deleted from stream {format_value(stream)}, but its replica "
                         f"{format_value(replica['name'])} is behind and may still have them: try again later"
                     )
-        return state
+        return span, info
 
     async def _read(self, channel: Channel, stream: str, offset: int, first: int, last: int) -> tuple[list[Range], int]:
         """Compare the messages `first` to `last`. Return their ranges, and the last sequence that was covered."""
@@ -148,36 +153,32 @@ class Verification:
                 found = merged(found)
                 if len(found) >= RANGES_MAX or shell.monotonic_ns() >= end_ns:
                     break
-        return found, found[-1].last if found else last
+        return found, found[-1][2] if found else last
 
     def _compare(self, channel: Channel, copies: list[Copy], found: list[Range]) -> Iterator[None]:
-        """Move `copies` to `found` in steps, as they are compared with the channel. Stop if it is deleted."""
-        while copies and channel.channel_id in self.port.store.state.channels_by_id:
+        """Move `copies` to `found` in steps, as they are compared with the channel."""
+        while copies:
             seq = copies[0][0]
-            first, stored = (channel.first_seq, []) if seq < channel.first_seq else self._stored(channel, seq)
+            first, stored = self._stored(channel, seq)
             last = first - 1 if seq < first else first + len(stored) - 1
             count = min(bisect_right(copies, last, key=itemgetter(0)), READ_MAX)
             part, copies[:count] = copies[:count], []
             is_damaged = channel.first_seq <= seq < first
-            found += [Range("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
+            found += [("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
             yield
 
     def _stored(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
-        """Return the channel's next messages and the first one's sequence, which is above a corrupted `seq`."""
+        """Return the next messages and the first one's sequence, which is above a removed or corrupted `seq`."""
+        if channel.channel_id not in self.port.store.state.channels_by_id:
+            raise ServerError(_CHANGED)
+        if seq < channel.first_seq:
+            return channel.first_seq, []
         try:
             return self.port.store.read_messages(channel, seq, READ_MAX, READ_MAX_BYTES)
         except UnreadableError:
             raise
         except CorruptionError:
             return self.port.store.next_block(channel, seq), []
-
-    def _is_limited(self, channel: Channel, stream: StreamState) -> bool:
-        """Return whether the stream's limits explain why it starts later than the channel."""
-        is_deleted = channel.channel_id not in self.port.store.state.channels_by_id
-        if is_deleted or not channel.first_seq < stream.first <= channel.last_seq + 1:
-            return False
-        _, stored = self._stored(channel, stream.first - 1)
-        return any(stream.limits_exclude(one, self.port.shell.wall_ns()) for one in stored[:1])
 
 
 async def _briefly(waiting: Awaitable[None]) -> None:

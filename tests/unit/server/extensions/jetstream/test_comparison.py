@@ -1,10 +1,8 @@
 """The comparison of a channel's messages with those of its stream."""
 
-from dataclasses import replace
-
 import pytest
 
-from server.extensions.jetstream.comparison import Range, StreamState, compare, complete
+from server.extensions.jetstream.comparison import Range, compare, complete, limits_exclude
 from server.protocol.stan_pb2 import MsgProto
 
 SECOND = 1_000_000_000
@@ -70,8 +68,9 @@ def test_adjacent_messages_form_ranges() -> None:
 )
 def test_gaps(found, channel_first, stream, is_limited, gaps) -> None:
     """O751: every sequence of the range gets exactly one finding."""
-    equal = [Range("equal", *one) for one in found]
-    ranges = complete(equal, 1, 10, channel_first=channel_first, stream=StreamState(*stream), is_limited=is_limited)
+    equal: list[Range] = [("equal", first, last) for first, last in found]
+    span = range(stream[0], stream[1] + 1)
+    ranges = complete(equal, 1, 10, channel_first=channel_first, stream=span, is_limited=is_limited)
     assert ranges == sorted([*equal, *gaps], key=lambda one: one[1])
 
 
@@ -79,24 +78,17 @@ def test_gaps(found, channel_first, stream, is_limited, gaps) -> None:
     ("limits", "is_explained"),
     [
         ({}, False),
-        ({"max_messages": 10}, True),
-        ({"max_messages": 11}, False),
+        ({"max_msgs": 10}, True),
+        ({"max_msgs": -1, "max_msgs_per_subject": 10}, True),
+        ({"max_msgs": 11}, False),
         ({"max_bytes": 104_000}, True),
         ({"max_bytes": 110_000}, False),
         ({"max_bytes": -1}, False),
-        ({"max_age_ns": 60 * SECOND}, True),
-        ({"max_age_ns": 70 * SECOND}, False),
+        ({"max_age": 60 * SECOND}, True),
+        ({"max_age": 70 * SECOND}, False),
     ],
 )
 def test_limits_explain_the_start_of_a_stream(limits, is_explained) -> None:
     """O751: the message before the stream's first has 5,000 bytes, and is a minute old."""
-    stream = replace(StreamState(first=6, last=15, messages=10, size=100_000), **limits)
-    assert stream.limits_exclude(stored(5, bytes(5000)), 65 * SECOND) == is_explained
-
-
-def test_state_is_in_channel_sequences() -> None:
-    config = {"max_msgs": -1, "max_msgs_per_subject": 7, "max_bytes": -1, "max_age": 0}
-    full = {"first_seq": 3, "last_seq": 9, "messages": 7, "bytes": 70}
-    assert StreamState.parse({"config": config, "state": full}, 4) == StreamState(-1, 5, 7, 70, 7, -1, 0)
-    new = StreamState.parse({"config": config, "state": dict.fromkeys(full, 0)}, 0)
-    assert (new.first, new.last) == (1, 0)
+    info = {"state": {"messages": 10, "bytes": 100_000}, "config": {"max_bytes": 0, "max_age": 0} | limits}
+    assert limits_exclude(info, stored(5, bytes(5000)), 65 * SECOND) == is_explained

@@ -7,16 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from server.config.channel_limits import EffectiveLimits
-from server.errors import RequestError
+from server.errors import ServerError
 from server.extensions.jetstream.consumer_plans import (
     FINISHED,
-    POSITION,
     STATE,
-    Choice,
     Origin,
     Position,
     choose,
     delivery_settings,
+    finished_metadata,
     push_settings,
 )
 from store.entries.holders import Holders
@@ -29,7 +28,15 @@ S = 1_000_000_000
 
 
 def made(origin=ME, position=HERE, state=FINISHED):
-    return origin.metadata() | {POSITION: position.fingerprint(), STATE: state}
+    return finished_metadata(origin, 1, position) | {STATE: state}
+
+
+def described(existing):
+    return {name: {"config": {"metadata": metadata}} for name, metadata in existing.items()}
+
+
+def choice(name, *, is_finished=False, leftovers=()):
+    return name, is_finished, list(leftovers)
 
 
 OTHER = made(replace(ME, client="shipping"))
@@ -39,20 +46,20 @@ UNFINISHED = made(state="preparing")
 @pytest.mark.parametrize(
     ("existing", "wanted", "expected"),
     [
-        ({}, None, Choice("main")),
-        ({"main": made()}, None, Choice("main", is_finished=True)),
-        ({"main": UNFINISHED}, None, Choice("main", leftovers=("main",))),
-        ({"main": made(position=Position(1), state="preparing")}, None, Choice("main", leftovers=("main",))),
-        ({"mine": UNFINISHED}, None, Choice("main", leftovers=("mine",))),
-        ({"main": OTHER}, None, Choice(UNIQUE)),
-        ({"main": OTHER | {STATE: "preparing"}}, None, Choice(UNIQUE)),
-        ({"main": made(replace(ME, cluster="other"))}, None, Choice(UNIQUE)),
-        ({"main": made(replace(ME, channel="other"))}, None, Choice(UNIQUE)),
-        ({UNIQUE: made()}, None, Choice(UNIQUE, is_finished=True)),
-        ({"main": {}, "mine": made()}, None, Choice("mine", is_finished=True)),
-        ({"main": made(position=Position(1)), "mine": made()}, None, Choice("mine", is_finished=True)),
-        ({"main": made(position=Position(1))}, "mine", Choice("mine")),
-        ({"main": {}}, "mine", Choice("mine")),
+        ({}, None, choice("main")),
+        ({"main": made()}, None, choice("main", is_finished=True)),
+        ({"main": UNFINISHED}, None, choice("main", leftovers=("main",))),
+        ({"main": made(position=Position(1), state="preparing")}, None, choice("main", leftovers=("main",))),
+        ({"mine": UNFINISHED}, None, choice("main", leftovers=("mine",))),
+        ({"main": OTHER}, None, choice(UNIQUE)),
+        ({"main": OTHER | {STATE: "preparing"}}, None, choice(UNIQUE)),
+        ({"main": made(replace(ME, cluster="other"))}, None, choice(UNIQUE)),
+        ({"main": made(replace(ME, channel="other"))}, None, choice(UNIQUE)),
+        ({UNIQUE: made()}, None, choice(UNIQUE, is_finished=True)),
+        ({"main": {}, "mine": made()}, None, choice("mine", is_finished=True)),
+        ({"main": made(position=Position(1)), "mine": made()}, None, choice("mine", is_finished=True)),
+        ({"main": made(position=Position(1))}, "mine", choice("mine")),
+        ({"main": {}}, "mine", choice("mine")),
         ({"main": {}}, None, f'"main" already exists, and does not record a durable.*such as "{UNIQUE}"'),
         ({"mine": {"_nats.level": "1"}}, "mine", '"mine" already exists'),
         ({"mine": OTHER}, "mine", '"mine" belongs to another durable'),
@@ -63,11 +70,11 @@ UNFINISHED = made(state="preparing")
 )
 def test_choice(existing, wanted, expected):
     """O740, O741."""
-    if isinstance(expected, Choice):
-        assert choose(ME, HERE, wanted, existing) == expected
+    if isinstance(expected, tuple):
+        assert choose(ME, HERE, wanted, described(existing)) == expected
     else:
-        with pytest.raises(RequestError, match=expected):
-            choose(ME, HERE, wanted, existing)
+        with pytest.raises(ServerError, match=expected):
+            choose(ME, HERE, wanted, described(existing))
 
 
 def test_durables_with_similar_names_get_different_consumers():
@@ -83,7 +90,7 @@ def test_durables_with_similar_names_get_different_consumers():
     existing: dict[str, dict[str, str]] = {}
     for owner in owners:
         origin = Origin("cluster", "orders", *owner)
-        existing[choose(origin, HERE, None, existing).name] = made(origin)
+        existing[choose(origin, HERE, None, described(existing))[0]] = made(origin)
     assert len(existing) == len(owners)
     assert {"a-b", "a-b-c"} < set(existing)
 
@@ -133,5 +140,5 @@ def test_queue_group_of_an_earlier_release():
 
 @pytest.mark.parametrize("subject", ["a b", "a.*", "a..b", "a\r\nPUB x 0", "$JS.API.STREAM.PURGE.x", "_STAN.pub.x"])
 def test_invalid_deliver_subject(subject):
-    with pytest.raises(RequestError, match="deliver subject cannot be"):
+    with pytest.raises(ServerError, match="deliver subject cannot be"):
         push_settings(ME, "main", subject)

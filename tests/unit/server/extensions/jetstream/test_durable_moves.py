@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from server.extensions.data_api.service import DataApi
-from server.extensions.jetstream.durable_moves import POLL_S, DurableMoves
+from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.port import Extension
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, refusal, send
@@ -23,6 +23,8 @@ class SlowJetStream:
 
     def __init__(self) -> None:
         self.created: list[dict[str, Any]] = []
+        self.link = None
+        self.awaited: list[int] = []
         self.mirror = SimpleNamespace(
             stream="foo",
             offset=100,
@@ -30,17 +32,22 @@ class SlowJetStream:
             trouble="",
             lost_sequences=(),
             refresh=self._nothing,
-            wait_for_sequence=self._nothing,
+            wait_for_sequence=self._wait,
         )
         self.mirror.copy_status = lambda: self.mirror
 
     async def _nothing(self, *_: object) -> None:
         pass
 
+    async def _wait(self, seq: int) -> None:
+        self.awaited.append(seq)
+
     async def request(self, verb: str, **fields: Any) -> Any:
         if verb.startswith("CONSUMER.CREATE."):
             await asyncio.sleep(CREATION_S)
             self.created.append(fields["config"])
+        elif verb.startswith("CONSUMER.DELETE."):
+            self.created.pop()
         return {"consumers": [], "limit": 256, "total": 0, "state": {"first_seq": 1}}
 
 
@@ -54,7 +61,8 @@ def leader(jetstream: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     """A leader with the offline durable 1, which has acknowledged the first of three messages."""
 
     def build(port: Any) -> list[Extension]:
-        moves: Any = SimpleNamespace(data_handlers=DurableMoves(port, jetstream, lambda _: jetstream.mirror).handlers)
+        found = handlers(port, jetstream, jetstream.mirror.refresh, list, lambda _: jetstream.mirror)
+        moves: Any = SimpleNamespace(data_handlers=lambda: found)
         return [DataApi(port, [moves])]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
@@ -94,6 +102,16 @@ def test_durable_that_comes_online_is_kept(leader: Leader, stays: bool, reason: 
     assert answer["error"].startswith('consumer "d" was created, but the durable was not removed: ')
     assert reason in answer["error"]
     assert len(leader.store.state.durables) == 1
+
+
+def test_purge_during_a_move(leader: Leader, jetstream: Any) -> None:
+    """O742: the consumer is replaced once a lagging stream has reached its new start."""
+    send(leader, MOVE, channel="foo", id=1)
+    leader.loop.move(1)
+    ask(leader, "change.channels.purge", channel="foo", id=1, first=4)
+    leader.loop.move(2 * CREATION_S)
+    assert answers(leader) == [{"result": {"consumer": "d", "stream": "foo", "next": 104}}]
+    assert ([one["opt_start_seq"] for one in jetstream.created], jetstream.awaited) == ([104], [1, 3])
 
 
 def test_stream_that_may_differ_from_the_channel_is_refused(leader: Leader, jetstream: Any) -> None:

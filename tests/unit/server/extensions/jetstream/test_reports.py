@@ -51,10 +51,8 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
     def build(port: Any) -> list[DataApi]:
         jetstream: Any = SimpleNamespace(link=bridge)
-        mirrors: Any = SimpleNamespace(
-            complete=bridge.started.wait, mirrors_and_sources=lambda: bridge.copies, mirror_of=None
-        )
-        other: Any = SimpleNamespace(data_handlers=lambda: handlers(port, jetstream, mirrors))
+        mirrors: Any = (bridge.started.wait, lambda: bridge.copies, None)
+        other: Any = SimpleNamespace(data_handlers=lambda: handlers(port, jetstream, *mirrors))
         return [DataApi(port, [other])]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)

@@ -58,10 +58,11 @@ class Bridge:
 @pytest.fixture
 def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
     bridge: Any = Bridge()
-    mirrors: Any = SimpleNamespace(complete=bridge.refresh, mirrors_and_sources=list, mirror_of=lambda _: bridge)
 
     def build(port: Any) -> list[DataApi]:
-        other: Any = SimpleNamespace(data_handlers=lambda: handlers(port, bridge, mirrors))
+        other: Any = SimpleNamespace(
+            data_handlers=lambda: handlers(port, bridge, bridge.refresh, list, lambda _: bridge)
+        )
         return [DataApi(port, [other])]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
