@@ -24,7 +24,8 @@ def status(
 
     A mirror copies a channel to a stream, and a source copies a stream to a channel. LAG is the number of messages that
     have not been copied yet. The exit status is 1 if a row has an error or a cluster group does not respond. Messages
-    that were lost in the past are listed on stderr, but do not change the exit status.
+    that were lost in the past are listed on stderr, but do not change the exit status. A configured mirror or source
+    that no server runs is a row with an error.
     """
     from server.admin.data_requests import run_requests  # noqa: PLC0415  only when a command runs
     from server.admin.jetstream_status import collect, table  # noqa: PLC0415
@@ -52,7 +53,8 @@ def verify(
 
     The comparison ends at the message that is the channel's last when the command starts. The exit status is 0 if both
     sides are equal up to that sequence, apart from older messages that are listed as not compared: those that the
-    limits of either side have removed, and those from before the offset last changed.
+    limits of either side have removed, and those from before the offset last changed. It is 1 if the mirror has an
+    error, for example because it has refused the stream.
     """
     from rich.text import Text  # noqa: PLC0415  only when a command runs
 
@@ -64,5 +66,5 @@ def verify(
     show(summary.document(), as_json=as_json, render=lambda: Text("\n".join(map(clean, summary.lines()))))
     for line in summary.warnings():
         warn(f"warning: {line}")
-    if summary.differences:
+    if summary.differences or summary.trouble:
         raise typer.Exit(1)

@@ -16,8 +16,16 @@ from server.admin.servers import ROUND_S, find_servers
 from server.cluster.partitioning.sublist import Sublist
 from server.config.units import quote
 from server.errors import ServerError
-from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import CopyInfo, ReadCopies, ReadJetStream, ReadServer, ServerInfo
+from server.protocol.data_api import Request, Result, UnknownRequestError
+from server.protocol.data_requests import (
+    CopyInfo,
+    NameKind,
+    ReadCopies,
+    ReadJetStream,
+    ReadNames,
+    ReadServer,
+    ServerInfo,
+)
 
 ALARMING: Final = Style(color="red")
 
@@ -42,6 +50,16 @@ class Report:
     def is_clean(self) -> bool:
         """Whether everything was checked and is working. Lag and past losses do not count."""
         return not self.errors and not any(row.trouble for row in self.rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """A server's `source` and `mirror` entries, and the channels that it serves."""
+
+    server: ServerInfo
+    source: Sequence[str] = ()
+    mirror: Sequence[str] = ()
+    channels: Sequence[str] = ()
 
 
 async def collect(data: DataLink, groups: Collection[str]) -> Report:
@@ -69,6 +87,9 @@ async def collect(data: DataLink, groups: Collection[str]) -> Report:
         if not one.has_jetstream
     )
     unmatched = await asyncio.gather(*(_read(data, one, report, has_old=has_old) for one in configured))
+    is_mixed = has_old or not all(one.lists_names for one in servers)
+    inventories = await asyncio.gather(*(_inventory(data, one, report, has_old=is_mixed) for one in servers))
+    report.rows += not_running(inventories, report.rows)
     report.rows.sort(key=lambda row: row.channel)
     report.warnings += _unmatched([entry for entries in unmatched for entry in entries], report.rows)
     report.warnings += (describe_losses(row) for row in report.rows if row.lost)
@@ -81,7 +102,7 @@ async def _read(data: DataLink, server: ServerInfo, report: Report, *, has_old: 
     request = ReadCopies(server=server.name)
     while True:
         try:
-            page = await (data.request_named(request, REQUEST_TIMEOUT_S) if has_old else data.request(request))
+            page = await _request(data, request, has_old=has_old)
         except ServerError as error:
             if not server.is_partitioned:
                 raise
@@ -93,6 +114,82 @@ async def _read(data: DataLink, server: ServerInfo, report: Report, *, has_old: 
             return unmatched
         after = max((*(row.channel for row in page.copies), *page.unmatched))
         request = ReadCopies(server=server.name, after=after, check=request.check and not page.is_stalled)
+
+
+async def _request(data: DataLink, request: Request[Result], *, has_old: bool) -> Result:
+    return await (data.request_named(request, REQUEST_TIMEOUT_S) if has_old else data.request(request))
+
+
+async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> Inventory:
+    """Request a server's inventory. If it is not available, return an empty one, and add the reason to `report`."""
+
+    async def read(kind: NameKind) -> list[str]:
+        names, after = [], 0
+        while True:
+            page = await _request(data, ReadNames(server=server.name, kind=kind, after=after), has_old=has_old)
+            names += page.names
+            if not (after := page.after):
+                return names
+
+    kinds: tuple[NameKind, ...] = ("source", "mirror", "channels") if server.is_partitioned else ("source",)
+    if server.lists_names:
+        try:
+            return Inventory(server, *[await read(kind) for kind in kinds])
+        except ServerError as error:
+            report.errors.append(f"{_describe(server)}: {error}")
+    elif server.is_partitioned:
+        text = "runs release 0.5.0 or earlier, so mirrors and sources that are not running may be missing"
+        report.warnings.append(f"{_describe(server)} {text}")
+    return Inventory(server)
+
+
+def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> list[CopyInfo]:
+    """Return a row with the reason for each configured mirror and source that is not among the running `rows`.
+
+    Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move.
+    """
+    running = {row.channel: row for row in rows}
+    sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
+    owners = {name: one for one in inventories for name in one.channels}
+    patterns = {one.server.name: Sublist(one.mirror) for one in inventories}
+    found: list[CopyInfo] = []
+
+    def belongs(channel: str, otherwise: str) -> str:
+        row = running.get(channel)
+        action = otherwise if row is None else f"copies it {row.direction} stream {quote(row.stream)}"
+        owner = _describe(owners[channel].server) if channel in owners else "another server"
+        return f"the channel belongs to {owner}, which {action}"
+
+    for one in inventories:
+        used = dict(entry.split("=", 1) for entry in one.source)
+        for entry in sorted(set(one.source) - sources):
+            channel, stream = entry.split("=", 1)
+            if used[channel] != stream:
+                reason = f"`source` lists the channel again, with stream {quote(used[channel])}"
+            elif channel not in running and channel not in owners:
+                reason = "this server does not own the channel, and no other server reports this source"
+            elif channel in owners and entry in owners[channel].source:
+                reason = belongs(channel, "is moving it or did not report its status")
+            else:
+                reason = belongs(channel, "has no source for it")
+            found.append(_error_row(one.server, channel, "from", stream, reason))
+        named = set(one.mirror)
+        for channel, owner in owners.items():
+            if channel in running:  # wildcards skip a channel that has a source
+                is_missing = running[channel].direction == "from" and channel in named
+            else:  # if the owner has a matching entry, the channel is newer than `rows`
+                is_wanted = patterns[one.server.name].entry_of(channel) is not None
+                is_missing = is_wanted and patterns[owner.server.name].entry_of(channel) is None
+            if is_missing:
+                found.append(_error_row(one.server, channel, "to", "", belongs(channel, "does not mirror it")))
+    return found
+
+
+def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> CopyInfo:
+    trouble, group = f"not running: {reason}", server.group
+    return CopyInfo(
+        channel=channel, stream=stream, direction=direction, last_sequence=0, lag=None, trouble=trouble, group=group
+    )
 
 
 def _unmatched(entries: Sequence[str], rows: Sequence[CopyInfo]) -> Iterator[str]:
@@ -138,7 +235,7 @@ def table(rows: Sequence[CopyInfo]) -> Columns:
     columns = [
         (Column("CHANNEL"), [row.channel for row in rows], True),
         (Column("GROUP", rank=2), [row.group for row in rows], any(row.group for row in rows)),
-        (Column("STREAM"), [f"{row.direction} {row.stream}" for row in rows], True),
+        (Column("STREAM"), [f"{row.direction} {row.stream or '-'}" for row in rows], True),
         (Column("LAG", is_number=True), ["-" if row.lag is None else short(row.lag) for row in rows], True),
         (Column("OFFSET", is_number=True, rank=1), [str(row.offset) for row in rows], any(row.offset for row in rows)),
         (Column("LOST", is_number=True), [short(row.lost) for row in rows], any(row.lost for row in rows)),

@@ -48,6 +48,8 @@ class Summary:
     agreements: dict[str, dict[str, int]] = field(default_factory=dict)
     """The `count` of messages and their `first` and `last` sequence, for each finding that is not a difference."""
     differences: list[tuple[str, int, int]] = field(default_factory=list)
+    trouble: str = ""
+    """The mirror's error, if it outlasted a comparison without differences. The stream may not be the channel's."""
 
     @property
     def first(self) -> int:
@@ -79,7 +81,7 @@ class Summary:
             "is_complete": self.next > self.start.last,
             "ranges": [{"finding": finding, "first": first, "last": last} for finding, first, last in self.differences],
             "not_compared": {finding: total for finding, total in self.agreements.items() if finding != "equal"},
-        }
+        } | ({"trouble": self.trouble} if self.trouble else {})
 
     def lines(self) -> Iterator[str]:
         """Yield the result as text, with the verdict last."""
@@ -96,6 +98,8 @@ class Summary:
         both = f"Channel {quote(mirror.channel)} and stream {quote(mirror.stream)}"
         if self.differences:
             yield f"{both} differ."
+        elif self.trouble:
+            yield f"{both} cannot be verified, because the mirror is not working."
         elif self.first < self.next:
             yield f"{both} are equal from sequence {self.first} up to sequence {self.next - 1}."
         elif "shifted" in self.agreements:
@@ -132,6 +136,8 @@ async def compare(data: DataLink, channel: str, first: int | None, report: Calla
         raise ServerError("the server is older than release 0.4.0 and cannot compare: upgrade it first") from error
     if start.extra:
         summary.add("extra", *start.extra)
+    if start.mirror.trouble and not summary.differences:  # a recovering mirror keeps its error until it has caught up
+        summary.trouble = (await data.request(BeginComparison(channel=channel))).mirror.trouble
     return summary
 
 

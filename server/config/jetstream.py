@@ -73,6 +73,12 @@ class JetStreamOptions(Frozen):
             for name in self.mirror
             if "=" in name
         ]
+        used = {f"{channel}={stream}" for channel, stream in self.sources().items()}
+        found += (
+            f"Entry {quote(entry)} of source is ignored, because a later entry names the same channel: remove one"
+            for entry in self.source
+            if entry not in used
+        )
         if self.refuse_publishes and not self.source:
             found.append("Option refuse_publishes has no effect, because no channel has a source")
         return tuple(found)

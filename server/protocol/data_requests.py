@@ -35,12 +35,34 @@ class ServerInfo(Reply):
     """The cluster groups that this node has heard from since it started, or that channels have moved to."""
     has_jetstream: bool
     """Whether any mirror or source is configured."""
+    lists_names: bool = False
+    """Whether the server knows `ReadNames`, which release 0.5.0 lacks."""
 
 
 class ReadServer(Request[ServerInfo]):
     """Requests a description of the server. With partitioning, every leader and standalone server replies."""
 
     verb = "read.server"
+
+
+class NamePage(Reply):
+    """A part of a list of names. Unless `after` is 0, a request with that value returns the next part."""
+
+    names: list[str]
+    after: int
+
+
+NameKind = Literal["channels", "mirror", "source"]
+
+
+class ReadNames(Request[NamePage]):
+    """Requests the names of the channels that a server serves, or the entries of its `mirror` or `source` option."""
+
+    verb = "read.server.names"
+    server: Text | None = None
+    """With partitioning, the name of the only server that replies. See `ServerInfo`."""
+    kind: Annotated[NameKind, allowed(", ".join(get_args(NameKind)))]
+    after: Number = 0
 
 
 class ReadLogTime(Request[list[StrictInt]]):

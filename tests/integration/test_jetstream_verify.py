@@ -25,6 +25,7 @@ def publish(url: str, channels: Iterable[str], count: int, cluster_id: str = "te
         async with await RawClient.connect(url, "app", cluster_id=cluster_id, timeout_s=TIMEOUT_S) as client:
             sent = [client.publish_nowait(name, b"m%d" % number) for name in channels for number in range(count)]
             assert not any(ack.error for ack in await asyncio.wait_for(asyncio.gather(*sent), TIMEOUT_S))
+            await client.close()
 
     asyncio.run(run())
 
@@ -168,9 +169,19 @@ def test_cluster_groups(tmp_path: Path) -> None:
 
         address = ClusterAddress(server=nats.url, cluster_id=eu.cluster_id)
         start = send_request(address, BeginComparison(channel="us.a"))
+        configuration = tmp_path / "us"
+        configuration.write_text(configuration.read_text().replace('["eu.>", "us.>"]', '["us.a"], source: ["eu.a=IN"]'))
         us.nodes["a"].restart()
         step = CompareMessages(channel="us.a", id=start.id, offset=0, first=3, last=start.last)
         assert send_request(address, step) == [("equal", 3, 5)]
+
+        publish(nats.url, ["us.b"], 1, eu.cluster_id)
+        done = admin("jetstream", "status", "--json")
+        assert (done.status, done.err) == (1, "")
+        assert [(row["channel"], row["trouble"]) for row in json.loads(done.out) if row["trouble"]] == [
+            ("eu.a", 'not running: the channel belongs to cluster group "eu", which copies it to stream "eu-a"'),
+            ("us.b", 'not running: the channel belongs to cluster group "us", which does not mirror it'),
+        ]
 
         us.nodes["a"].kill()
         done = admin("jetstream", "status")

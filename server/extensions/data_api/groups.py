@@ -4,12 +4,14 @@ Traffic is the difference between two readings of sequences that the state has a
 """
 
 import heapq
+import json
 from collections import Counter
 from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
 from server.extensions.port import BrokerPort, Handlers, Respond
+from server.protocol.data_requests import NamePage, ReadNames
 from server.protocol.group_requests import ChannelTraffic, GroupInfo, MeasureTraffic, MoveInfo, ReadGroup, Traffic
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from server.runtime.loop_load import LoadMeter
@@ -25,6 +27,7 @@ MEASUREMENTS_MAX: Final = 4
 def handlers(port: BrokerPort, meter: LoadMeter) -> Handlers:
     return {
         ReadGroup: lambda _request, done: port.shell.schedule_in_slices(_describe(port, meter, done)),
+        ReadNames: lambda request, done: port.shell.schedule_in_slices(_list_names(port, request, done)),
         MeasureTraffic: _Measurements(port, meter).begin,
     }
 
@@ -57,6 +60,26 @@ def _describe(port: BrokerPort, meter: LoadMeter, done: Respond[GroupInfo]) -> I
         stale=sorted(state.stale)[:LISTED_MAX],
     )
     done(info)
+
+
+def _list_names(port: BrokerPort, request: ReadNames, done: Respond[NamePage]) -> Iterator[None]:
+    """Reply with names that fill at most half of `max_payload`. `after` is a channel ID or the number of an entry."""
+    numbered: Iterator[tuple[int, str]]
+    if request.kind == "channels":
+        channels = dict(port.store.state.channels_by_id)
+        numbered = ((number, channels[number].name) for number in sorted(channels))
+    else:
+        numbered = enumerate(getattr(port.options.jetstream, request.kind), 1)
+    page, room = NamePage(names=[], after=0), port.max_payload // 2
+    for number, name in numbered:
+        if number > request.after and (request.kind != "channels" or _is_served(port, name)):
+            room -= len(json.dumps(name)) + len(", ")
+            if room < 0 and page.names:
+                page.after = number - 1
+                break
+            page.names.append(name)
+        yield
+    done(page)
 
 
 def _positions(state: State) -> Iterator[tuple[int, int, int | None]]:

@@ -164,6 +164,7 @@ class DataApi(Extension):
             group=options.cluster_group,
             known_groups=sorted({*self._heard_groups, *state.homes.values(), *state.arriving.values()} - {""}),
             has_jetstream=options.jetstream.is_used,
+            lists_names=True,
         )
         done(info)
 

@@ -104,6 +104,33 @@ def test_verify_stops_after_many_differences(server):
     ]
 
 
+def test_verify_fails_if_the_mirror_has_refused_its_stream(server):
+    """O751: even if there is no message that could differ."""
+    start = {"id": 1, "mirror": MIRROR | {"trouble": "foreign stream"}, "first": 1, "last": 0}
+    server.results = {"read.jetstream.range": start}
+    done = CliRunner().invoke(app, ["jetstream", "verify", "a"])
+    assert (done.exit_code, "cannot be verified" in done.stdout, "foreign stream" in done.stderr) == (1, True, True)
+
+
+@pytest.mark.parametrize(
+    ("command", "first_uncopied", "count"),
+    [("delete", 6, 4), ("delete", 1, 7), ("delete", 10, 0), ("purge --to-seq 7", 6, 2), ("purge --to-seq 5", 6, 0)],
+)
+def test_removals_state_what_a_stream_has_not_confirmed(server, command, first_uncopied, count):
+    channel = {"name": "a", "id": 1, "messages": 7, "bytes": 7, "first": 3, "last": 9, "first_kept": 10}
+    channel |= {"subscriptions": 0, "online": 0, "stream": "A", "first_uncopied": first_uncopied}
+    server.results = {
+        "read.channels": {"channels": [channel], "is_cut": False},
+        "change.channels.delete": {"messages": 7, "subscriptions": 0},
+        "change.channels.purge": {"messages": 7, "first": 10},
+    }
+    for mode, status in (("", 1), ("--yes", 0), ("--dry-run", 0)):
+        done = CliRunner().invoke(app, f"channels {command} * --json {mode}".split())
+        assert (done.exit_code, 'stream "A" keeps the messages' in done.stderr) == (status, True)
+        assert (f'stream "A" has not confirmed {count or ""}' in done.stderr) == bool(count)
+    assert json.loads(done.stdout)[0].items() >= {"stream": "A", "unconfirmed": count}.items()
+
+
 def test_an_older_cluster_group_does_not_reply_for_the_others(server, monkeypatch):
     """O750, O784, O799: it refuses every request that it does not know, whichever server is named."""
     monkeypatch.setattr("server.admin.owner_commands._require_group", lambda *_: None)

@@ -86,3 +86,8 @@ def test_section_outside_streaming(tmp_path: Path, flag: str) -> None:
     flat = evaluated(tmp_path, text, flag, ns=external)
     assert (flat.options.jetstream.mirror, flat.warnings) == (("a",), ())
     assert "belongs in streaming" in evaluated(tmp_path, text + "streaming {}", flag, ns=external).warnings[0]
+
+
+def test_a_source_that_a_later_entry_overrides_is_reported() -> None:
+    (warning,) = JetStreamOptions(source=("a=A", "a=B", "b=B", "b=B")).warnings()
+    assert warning.startswith('Entry "a=A" of source is ignored')
