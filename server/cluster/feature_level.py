@@ -77,7 +77,7 @@ class FeatureLevel:
         text = f"feature level {level} is not in effect: waiting for {nodes} to be upgraded and reachable"
         if text != self._logged:
             self._logged = text
-            logger.info("%s", text)  # not a warning: mirrors and sources ask during every upgrade, and work without it
+            logger.info("%s", text)  # not a warning: mirrors ask during every upgrade, and work without it
         return text
 
     def end_leadership(self) -> None:

@@ -4,11 +4,12 @@ An extension exists for one leadership. The broker and the leader's life cycle k
 knows them only as a `BrokerPort`.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
+from server.broker.copier import Copier
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
 from server.broker.ingest.message_size import stored_bytes
@@ -22,7 +23,6 @@ from server.broker.requests.transfer import ChannelTransfer
 from server.broker.shell import Shell
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
-from server.errors import RequestError
 from server.nats.message import Message
 from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
@@ -97,8 +97,6 @@ class BrokerPort:
     """Registers a callback for applied entries. It receives the ID of each channel that has new messages to read."""
     destinations: Destinations = field(kw_only=True)
     """Resolves the channel to which `append` must write a message that may be meant for another cluster group."""
-    requirements: list[Callable[[str], Iterable[str]]] = field(default_factory=list, kw_only=True)
-    """The functions behind `required_settings`. An extension adds its own when it is built."""
 
     # ---- reading
 
@@ -151,19 +149,13 @@ class BrokerPort:
         """The names of the channels that are exempt from max_age and max_inactivity. Add to it as to `feeds`."""
         return self._channels.unexpiring
 
-    def required_settings(self, name: str) -> list[str]:
-        """Return the settings that another cluster group needs to serve the channel as this one does.
+    @property
+    def copier(self) -> Copier:
+        return self._channels.copier
 
-        Releases compare these texts with each other, so their wording must not change.
-        """
-        return [setting for settings_of in self.requirements for setting in settings_of(name)]
-
-    def require_settings(self, name: str, settings: Iterable[str]) -> None:
-        """Raise RequestError unless this cluster group has `settings`, the `required_settings` of a channel's donor."""
-        own = self.required_settings(name)
-        if lacking := next((one for one in settings if one not in own), ""):
-            text = f'group "{self.options.cluster_group}" lacks {lacking}: configure its nodes like the donor\'s first'
-            raise RequestError(text, field="channel", value=name)
+    def set_copier(self, copier: Copier) -> None:
+        """Make the broker consult `copier`. An extension calls this when it is built."""
+        self._channels.copier = copier
 
     # ---- writing
 

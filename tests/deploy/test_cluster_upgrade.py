@@ -252,7 +252,7 @@ class BridgeLoad:
         """The number of acked messages on each side."""
 
     @asynccontextmanager
-    async def running(self, leader: ClusterNode) -> AsyncIterator[None]:
+    async def running(self, leader: ClusterNode, *, source_waits: bool = False) -> AsyncIterator[None]:
         """Publish during the block, and until `leader` has copied further messages in both directions."""
         is_over = asyncio.Event()
         publishers = asyncio.gather(*(self._publish(name, is_over) for name in self.counts))
@@ -261,7 +261,10 @@ class BridgeLoad:
             orders, events = (count + 20 for count in self.counts.values())
             await read_stream(self.client.nats, "orders-eu", numbered(orders))
             url = f"{leader.monitoring_url}/streaming/channelsz?channel=feed"
-            await asyncio.to_thread(wait_page, url, lambda feed: feed["last_seq"] >= events, timeout_s=DEADLINE_S)
+            if source_waits:
+                await wait_logged(leader, 'to channel "feed": feature level 4 is not in effect')
+            else:
+                await asyncio.to_thread(wait_page, url, lambda feed: feed["last_seq"] >= events, timeout_s=DEADLINE_S)
         finally:
             is_over.set()
             await publishers
@@ -289,27 +292,27 @@ def former_admin(release: Release, nodes: ThreeNodes, *words: str) -> Done:
 async def upgrade_bridge(nodes: ThreeNodes, former: Release, load: BridgeLoad) -> None:
     """Let each release lead in turn, roll a node back, and finish the upgrade."""
 
-    async def lead(node: ClusterNode) -> None:
+    async def lead(node: ClusterNode, *, source_waits: bool = False) -> None:
         await all_follow(nodes, load.client.nats)
         words = ("cluster", "transfer", node.node_id, "--yes", "--server", nodes.url, "--cluster", nodes.cluster_id)
-        async with load.running(node):
+        async with load.running(node, source_waits=source_waits):
             done = await asyncio.to_thread(in_process, *words)
             assert done.status == 0, done
 
     last, (first, second) = nodes.wait_leader(), nodes.followers()
     await asyncio.to_thread(start, nodes, first, OURS)
-    await lead(first)
+    await lead(first, source_waits=True)
     await publish_again(load.client, "orders.new", b"first")
     await wait_logged(first, 'Created stream "orders-new"')
     await lead(last)
     await publish_again(load.client, "orders.new", b"second")
     await read_stream(load.client.nats, "orders-new", b"second")
     await asyncio.to_thread(start, nodes, second, OURS)
-    await lead(second)
+    await lead(second, source_waits=True)
     await asyncio.to_thread(start, nodes, first, former)
     await lead(first)
     await asyncio.to_thread(start, nodes, last, OURS)
-    await lead(last)
+    await lead(last, source_waits=True)
     assert await asyncio.to_thread(levels, last) == (ANNOUNCED_LEVELS[former.commit], 0)
     async with load.running(last):
         await asyncio.to_thread(start, nodes, first, OURS)
@@ -367,7 +370,9 @@ async def test_mirror_and_source_during_upgrade(former: Release, tmp_path: Path)
                 assert verified == {"channel": "orders.eu", "equal": len(orders), "differences": []}
                 assert moved == {"consumer": "billing", "stream": "orders-eu", "next": 2}
                 assert await pull(client.nats, "orders-eu.billing", orders[2][1]) == orders[1:3]
-            assert bad_lines(nodes.nodes.values(), allowed=(*ALLOWED, *RETRIED)) == []
+            assert (
+                bad_lines(nodes.nodes.values(), allowed=(*ALLOWED, *RETRIED, "feature level 4 is not in effect")) == []
+            )
 
             node = nodes.followers()[0]
             nodes.wait_until(lambda: levels(node)[1] == 4, "the follower has applied level 4")

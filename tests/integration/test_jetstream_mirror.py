@@ -16,7 +16,6 @@ import pytest
 
 from server.extensions.jetstream.names import candidates
 from server.nats.reader import header_value
-from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import subject
 from tests.support.admin_process import Done, in_process
 from tests.support.nats_process import NatsProcess
@@ -158,7 +157,7 @@ async def test_a_recreated_channel_continues_in_its_stream(pair: Pair) -> None:
         await scene.publish("again", b"g")
         assert await scene.payloads("again", 7) == b"g"
         status = await scene.status("again")
-        assert (status["offset"], status["lost"]) == (6, 0)
+        assert (status["offset"], status["lost"], status["deleted_sequences"]) == (6, 2, [[5, 6]])
         await scene.api("STREAM.DELETE.again")
         await scene.publish("again", b"h")
         assert await scene.payloads("again", 8) == b"g h"
@@ -241,7 +240,7 @@ async def test_replies_and_large_messages_do_not_block(pair: Pair) -> None:
 
 @pytest.mark.asyncio
 async def test_streams_reserve_space_only_when_they_need_it(tmp_path: Path) -> None:
-    """O723: limits follow the channel's, except those that the user has edited, even once it is a source."""
+    """O723: limits follow the channel's, except those that the user has edited."""
     with jetstream_in(tmp_path) as nats, server_in(tmp_path, nats.url) as server:
         async with scene_of(server, nats) as scene:
             await asyncio.gather(*(scene.publish(f"many.{number}", b"m") for number in range(100)))
@@ -264,20 +263,9 @@ async def test_streams_reserve_space_only_when_they_need_it(tmp_path: Path) -> N
             os.kill(server.pid, signal.SIGHUP)
             config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == 30000)
             assert (config["description"], config["max_msgs"], config["max_age"]) == ("mine", 5000, 60_000_000_000)
-            await scene.publish("small.b", b"deleted")
-            await scene.status("small.b")
-            await scene.delete_channel("small.b")
-            await scene.publish("small.b", b"m")
-            assert (await scene.status("small.b"))["offset"] == 1
-        conf.write_text(CONFIGURATION.replace('mirror: [">"]', 'mirror: ["chosen.*"]') % 'source: ["small.b=small-b"]')
-        server.restart()
-        async with scene_of(server, nats) as scene:
-            await scene.nats.request("small.b", b"x" * 19000, timeout_s=DEADLINE_S)
-            await eventually(lambda: scene.config("small-b"), lambda one: one["max_bytes"] == 20000)
-            assert (await scene.status("small.b"))["last_sequence"] == 3
-            copied = await scene.client.subscribe("small.b", start=pb.First)
-            await copied.wait_count(2, timeout_s=DEADLINE_S)
-            assert [len(one.data) for one in copied.received] == [1, 19000]
+            conf.write_text(conf.read_text().replace("30000", "1GB").replace('"1m"', '"30s"'))  # more than max_file
+            os.kill(server.pid, signal.SIGHUP)
+            await eventually(lambda: scene.config("small-a"), lambda one: one["max_age"] == 30_000_000_000)
 
 
 @pytest.mark.asyncio

@@ -38,12 +38,13 @@ class Api:
 
 async def settle(url: str, replicas: Replicas, count: int) -> None:
     """Check the stream as a mirror does, until it has `count` replicas and no change is under way."""
-    destination, before = Destination("orders", "orders", replicas), 0
+    destination, before = Destination("ours", "orders", "orders", replicas), 0
     async with await RawNats.connect(url) as nats, asyncio.timeout(120):
         while True:
             with suppress(JetStreamError):  # the cluster or the stream is electing a leader
                 jetstream = cast("JetStream", Api(nats))
                 info = await find_or_create(jetstream, destination, "", EffectiveLimits(0, 0, 0, 0, 0), set())
+                info = await replicas.adjust(jetstream, "orders", info)
                 others = [one["current"] for one in info["cluster"].get("replicas", ())]
                 if before == info["config"]["num_replicas"] == count and others == [True] * (count - 1):
                     return

@@ -57,7 +57,7 @@ class Administration:
     _sweeper: Sweeper
     _unapplied: Unapplied
     _unproposed: dict[str, Done] = field(default_factory=dict)
-    """The callback of each channel deletion that is still stopping the channel's subscriptions."""
+    """The callback of each channel deletion that still waits for a copy, or is stopping subscriptions."""
 
     def __post_init__(self) -> None:
         self._shell.at_end(self._refuse_unproposed)
@@ -123,7 +123,7 @@ class Administration:
             del self._unproposed[name]
             self._channels.delete(name, applied, cost=cost)
 
-        self._shell.schedule_in_slices(steps())
+        self._channels.copier.drain(channel, now, lambda: self._shell.schedule_in_slices(steps()))
 
     def purge(self, channel: Channel, ends: Iterator[int], done: Done) -> None:
         """Remove a channel's oldest messages. `ends` yields its new first sequence for each log entry."""

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
+from server.broker.copier import Copier
 from server.broker.ingest.batches import Batches, Creation
 from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
@@ -65,6 +66,7 @@ class Channels:
     """The feeds by the names of their channels, which need not exist."""
     unexpiring: set[str] = field(default_factory=set)
     """The names of the channels in which an extension keeps its own data, which must not expire."""
+    copier: Copier = field(default_factory=Copier)
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The effective limits of each channel in `by_name`."""
     _next_id: int = 0
@@ -174,6 +176,7 @@ class Channels:
             return channel
         channel = self._create(name, 0)
         self.batches.create_channel(CreateChannel(channel.channel_id, name, self.stored_limits(name)))
+        self.copier.creating(name, channel.channel_id)
         return channel
 
     def creation_refusal(self, name: str) -> str:
@@ -227,6 +230,7 @@ class Channels:
             self._deleted(channel, keys, result)
             done(result)
 
+        self.copier.deleting(record, channel.seq)
         self.batches.add(DeleteChannel(channel.channel_id), applied, cost=cost)
 
     def _remember(self, channel: LiveChannel) -> None:

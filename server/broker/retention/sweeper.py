@@ -55,8 +55,8 @@ class Sweeper:
     """Returns the leader's in-memory record of the named channel, or None if the channel is being deleted."""
     delete: Callable[[str, Callable[[Result], None]], None]
     """Proposes the deletion of the named channel, and calls the callback when it is applied or refused."""
-    has_subscribers: Callable[[Channel], bool]
-    """Returns whether the channel has a subscription that is online or being created."""
+    has_consumers: Callable[[Channel], bool]
+    """Returns whether the channel has a subscription that is online or being created, or an unfinished copy."""
     arrivals: Arrivals = field(init=False)
     _ages: DueChannels = field(default_factory=DueChannels)
     _expiring: set[int] = field(default_factory=set)
@@ -265,7 +265,7 @@ class Sweeper:
         if not inactivity_ns:
             return  # the limit was removed after this check was scheduled
         due_ns = self._active_ns[channel.channel_id] + inactivity_ns
-        if self.has_subscribers(channel) or view.seq > channel.last_seq:
+        if self.has_consumers(channel) or view.seq > channel.last_seq:
             due_ns = now_ns + inactivity_ns
         if due_ns > now_ns:
             self._inactive.schedule(channel.channel_id, due_ns)

@@ -97,7 +97,7 @@ def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:
 
 
 def _describe(port: BrokerPort, channel: Channel, first_kept: int) -> ChannelInfo:
-    subscriptions = port.store.state.subscriptions
+    subscriptions, uncopied = port.store.state.subscriptions, port.copier.uncopied(channel)
     return ChannelInfo(
         name=channel.name,
         id=channel.channel_id,
@@ -109,6 +109,8 @@ def _describe(port: BrokerPort, channel: Channel, first_kept: int) -> ChannelInf
         online=sum(subscriptions[one].is_online for one in channel.subscription_ids),
         group=(port.options.partitioning and port.options.cluster_group) or None,
         first_kept=first_kept,
+        stream=uncopied.destination,
+        first_uncopied=uncopied.first_seq,
     )
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections.abc import Awaitable
 from datetime import datetime
 from typing import Any, Final
 
@@ -17,13 +18,7 @@ RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
 NOT_CONNECTED: Final = "not connected to NATS"
 
 NO_MESSAGE_FOUND: Final = 10037
-"""JetStream's error code for a message that is not in the stream."""
-
 STREAM_NOT_FOUND: Final = 10059
-"""JetStream's error code for a stream that does not exist."""
-
-INSUFFICIENT_STORAGE: Final = 10047
-"""JetStream's error code for a stream whose size limit exceeds the storage that is still available."""
 
 
 class JetStreamError(ServerError):
@@ -63,6 +58,16 @@ class JetStream:
         if "error" in answer:
             raise error_from_reply(answer["error"])
         return answer
+
+
+async def if_found(request: Awaitable[dict[str, Any]], code: int = NO_MESSAGE_FOUND) -> dict[str, Any]:
+    """Return the reply to a request, or an empty one if it fails with the error `code`."""
+    try:
+        return await request
+    except JetStreamError as error:
+        if error.code != code:
+            raise
+        return {}
 
 
 async def stream_info(jetstream: JetStream, stream: str) -> dict[str, Any]:

@@ -1,19 +1,25 @@
-"""The replicated record that ties a channel to the stream to which it is mirrored. Pure.
+"""The replicated records of a mirror. Pure.
 
-The record is part of the channel's extension state, so it is deleted, restored and moved with the channel. It does not
-hold the mirror's position, which is the stream's last sequence, and so it changes rarely.
+They are part of the channel's extension state, so they are restored and moved with the channel. They do not hold the
+mirror's position, which is the stream's last sequence, and so they change rarely.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final
 
 from server.extensions.jetstream import mirror_pb2 as pb
-from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses
+from server.extensions.jetstream.position import position_in
+from server.extensions.jetstream.status import SHOWN_RANGES_MAX, CopyStatus, Losses, Ranges, count_of
+from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 
 BINDING_KEY: Final = "jetstream.mirror"
+CHECKPOINT_KEY: Final = "jetstream.checkpoint"
+REMAINS_KEY: Final = KEPT_PREFIX + BINDING_KEY
+
+_SCALARS: Final = tuple(set(pb.Binding.DESCRIPTOR.fields_by_name) - {"lost", "lost_ranges", "unmirrored"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,8 +43,10 @@ class Binding:
     """The source's `Position.copied_to` that the mirror has taken into account."""
     reversed_at: int = 0
     """The first channel sequence that was not mirrored when the stream became the source. It is 0 while mirroring."""
-    unmirrored: tuple[tuple[int, int], ...] = ()
+    unmirrored: Ranges = ()
     """The ranges of channel sequences that the stream lacks because it became the source too early."""
+    is_first: bool = False
+    """Whether it is certain that this cluster has never mirrored another channel with this name."""
 
     def with_loss(self, first: int, last: int) -> "Binding":
         """Return this binding with the stream sequences `first` to `last` recorded as lost.
@@ -55,20 +63,33 @@ class Binding:
                 others.append((begin, end))
         return replace(self, losses=Losses(count, tuple(sorted([*others, (low, high)])[-SHOWN_RANGES_MAX:])))
 
+    def reported_in(self, status: CopyStatus, values: Mapping[str, bytes]) -> CopyStatus:
+        """Add all recorded losses to `status`. Neither a change of direction nor a deletion clears them."""
+        if status.direction == "to" and not (self.losses.count or values.keys() - {BINDING_KEY, CHECKPOINT_KEY}):
+            return status  # the usual case, which metrics request for every channel
+        mirrored, copied, deleted = self.losses, position_in(values, status.stream).losses, remains_of(values)
+        own, opposite = (mirrored, copied) if status.direction == "to" else (copied, mirrored)
+        lost = own.count + opposite.count + count_of(self.unmirrored) + deleted.lost
+        status = replace(status, lost=lost, lost_sequences=own.ranges, unmirrored=self.unmirrored)
+        return replace(status, opposite_sequences=opposite.ranges, deleted_sequences=_pairs(deleted.lost_ranges))
+
+    def added_to(self, remains: pb.Remains, stream: str, end: int, first: int, last: int) -> pb.Remains:
+        """Add the channel to `remains`, because it is deleted while its messages `first` to `last` are unconfirmed."""
+        known, unconfirmed = self.losses.before(first + self.offset), ((first, max(last, first - 1)),)
+        shifted = ((max(low - self.offset, self.start), high - self.offset) for low, high in known.ranges)
+        remains.lost += known.count + count_of(self.unmirrored + unconfirmed)
+        for low, high in (*self.unmirrored, *shifted, *unconfirmed):
+            remains.lost_ranges.extend((low, high) if low <= high else ())
+        del remains.lost_ranges[: -2 * SHOWN_RANGES_MAX]
+        if self.stream or not remains.stream:
+            remains.stream, remains.end, remains.is_first = stream, end, self.is_first and not self.stream
+        return remains
+
     def encode(self) -> bytes:
-        return pb.Binding(
-            stream=self.stream,
-            offset=self.offset,
-            start=self.start,
-            origin=self.origin,
-            is_new=self.is_new,
-            blocked_at=self.blocked_at,
-            lost=self.losses.count,
-            lost_ranges=chain.from_iterable(self.losses.ranges),
-            copied_to=self.copied_to,
-            reversed_at=self.reversed_at,
-            unmirrored=chain.from_iterable(self.unmirrored),
-        ).SerializeToString()
+        record = pb.Binding(lost=self.losses.count, **{name: getattr(self, name) for name in _SCALARS})
+        record.lost_ranges.extend(chain.from_iterable(self.losses.ranges))
+        record.unmirrored.extend(chain.from_iterable(self.unmirrored))
+        return record.SerializeToString()
 
 
 def binding_of(channel: Channel) -> Binding | None:
@@ -76,10 +97,17 @@ def binding_of(channel: Channel) -> Binding | None:
     if (value := channel.extension_state.get(BINDING_KEY)) is None:
         return None
     one = pb.Binding.FromString(value)
-    losses = Losses(one.lost, _pairs(one.lost_ranges))
-    reversal = one.copied_to, one.reversed_at, _pairs(one.unmirrored)
-    return Binding(one.stream, one.offset, one.start, one.origin, one.is_new, one.blocked_at, losses, *reversal)
+    scalars = {name: getattr(one, name) for name in _SCALARS}
+    return Binding(losses=Losses(one.lost, _pairs(one.lost_ranges)), unmirrored=_pairs(one.unmirrored), **scalars)
 
 
-def _pairs(numbers: Sequence[int]) -> tuple[tuple[int, int], ...]:
+def checkpoint_of(channel: Channel) -> pb.Checkpoint:
+    return pb.Checkpoint.FromString(channel.extension_state.get(CHECKPOINT_KEY, b""))
+
+
+def remains_of(values: Mapping[str, bytes]) -> pb.Remains:
+    return pb.Remains.FromString(values.get(REMAINS_KEY, b""))
+
+
+def _pairs(numbers: Sequence[int]) -> Ranges:
     return tuple(zip(numbers[::2], numbers[1::2], strict=True))

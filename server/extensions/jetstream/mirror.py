@@ -4,8 +4,7 @@ The stream's last sequence is the mirror's position, and the channel's `Binding`
 Interruptions, leader changes and even two leaders writing briefly at once are harmless: only committed messages are
 written, and JetStream accepts each only at its own sequence.
 
-A mirror alternates between two phases. It *checks* the stream to find its position, and then *follows* the channel
-until an error, a reconnect or a request makes it check again. A loss is committed before the stream moves past it.
+`states.MIRROR` has the stages. A loss is committed before the stream moves past it.
 """
 
 import asyncio
@@ -17,28 +16,34 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from server.broker.loading import until_loaded, wait_for_load
+from server.broker.loading import until_loaded
 from server.config.channel_limits import EffectiveLimits
-from server.errors import ServerError
-from server.extensions.jetstream import streams
-from server.extensions.jetstream.after_source import foreign_message_error, past_copies, reopened
-from server.extensions.jetstream.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStreamError
-from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
-from server.extensions.jetstream.frames import Framer
-from server.extensions.jetstream.mirror_log import log_deletion, log_position
-from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
-from server.extensions.jetstream.shared import Shared
+from server.extensions.jetstream import states, streams
+from server.extensions.jetstream.api import NOT_CONNECTED, JetStreamError, stream_info
+from server.extensions.jetstream.binding import (
+    BINDING_KEY,
+    CHECKPOINT_KEY,
+    Binding,
+    binding_of,
+    checkpoint_of,
+    remains_of,
+)
+from server.extensions.jetstream.frames import IN_FLIGHT_MAX, Framer, Window
+from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
+from server.extensions.jetstream.position import position_in
+from server.extensions.jetstream.resume import CLOCK_SLACK_NS, ChannelView, StreamView, displaced, resume
+from server.extensions.jetstream.reversal import foreign_message_error, past_copies, reopened
+from server.extensions.jetstream.runner import POLL_INTERVAL_S, Runner, Shared
+from server.extensions.jetstream.states import Event
 from server.extensions.jetstream.status import NOT_CHECKED, SHOWN_RANGES_MAX, CopyStatus
 from server.extensions.jetstream.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.streams import Destination, Info
-from server.extensions.jetstream.window import IN_FLIGHT_MAX, Window
 from server.nats.lines import hpub_head
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
-from store.errors import CorruptionError, NotLoadedError
-from store.machine.state import Channel, Refusal
+from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
 
@@ -48,14 +53,8 @@ READ_MAX_BYTES: Final = 64 * 1024
 ACK_TIMEOUT_S: Final = 5.0
 """Time without an ack from JetStream after which the mirror checks the stream again, in seconds."""
 
-REFRESH_TIMEOUT_S: Final = 8.0
-"""Maximum time that `Mirror.refresh` waits for its check, in seconds."""
-
 CATCH_UP_TIMEOUT_S: Final = 10.0
 """Maximum time that `Mirror.wait_for_sequence` waits for the stream to catch up, in seconds."""
-
-POLL_INTERVAL_S: Final = 0.02
-"""Interval at which the progress of the mirror or the store is polled, in seconds."""
 
 MESSAGES_PER_SLOT_MAX: Final = 65536
 """Number of messages after which a mirror gives up its slot, so that one long backlog does not block the others."""
@@ -63,23 +62,27 @@ MESSAGES_PER_SLOT_MAX: Final = 65536
 RECORD_OVERHEAD_BYTES: Final = 34
 """What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
 
+FLOORS_MAX: Final = 32
 _REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
 
 
-class Mirror:
+class Mirror(Runner):
     """Copies one channel to its JetStream stream while its `run` task is active."""
 
-    def __init__(self, shared: Shared, channel: Channel, destination: Destination, *, is_new: bool) -> None:
-        """Prepare a mirror. `is_new` states that the channel was created empty during this leadership."""
-        self.name = channel.name
-        self.has_ended = asyncio.Event()
-        self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
-        self._channel, self._destination = channel, destination
-        binding = binding_of(channel) or Binding(origin=1 if is_new else channel.first_seq, is_new=is_new)
-        self._binding = reopened(binding, channel)
+    TABLE, VERB, UNCHECKED = states.MIRROR, "mirror", NOT_CHECKED
+
+    def __init__(self, shared: Shared, channel: Channel, destination: Destination, initial: Binding) -> None:
+        """Prepare a mirror. `initial` is for a channel without a binding, and is new if this leader created it."""
+        super().__init__(shared, channel.name, shared.checking)
+        self.channel, self._destination = channel, destination
+        self._binding = reopened(binding_of(channel) or initial, channel)
         """The committed binding. Below feature level 4 it exists only in memory, and its offset is 0."""
-        self._window = Window(0, 0)
-        self._written = 0 if is_new else channel.last_seq
+        saved = checkpoint_of(channel)
+        self._floors = dict(sorted(saved.floors.items())[:FLOORS_MAX]) | {channel.last_seq: self._port.shell.wall_ns()}
+        position = max(saved.confirmed, self.start - 1) + self.offset
+        self._window = Window(position, position)
+        self._framer: Framer | None = None
+        self._written = 0 if initial.is_new else channel.last_seq
         """See `ChannelView.written`. It does not include the current window."""
         self._sole_writer_ns = 0
         self._limits: EffectiveLimits | None = None
@@ -91,19 +94,10 @@ class Mirror:
         self._holes = 0
         """The stream's `hole_count` at the last check."""
         self._sid = 0
-        self._checked_on = 0
-        """The number of the connection on which the last check succeeded, or 0 if it has failed."""
-        self._is_check_due = False
-        self._waiters: list[asyncio.Future[None]] = []
-        """The callers of `refresh` whose check has not begun."""
-        self._wakeup = asyncio.Event()
-        self._error_text = ""
-        self._failures = 0
 
     @property
-    def channel(self) -> Channel | None:
-        """The mirrored channel, or None if it has been deleted or has moved to another cluster group."""
-        return self._channel if self._shared.serves(self._channel) else None
+    def is_served(self) -> bool:
+        return self._shared.serves(self.channel)
 
     @property
     def stream(self) -> str:
@@ -121,151 +115,132 @@ class Mirror:
         return self._binding.start
 
     @property
-    def _is_checked(self) -> bool:
-        return self._checked_on == self._shared.connection_number
+    def first_uncopied(self) -> int:
+        """The first channel sequence that belongs in the stream, but is not known to be there."""
+        binding, copied_to = self._binding, position_in(self.channel.extension_state, self.stream).copied_to
+        start = copied_to + 1 if copied_to > binding.copied_to else binding.start
+        return max(self._window.acked + 1 - binding.offset, start, 1 if binding.stream else binding.origin)
 
-    @property
-    def _trouble(self) -> str:
-        if not self._jetstream.link.connection.is_connected:
-            return NOT_CONNECTED
-        return self._error_text or ("" if self._is_checked else NOT_CHECKED)
+    def describe(self) -> str:
+        return f'channel "{self.name}" to stream "{self.stream}"'
 
     def copy_status(self) -> CopyStatus:
-        channel, acked, losses = self._channel, self._window.acked, self._binding.losses
+        channel, acked = self.channel, self._window.acked
         lag = max(channel.last_seq + self.offset - acked, 0)
-        lag = lag if self._is_checked else min(lag, channel.count)
-        status = CopyStatus(
-            self.name, self.stream, "to", acked, lag, self._trouble, self.offset, losses.count, losses.ranges
-        )
-        return status.with_unmirrored(self._binding.unmirrored)
+        lag = lag if self.is_checked else min(lag, channel.count)
+        status = CopyStatus(self.name, self.stream, "to", acked, lag, self.trouble, self.offset)
+        return self._binding.reported_in(status, channel.extension_state)
 
-    def idle_state(self) -> tuple[int, int] | None:
-        """Return the stream's expected last sequence and `hole_count`, or None if the mirror is busy or failing."""
-        is_idle = self._window.acked == self._channel.deliverable_seq + self.offset
-        return (self._window.acked, self._holes) if is_idle and not (self._trouble or self._is_check_due) else None
+    async def look(self) -> None:
+        """Save the checkpoint, and check the stream if a setting has changed or a cheap request shows a difference.
 
-    def is_outdated(self) -> bool:
-        """Return whether the channel is gone, its limits have changed, or its binding can be committed at last."""
-        if self.channel is None:
-            return True
-        if not self._is_checked:
-            return False
-        if self._limits != self._port.limits_of(self.name):
-            return True
-        return BINDING_KEY not in self._channel.extension_state and not self._port.claim_level(SetExtensionState.level)
+        Nothing else notifies an idle mirror if JetStream restarts behind a leaf node, or on another NATS server.
+        """
+        self.save_checkpoint()
+        acked, is_unbound = self._window.acked, BINDING_KEY not in self.channel.extension_state
+        if self.is_served and self.trouble:
+            return  # it is retrying anyway
+        if (
+            not self.is_served
+            or self._limits != self._port.limits_of(self.name)
+            or self.name in self._destination.replicas.pending
+            or (is_unbound and not self._port.claim_level(SetExtensionState.level))
+        ):
+            self.check_soon()
+        elif acked == self.channel.deliverable_seq + self.offset:
+            with suppress(JetStreamError):
+                info = await stream_info(self._jetstream, self.stream)
+                if (info["state"]["last_seq"], hole_count(info)) == (acked, self._holes) or acked < self._window.sent:
+                    return
+            self.check_soon()
 
     def wake(self) -> None:
         """Wake the mirror's task, because the channel has new messages."""
         self._wakeup.set()
 
-    def check_soon(self) -> None:
-        """Make the mirror check its stream as soon as the messages in flight are confirmed, without any backoff."""
-        self._is_check_due = True
-        self._wakeup.set()
+    async def wait_for_sequence(self, seq: int, *, is_patient: bool = True) -> None:
+        """Wait until the stream has the channel's messages up to `seq`.
 
-    async def refresh(self) -> None:
-        """Check the stream, and return once `copy_status` reflects the result."""
-        if self.has_ended.is_set() or not self._jetstream.link.connection.is_connected:
-            return
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.append(waiter)
-        self.check_soon()
-        if not (await asyncio.wait([waiter], timeout=REFRESH_TIMEOUT_S))[0]:
-            self._checked_on = 0  # until the check, which is still due or running, has finished
-
-    async def wait_for_sequence(self, seq: int) -> None:
-        """Wait until the stream has the channel's messages up to `seq`. Raises JetStreamError on a timeout."""
-        try:
+        Raises JetStreamError on a timeout, or at the mirror's first error unless `is_patient`.
+        """
+        with suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 await self.refresh()
-                while not self._has_reached(seq):  # noqa: ASYNC110  rarely used, and `_wakeup` belongs to `run`
+                while not self._has_reached(seq) and (is_patient or not self.trouble):  # noqa: ASYNC110  rarely used
                     await asyncio.sleep(POLL_INTERVAL_S)
-        except TimeoutError as error:
-            raise JetStreamError(
-                f"the stream is not known to have message {seq} of the channel: {self._trouble or 'try again later'}"
-            ) from error
+        if not self._has_reached(seq):
+            reason = self.trouble or "try again later"
+            raise JetStreamError(f"the stream is not known to have message {seq} of the channel: {reason}")
 
     def _has_reached(self, seq: int) -> bool:
-        return self._trouble != NOT_CONNECTED and self._is_checked and self._window.acked >= seq + self.offset
+        return self.trouble != NOT_CONNECTED and self.is_checked and self._window.acked >= seq + self.offset
 
-    async def run(self) -> None:
-        """Mirror the channel until it is gone or the task is cancelled, retrying with backoff after errors."""
-        try:
-            while self.channel is not None:
-                if self._failures or not self._jetstream.link.connection.is_connected:
-                    with suppress(JetStreamError):  # the check reports it
-                        await self._commit(self._binding)  # what limits remove from now on is a loss, under any leader
-                try:
-                    await self._follow(await self._check_for_waiters())
-                except (ServerError, CorruptionError) as error:
-                    self._report(error)
-                    await self._back_off()
-            if self._trouble and self._sole_writer_ns and not self._binding.blocked_at and self._port.serves(self.name):
-                self._shared.unverified_ends[self.stream] = self._window.acked
-        finally:
-            self._checked_on = 0
-            self._listen_for_acks("")
-        if self._port.serves(self.name):
-            window = self._window
-            first = max(window.acked - self.offset + 1, self.start)
-            is_certain = self._sole_writer_ns > 0 and window.sent == window.acked
-            log_deletion(self._channel, self.stream, first, is_certain=is_certain)
-        self.has_ended.set()
-        _release(self._waiters)
-
-    async def run_until(self, seq: int) -> None:
-        """Mirror the messages up to `seq`, instead of `run`. Raises ServerError if a retry does not help."""
+    async def finish(self, seq: int) -> None:
+        """Write the messages up to `seq`, but change nothing else. Raises ServerError if a retry does not help."""
         failed_at = -1
         try:
             while True:
-                framer = await self._check_for_waiters()
+                number = self._shared.connection_number
+                self._attach(await self._locate(self._port.limits_of(self.name)))
+                self._checked_on = number
                 if self._has_reached(seq):
                     return
                 try:
-                    await self._catch_up(framer)
+                    await self._catch_up()
                 except JetStreamError:
                     if failed_at == self._window.acked:
                         raise
                     failed_at = self._window.acked
                 await asyncio.sleep(POLL_INTERVAL_S)
         finally:
-            self._listen_for_acks("")
+            self.detach()
 
-    def _report(self, error: Exception) -> None:
-        if self._error_text != str(error) and self.channel is not None:
-            logger.error('Cannot mirror channel "%s" to stream "%s": %s', self.name, self.stream, error)
-        self._error_text = str(error)
+    async def back_off(self) -> Event:
+        self.save_checkpoint()
+        first, last = max(self._window.sent + 1, self._binding.origin), self.channel.first_seq + self.offset - 1
+        if self._sole_writer_ns and first <= last:  # before the first check, an earlier leader may have written them
+            with suppress(JetStreamError):  # they are recorded before the mirror writes again
+                await self._record_losses([(first, last)], _REMOVED)
+        return await super().back_off()
 
-    def _clear_error(self) -> None:
-        """Reset the error state once everything sent has been acknowledged, and log the recovery."""
-        if self._error_text:
-            logger.info('Resumed mirroring channel "%s" to stream "%s"', self.name, self.stream)
-        self._error_text, self._failures = "", 0
+    # ---- the records
 
-    async def _back_off(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S) - 1)]):
-                while not self._is_check_due:
-                    self._wakeup.clear()
-                    await self._wakeup.wait()
-        self._failures += 1
+    def save_start(self) -> None:
+        """Propose the initial records, so that what is removed from now on counts as lost under any leader."""
+        self._propose(BINDING_KEY, self._binding.encode())
+        self.save_checkpoint()
 
-    # ---- the binding
+    def save_checkpoint(self) -> None:
+        checkpoint = Checkpoint(confirmed=max(self._window.acked - self.offset, 0), floors=self._floors)
+        self._propose(CHECKPOINT_KEY, checkpoint.SerializeToString(deterministic=True))
+
+    def _propose(self, key: str, value: bytes) -> None:
+        if value != self.channel.extension_state.get(key, b"") and self._port.admin.is_open(self.channel):
+            self._port.propose(SetExtensionState(self.channel.channel_id, key, value))
+
+    def remains(self, last: int) -> Remains:
+        """Log and return what must be remembered of the channel, which is being deleted and ends at `last`."""
+        first, window = self.first_uncopied, self._window
+        if first <= last:
+            logger.warning(
+                'Channel "%s" was deleted before stream "%s" confirmed its messages %d to %d: they %s lost', self.name,
+                self.stream, first, last, "are" if self._sole_writer_ns and window.sent == window.acked else "may be",
+            )  # fmt: skip
+        end = window.acked if self.trouble and not self._binding.blocked_at else 0
+        return self._binding.added_to(remains_of(self.channel.extension_state), self.stream, end, first, last)
 
     def _require_channel(self) -> None:
-        if self.channel is None:
+        if not self.is_served:
             raise JetStreamError("the channel was deleted or has moved")
 
     async def _commit(self, binding: Binding) -> None:
         """Make `binding` the channel's. Raises JetStreamError if the mirror must not write under it."""
         self._require_channel()
-        if binding != binding_of(self._channel):
+        if binding != binding_of(self.channel):
             if not (waiting := self._port.claim_level(SetExtensionState.level)):
-                operation = SetExtensionState(self._channel.channel_id, BINDING_KEY, binding.encode())
-                if isinstance(result := await self._port.commit(operation), Refusal):
-                    raise JetStreamError(f"cannot record the mirror's state: {result.text}")
+                await self._shared.record(self.channel.channel_id, BINDING_KEY, binding.encode())
                 if binding.offset != self.offset:
-                    await self._wait_until_stored()
+                    await self._shared.wait_until_stored()
                 self._require_channel()
             elif binding.offset != self.offset:
                 raise JetStreamError(
@@ -273,14 +248,6 @@ class Mirror:
                     f"Mirroring will continue after them, but {waiting}"
                 )
         self._binding = binding
-
-    async def _wait_until_stored(self) -> None:
-        """Wait until the store has the feature level on disk, so that a release that ignores offsets refuses it."""
-        store = self._port.store
-        index, _ = store.last_applied()
-        store.write_soon()
-        while store.durable_index() < index:  # noqa: ASYNC110  an offset rarely changes
-            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _record_losses(self, ranges: Iterable[tuple[int, int]], reason: str) -> None:
         """Commit and log that the stream lacks the messages in `ranges`, which are first and last stream sequences."""
@@ -299,57 +266,67 @@ class Mirror:
 
     # ---- checking the stream
 
-    async def _check_for_waiters(self) -> Framer:
-        async with self._shared.checking:  # at startup, all mirrors would query JetStream at once
-            waiters, self._waiters, self._is_check_due = self._waiters, [], False
-            number, checked_on = self._shared.connection_number, 0
-            try:
-                framer = await self._check()
-                checked_on = number
-            finally:
-                self._checked_on = checked_on
-                _release(waiters)  # they run after the caller has set or cleared the error
-        return framer
+    async def check(self) -> Event:
+        """Find the position at which to resume, and prepare the stream."""
+        limits = self._port.limits_of(self.name)
+        info = await self._destination.replicas.adjust(self._jetstream, self.name, await self._locate(limits))
+        info = await self._apply_limits(info, limits)
+        if not (info["state"]["messages"] or info["config"].get("deny_purge")):
+            await self._skip_removed()
+        self._attach(info)
+        return Event.CHECKED
 
-    async def _check(self) -> Framer:
-        """Find the position at which to resume, and prepare the stream. Raises JetStreamError."""
+    async def _locate(self, limits: EffectiveLimits) -> Info:
+        """Find the stream and the position in it, and claim the stream. Raises JetStreamError."""
         self._require_channel()
-        port, jetstream, destination = self._port, self._jetstream, self._destination
-        limits = port.limits_of(self.name)
-        info = await streams.find_or_create(jetstream, destination, self._binding.stream, limits, self._shared.creating)
-        if self._binding.stream not in ("", info["config"]["name"]):
-            before, self._window = Binding(origin=self._channel.first_seq), Window(0, 0)
-        else:
-            before = self._binding
-        await self._find_position(
-            await past_copies(jetstream, info, self._channel, before),
-            view_of(jetstream, info, port.shell.wall_ns(), lambda seq: len(self._message(seq - self.offset))),
-        )
+        jetstream, destination, before = self._jetstream, self._destination, self._binding
+        try:
+            info = await streams.find_or_create(jetstream, destination, before.stream, limits, self._shared.creating)
+        except JetStreamError as error:
+            raise destination.replicas.explained(self.name, error) from error.__cause__
+        stream = view_of(self._shared, info, self.channel, self.offset)
+        if before.stream not in ("", stream.name):
+            origin = min(self.channel.first_seq, self.first_uncopied)
+            before, self._window = Binding(origin=origin, is_first=before.is_first), Window(0, 0)
+        before = await past_copies(jetstream, info, self.channel, before)
+        if before.copied_to > self._binding.copied_to and stream.last_seq:  # in case the source has not done so
+            info = await streams.claim(jetstream, info, destination.cluster, releases_limits=True)
+        await self._find_position(before, stream, info["config"])
         if hole_count(info) not in (0, self._holes):
             await self._record_holes(info)
         self._holes = hole_count(info)
-        info = await self._apply_limits(info, limits)
-        config = info["config"]
-        if not (info["state"]["messages"] or config.get("deny_purge")):
-            await self._skip_removed()
-        sizes = [jetstream.link.connection.max_payload, config.get("max_msg_size", -1)]
-        sizes.append(config["max_bytes"] - RECORD_OVERHEAD_BYTES - len(destination.subject.encode()))
-        self._listen_for_acks(inbox := new_inbox())
-        head = hpub_head(destination.subject, inbox)
-        return Framer(head, self.stream.encode(), self.offset, min(size for size in sizes if size > 0))
+        return await streams.claim(jetstream, info, destination.cluster, releases_limits=False)
 
-    async def _find_position(self, before: Binding, stream: StreamView) -> None:
+    async def _check_adoption(self, before: Binding, stream: StreamView, config: Info) -> None:
+        """Raise JetStreamError if a stream without an owner, and without this channel's messages, is foreign (O728)."""
+        mark = await stream.mark_of(stream.last_seq)
+        if streams.channel_of(config) or (mark and mark.sequence is not None):
+            oldest_ns = self._timestamp_of(self.channel.first_seq)
+            if before.is_first or (mark and 0 < oldest_ns < mark.timestamp_ns - CLOCK_SLACK_NS):
+                raise streams.foreign_error(config, "the mirror of another installation", self._destination.cluster)
+            logger.warning(
+                'Stream "%s" records no owner: assuming that its messages are from a deleted channel "%s"',
+                stream.name, self.name,
+            )  # fmt: skip
+
+    async def _find_position(self, before: Binding, stream: StreamView, config: Info) -> None:
         """Commit the binding that fits `stream`, and start a window at its end. Raises JetStreamError."""
-        window, last = self._window, stream.last_seq
+        window, last, floors = self._window, stream.last_seq, self._floors.items()
         written = max(self._written, window.written(last) - before.offset)
-        channel = ChannelView(self._channel.last_seq, self._timestamp_of, written, self._sole_writer_ns)
+        channel = ChannelView(self.channel.last_seq, self._timestamp_of, written, self._sole_writer_ns, floors)
         binding = await until_loaded(self._port.shell, partial(resume, before, stream, channel))
-        if before.is_new and 0 < last < (lost_to := self._shared.unverified_ends.get(stream.name, 0)):
+        is_unrelated = last and not before.stream and (binding.offset == last or binding.blocked_at == 1)
+        if is_unrelated and streams.CLUSTER_KEY not in streams.metadata_of(config):
+            await until_loaded(self._port.shell, partial(self._check_adoption, before, stream, config))
+        remains = remains_of(self.channel.extension_state)
+        if before.is_new and remains.stream == stream.name and 0 < last < remains.end:
             # The stream has lost the deleted channel's last messages. Keeping their sequences reports them.
-            binding = binding if binding.blocked_at else replace(binding, offset=lost_to)
+            binding = binding if binding.blocked_at else replace(binding, offset=remains.end)
         is_shifted = binding.offset != before.offset
         # The last sequence that holds one of the channel's messages at the earlier offset.
         end = (binding.blocked_at or binding.start) - 1 + before.offset if is_shifted or binding.blocked_at else last
+        if is_shifted:  # the later losses get other sequences, and are recorded again
+            binding = replace(binding, losses=binding.losses.before(end + 1))
         rejected_below = max(window.confirmed, default=0) if window.is_rejected else 0
         find_displaced = partial(displaced, before, stream, channel, list(window.suspects(end)), rejected_below)
         for seq in await until_loaded(self._port.shell, find_displaced):
@@ -359,14 +336,14 @@ class Mirror:
                 stream.name, seq - before.offset, self.name, seq,
             )  # fmt: skip
         await self._commit(binding)
-        self._shared.unverified_ends.pop(stream.name, None)
         position = end if binding.blocked_at else last
-        self._listen_for_acks("")
+        self.detach()
         self._window, self._written = Window(position, position), max(written, position - binding.offset)
         if binding.blocked_at:
-            raise JetStreamError(foreign_message_error(self._channel, stream.name, last))
-        self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self._channel.last_timestamp_ns)
-        log_position(self._channel, stream, before, binding, window.acked)
+            raise JetStreamError(foreign_message_error(self.channel, stream.name, last))
+        self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self.channel.last_timestamp_ns)
+        self._floors.clear()
+        _log_position(self.channel, stream, before, binding, window.acked)
 
     async def _record_holes(self, info: Info) -> None:
         known = self._binding.losses.ranges
@@ -374,13 +351,9 @@ class Mirror:
         reason = "they were deleted, or JetStream lost them in a crash. To mirror the channel again, delete the stream"
         await self._record_losses(await holes_of(self._jetstream, info, first), reason)
 
-    def _message(self, seq: int) -> bytes:
-        """Return a stored message, or b"" if the channel does not have it."""
-        self._require_channel()
-        return stored_message(self._port.store, self._channel, seq)
-
     def _timestamp_of(self, seq: int) -> int:
-        return timestamp_ns(self._message(seq))
+        self._require_channel()
+        return timestamp_ns(stored_message(self._port.store, self.channel, seq))
 
     async def _apply_limits(self, info: Info, limits: EffectiveLimits) -> Info:
         try:
@@ -396,19 +369,26 @@ class Mirror:
     async def _skip_removed(self) -> None:
         """Advance an empty stream to the channel's first message, which saves writing placeholders."""
         position, origin = self._window.acked, self._binding.origin
-        last = max(self._channel.first_seq, self.start) + self.offset - 1
+        last = max(self.channel.first_seq, self.start) + self.offset - 1
         if last > position:
             if last >= origin:
                 await self._record_losses([(max(position + 1, origin), last)], _REMOVED)
             await self._jetstream.request(f"STREAM.PURGE.{self.stream}", seq=last + 1)
             self._window, self._written = Window(last, last), max(self._written, last - self.offset)
 
-    def _listen_for_acks(self, inbox: str) -> None:
-        """Receive the current window's acks on `inbox`, if it is not "". Late acks of earlier windows are dropped."""
-        link = self._jetstream.link
+    def _attach(self, info: Info) -> None:
+        """Prepare to send frames, and to receive their acks on a new inbox, so that late ones are dropped."""
+        link, config, subject, inbox = self._jetstream.link, info["config"], self._destination.subject, new_inbox()
+        sizes = [link.connection.max_payload, config.get("max_msg_size", -1)]
+        sizes.append(config["max_bytes"] - RECORD_OVERHEAD_BYTES - len(subject.encode()))
+        max_bytes = min(size for size in sizes if size > 0)
+        self._framer = Framer(hpub_head(subject, inbox), self.stream.encode(), self.offset, max_bytes)
+        self._sid = link.listen_to_reads(inbox, self._on_acks)
+
+    def detach(self) -> None:
         if self._sid:
-            link.unsubscribe(self._sid)
-        self._sid = link.listen_to_reads(inbox, self._on_acks) if inbox else 0
+            self._jetstream.link.unsubscribe(self._sid)
+        self._sid = 0
 
     def _on_acks(self, received: Received) -> None:
         self._window.on_acks(received)
@@ -416,64 +396,59 @@ class Mirror:
 
     # ---- following the channel
 
-    async def _follow(self, framer: Framer) -> None:
+    async def copy(self) -> Event:
         """Send the channel's messages as they arrive, until a check is due."""
-        while self.channel is not None:
+        while self.is_served and self.is_checked and not self._incoming_bytes:
             self._wakeup.clear()
-            is_idle = self._window.sent >= self._channel.deliverable_seq + self.offset
-            if is_idle:
-                self._clear_error()
-            if not self._is_checked or self._incoming_bytes or (is_idle and self._is_check_due):
-                return
-            if is_idle:
-                await self._wakeup.wait()
-            else:
+            if self._window.sent < self.channel.deliverable_seq + self.offset:
                 async with self._shared.sending:
-                    await self._catch_up(framer)
-                if self._is_check_due:
-                    return
+                    if await self._catch_up():
+                        self._handle(Event.PROGRESS)
+            else:
+                self._handle(Event.PROGRESS)
+                if not self._is_check_due:
+                    await self._wakeup.wait()
+            if self._is_check_due:
+                break
+        return Event.CHECK_DUE
 
-    async def _catch_up(self, framer: Framer) -> None:
-        """Send the channel's unmirrored messages, at most MESSAGES_PER_SLOT_MAX, and wait for JetStream's acks.
+    async def _catch_up(self) -> bool:
+        """Send at most MESSAGES_PER_SLOT_MAX unmirrored messages, and return whether JetStream has confirmed them.
 
         One chunk is sent even if a check is due, so that frequent checks cannot stall the mirror.
         """
         window, began = self._window, self._window.sent
-        until = min(self._channel.deliverable_seq + self.offset, began + MESSAGES_PER_SLOT_MAX)
-        while self._is_checked and (window.sent < until or window.acked < window.sent or window.error):
+        until = min(self.channel.deliverable_seq + self.offset, began + MESSAGES_PER_SLOT_MAX)
+        while self.is_checked and (window.sent < until or window.acked < window.sent or window.error):
             if window.error is not None:
                 raise window.error
             self._wakeup.clear()
             if window.sent >= until or window.is_full:
                 await self._wait_for_ack()
-            elif (self._is_check_due and window.sent > began) or self._incoming_bytes or self.channel is None:
+            elif (self._is_check_due and window.sent > began) or self._incoming_bytes or not self.is_served:
                 until = window.sent
-            elif self._limits != self._port.limits_of(self.name):  # the stream's old limits could drop messages
+            elif self._limits not in (None, self._port.limits_of(self.name)):  # the old limits could drop messages
                 until, self._is_check_due = window.sent, True
             else:
-                await self._send(framer)
+                await self._send()
                 await asyncio.sleep(0)
-        if began < window.sent == window.acked:
-            self._clear_error()
+        return began < window.sent == window.acked
 
     async def _wait_for_ack(self) -> None:
         acked = self._window.acked
         try:
             async with asyncio.timeout(ACK_TIMEOUT_S):
-                while self._window.acked == acked and self._window.error is None and self._is_checked:
+                while self._window.acked == acked and self._window.error is None and self.is_checked:
                     self._wakeup.clear()
                     await self._wakeup.wait()
         except TimeoutError as error:
             if self._window.acked == acked:  # after a stall of this process, the acks and the timeout come together
                 raise JetStreamError(f"JetStream did not acknowledge messages within {ACK_TIMEOUT_S:.0f} s") from error
 
-    async def _send(self, framer: Framer) -> None:
+    async def _send(self) -> None:
         """Send the next chunk of frames, unless the stream's size must be checked first."""
-        try:
-            outgoing = await self._next_frames(framer)
-        except NotLoadedError as missing:
-            await wait_for_load(self._port.shell, missing.load)
-            return
+        assert self._framer is not None
+        outgoing = await until_loaded(self._port.shell, partial(self._next_frames, self._framer))
         size = sum(map(len, outgoing))  # a frame is larger than the record that JetStream stores for it
         if size > self._room:
             self._incoming_bytes = size
@@ -485,7 +460,8 @@ class Mirror:
 
     async def _next_frames(self, framer: Framer) -> list[bytes]:
         """Return the next frames, limited to READ_MAX_BYTES so that the event loop is not blocked."""
-        channel, offset = self._channel, self.offset
+        self._require_channel()
+        channel, offset = self.channel, self.offset
         seq, end = self._window.sent + 1 - offset, channel.deliverable_seq
         first, messages = self._port.store.read_messages(
             channel, max(seq, self.start), min(end - seq + 1, IN_FLIGHT_MAX), READ_MAX_BYTES
@@ -507,6 +483,24 @@ class Mirror:
         return framer.placeholders(seq, seq, self.start)
 
 
-def _release(waiters: list[asyncio.Future[None]]) -> None:
-    while waiters:
-        waiters.pop().set_result(None)
+def _log_position(channel: Channel, stream: StreamView, before: Binding, after: Binding, acked: int) -> None:
+    """Log anything unusual about the position that a check has found. `acked` is the position before the check."""
+    last = stream.last_seq
+    if after.offset != before.offset:
+        logger.log(
+            logging.WARNING if before.stream else logging.INFO,
+            'Stream "%s" ends with messages that channel "%s" does not have. Message %d follows them at '
+            "sequence %d, so the offset is now %d",
+            stream.name, channel.name, after.start, after.start + after.offset, after.offset,
+        )  # fmt: skip
+    elif last < acked:
+        logger.warning(
+            'Stream "%s" has lost the acknowledged messages %d to %d: mirroring them again from channel "%s"',
+            stream.name, last + 1, acked, channel.name,
+        )  # fmt: skip
+    elif not before.stream and channel.first_seq <= last < stream.first_seq:
+        logger.warning(
+            'Stream "%s" is empty, but its last sequence and time fit channel "%s": continuing after message %d. '
+            "If the earlier messages were never mirrored, delete the stream",
+            stream.name, channel.name, last,
+        )  # fmt: skip

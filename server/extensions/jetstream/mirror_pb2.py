@@ -24,15 +24,23 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(server/extensions/jetstream/mirror.proto\x12\rnss.jetstream\"\xcb\x01\n\x07\x42inding\x12\x0e\n\x06stream\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\r\n\x05start\x18\x03 \x01(\x04\x12\x0e\n\x06origin\x18\x04 \x01(\x04\x12\x0e\n\x06is_new\x18\x05 \x01(\x08\x12\x12\n\nblocked_at\x18\x06 \x01(\x04\x12\x0c\n\x04lost\x18\x07 \x01(\x04\x12\x13\n\x0blost_ranges\x18\x08 \x03(\x04\x12\x11\n\tcopied_to\x18\t \x01(\x04\x12\x13\n\x0breversed_at\x18\n \x01(\x04\x12\x12\n\nunmirrored\x18\x0b \x03(\x04\"b\n\rStoredMessage\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x0f\n\x07subject\x18\x02 \x01(\x0c\x12\r\n\x05reply\x18\x03 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x11\n\ttimestamp\x18\x05 \x01(\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(server/extensions/jetstream/mirror.proto\x12\rnss.jetstream\"\xdd\x01\n\x07\x42inding\x12\x0e\n\x06stream\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\r\n\x05start\x18\x03 \x01(\x04\x12\x0e\n\x06origin\x18\x04 \x01(\x04\x12\x0e\n\x06is_new\x18\x05 \x01(\x08\x12\x12\n\nblocked_at\x18\x06 \x01(\x04\x12\x0c\n\x04lost\x18\x07 \x01(\x04\x12\x13\n\x0blost_ranges\x18\x08 \x03(\x04\x12\x11\n\tcopied_to\x18\t \x01(\x04\x12\x13\n\x0breversed_at\x18\n \x01(\x04\x12\x12\n\nunmirrored\x18\x0b \x03(\x04\x12\x10\n\x08is_first\x18\x0c \x01(\x08\"\x85\x01\n\nCheckpoint\x12\x11\n\tconfirmed\x18\x01 \x01(\x04\x12\x35\n\x06\x66loors\x18\x02 \x03(\x0b\x32%.nss.jetstream.Checkpoint.FloorsEntry\x1a-\n\x0b\x46loorsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"[\n\x07Remains\x12\x0e\n\x06stream\x18\x01 \x01(\t\x12\x0b\n\x03\x65nd\x18\x02 \x01(\x04\x12\x0c\n\x04lost\x18\x03 \x01(\x04\x12\x13\n\x0blost_ranges\x18\x04 \x03(\x04\x12\x10\n\x08is_first\x18\x05 \x01(\x08\"b\n\rStoredMessage\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x0f\n\x07subject\x18\x02 \x01(\x0c\x12\r\n\x05reply\x18\x03 \x01(\x0c\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x11\n\ttimestamp\x18\x05 \x01(\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'server.extensions.jetstream.mirror_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_CHECKPOINT_FLOORSENTRY']._loaded_options = None
+  _globals['_CHECKPOINT_FLOORSENTRY']._serialized_options = b'8\001'
   _globals['_BINDING']._serialized_start=60
-  _globals['_BINDING']._serialized_end=263
-  _globals['_STOREDMESSAGE']._serialized_start=265
-  _globals['_STOREDMESSAGE']._serialized_end=363
+  _globals['_BINDING']._serialized_end=281
+  _globals['_CHECKPOINT']._serialized_start=284
+  _globals['_CHECKPOINT']._serialized_end=417
+  _globals['_CHECKPOINT_FLOORSENTRY']._serialized_start=372
+  _globals['_CHECKPOINT_FLOORSENTRY']._serialized_end=417
+  _globals['_REMAINS']._serialized_start=419
+  _globals['_REMAINS']._serialized_end=510
+  _globals['_STOREDMESSAGE']._serialized_start=512
+  _globals['_STOREDMESSAGE']._serialized_end=610
 # @@protoc_insertion_point(module_scope)

@@ -2,13 +2,13 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Binding(_message.Message):
-    __slots__ = ("stream", "offset", "start", "origin", "is_new", "blocked_at", "lost", "lost_ranges", "copied_to", "reversed_at", "unmirrored")
+    __slots__ = ("stream", "offset", "start", "origin", "is_new", "blocked_at", "lost", "lost_ranges", "copied_to", "reversed_at", "unmirrored", "is_first")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -20,6 +20,7 @@ class Binding(_message.Message):
     COPIED_TO_FIELD_NUMBER: _ClassVar[int]
     REVERSED_AT_FIELD_NUMBER: _ClassVar[int]
     UNMIRRORED_FIELD_NUMBER: _ClassVar[int]
+    IS_FIRST_FIELD_NUMBER: _ClassVar[int]
     stream: str
     offset: int
     start: int
@@ -31,7 +32,37 @@ class Binding(_message.Message):
     copied_to: int
     reversed_at: int
     unmirrored: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, stream: _Optional[str] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., origin: _Optional[int] = ..., is_new: _Optional[bool] = ..., blocked_at: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., copied_to: _Optional[int] = ..., reversed_at: _Optional[int] = ..., unmirrored: _Optional[_Iterable[int]] = ...) -> None: ...
+    is_first: bool
+    def __init__(self, stream: _Optional[str] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., origin: _Optional[int] = ..., is_new: _Optional[bool] = ..., blocked_at: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., copied_to: _Optional[int] = ..., reversed_at: _Optional[int] = ..., unmirrored: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ...) -> None: ...
+
+class Checkpoint(_message.Message):
+    __slots__ = ("confirmed", "floors")
+    class FloorsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    FLOORS_FIELD_NUMBER: _ClassVar[int]
+    confirmed: int
+    floors: _containers.ScalarMap[int, int]
+    def __init__(self, confirmed: _Optional[int] = ..., floors: _Optional[_Mapping[int, int]] = ...) -> None: ...
+
+class Remains(_message.Message):
+    __slots__ = ("stream", "end", "lost", "lost_ranges", "is_first")
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    LOST_RANGES_FIELD_NUMBER: _ClassVar[int]
+    IS_FIRST_FIELD_NUMBER: _ClassVar[int]
+    stream: str
+    end: int
+    lost: int
+    lost_ranges: _containers.RepeatedScalarFieldContainer[int]
+    is_first: bool
+    def __init__(self, stream: _Optional[str] = ..., end: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ...) -> None: ...
 
 class StoredMessage(_message.Message):
     __slots__ = ("sequence", "subject", "reply", "data", "timestamp")

@@ -2,34 +2,48 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Final, Unpack
+from operator import methodcaller
+from typing import Final, NamedTuple, Unpack
 
-from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRules
+from server.broker.copier import Copier, Uncopied
+from server.broker.requests.channels import Feed
+from server.cluster.partitioning.sublist import Sublist
 from server.errors import NatsUnavailableError, RequestError
-from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream
-from server.extensions.jetstream.idle_check import check_idle_mirrors
+from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream, JetStreamError
+from server.extensions.jetstream.binding import BINDING_KEY, REMAINS_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.position import POSITION_KEY
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
-from server.extensions.jetstream.replicas import RETRY_S, Replicas
-from server.extensions.jetstream.shared import Shared
+from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.runner import POLL_INTERVAL_S, Shared
 from server.extensions.jetstream.source import Source
-from server.extensions.jetstream.status import MirrorOrSource
-from server.extensions.jetstream.streams import Destination, limit_former_mirror
+from server.extensions.jetstream.status import CopyStatus, MirrorOrSource
+from server.extensions.jetstream.streams import Destination, info_of
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
 from server.protocol.subjects import OUTBOX_PREFIX
-from store.machine.state import Channel
+from store.entries.operations import SetExtensionState
+from store.machine.extension_state import values_of
+from store.machine.state import Channel, State
 
 logger = logging.getLogger(__name__)
 
 CONNECT_RETRY_S: Final = 5.0
 """Delay between attempts to make the bridge's first NATS connection, in seconds."""
 
-NOT_MIRRORED: Final = EffectiveLimits(0, 0, 0, 0, 0)
-MIRRORED: Final = ChannelLimits(max_msgs=1)
+WATCH_INTERVAL_S: Final = 5.0
+WATCH_STEP_S: Final = 0.02
+"""The pauses between two rounds of `Mirror.look`, and between two mirrors, in seconds. The latter bounds the load."""
+
+DRAIN_TIMEOUT_S: Final = 5.0
+"""Time for which a deletion waits for a working mirror, in seconds. `stan-admin` repeats a request after 10 s."""
+
+IDENTITY_TIMEOUT_S: Final = 2.0
+"""Time for which a channel move waits for JetStream, in seconds. The other cluster group gives up after 5 s."""
 
 
 class JetStreamConnection:
@@ -66,14 +80,28 @@ class JetStreamConnection:
         await self.link.close()
 
 
-class Mirrors(Extension):
+class _Deleted(NamedTuple):
+    """Reports the losses of a mirror whose channel was deleted."""
+
+    name: str
+    state: State
+
+    def copy_status(self) -> CopyStatus:
+        values = values_of(self.state, self.name)
+        return Binding().reported_in(CopyStatus(self.name, remains_of(values).stream, "to", 0, 0, ""), values)
+
+    async def refresh(self) -> None:
+        """Do nothing, because the losses are final."""
+
+
+class Mirrors(Extension, Copier):
     """Runs the mirrors (channel to stream) and the sources (stream to channel) for one leadership."""
 
     def __init__(self, port: BrokerPort, connection: JetStreamConnection) -> None:
         self._port, self._connection = port, connection
         self._options = options = port.options.jetstream
         self._jetstream = JetStream(connection.link, options.domain)
-        self._rules = LimitRules(NOT_MIRRORED, dict.fromkeys(options.mirror, MIRRORED))
+        self._patterns = Sublist(options.mirror)
         self._stream_names = options.stream_names()
         self._chosen_names = frozenset(self._stream_names.values())
         self._replicas = Replicas.of(port.options)
@@ -81,57 +109,52 @@ class Mirrors(Extension):
         self._first_new_id = port.store.state.next_channel_id
         """The ID of the first channel that is created during this leadership."""
         self._by_name: dict[str, Mirror] = {}
-        """The newest mirror for each channel name."""
+        """The running mirrors by channel name."""
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
-        self._sources = [
-            Source(name, stream, port, self._jetstream, self._new_mirror) for name, stream in options.sources().items()
-        ]
-        port.feeds.update((source.name, source.feed) for source in self._sources)
-        port.unexpiring.update(POSITION_CHANNEL_PREFIX + source.name for source in self._sources)
-        port.requirements.append(self._settings_of)
+        self._deleted: dict[str, _Deleted] = {}
+        self._sources = {
+            name: Source(self._shared, name, stream, self._new_mirror) for name, stream in options.sources().items()
+        }
+        for name, source in self._sources.items():
+            setting = f'jetstream source "{name}={source.stream}"'
+            port.feeds[name] = Feed(setting, POSITION_KEY, options.refuse_publishes)
+            port.unexpiring.add(POSITION_CHANNEL_PREFIX + name)
+        port.set_copier(self)
 
-    def _settings_of(self, name: str) -> list[str]:
-        """Return the settings that decide whether the channel is copied, and to or from which stream."""
-        domain = f'jetstream domain "{self._options.domain}"'
-        if (feed := self._port.feeds.get(name)) is not None:
-            return [feed.setting, domain]
-        if not self._is_mirrored(name):
-            return []
-        stream = self._stream_names.get(name)
-        naming = f'jetstream streams "{name}={stream}"' if stream else f'the default stream name for "{name}"'
-        return [f'jetstream mirror "{name}"', naming, f'jetstream prefix "{self._options.prefix}"', domain]
-
-    def start(self) -> Iterator[None]:
-        """Start all configured sources. The mirrors of existing channels follow in the background."""
-        port, observers = self._port, self._connection.observers
+    def recover(self) -> Iterator[None]:
+        """Start the mirrors whose records must precede the next message: the new, reopened and restored ones."""
+        port, state, observers = self._port, self._port.store.state, self._connection.observers
         port.observe(self._note)
         observers.append(self._connected)
         port.shell.at_end(partial(observers.remove, self._connected))
-        port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
-        idle_check = partial(check_idle_mirrors, self._shared, lambda: tuple(self._by_name.values()))
-        port.shell.start(idle_check, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
-        port.shell.start(self._retry_replicas, "Adding replicas to streams", retry_s=RETRY_DELAYS_S[-1])
-        for source in self._sources:
-            label = f'Copying stream "{source.stream}" to channel "{source.name}"'
-            port.shell.start(source.run, label, retry_s=RETRY_DELAYS_S[-1])
-            limit = partial(limit_former_mirror, port, self._jetstream, source.name, source.stream)
-            port.shell.start(limit, f'Limiting stream "{source.stream}"', retry_s=RETRY_DELAYS_S[-1])
+        for channel in tuple(state.channels.values()):
+            binding = binding_of(channel)
+            if binding is None or binding.reversed_at or 0 < state.restored_ns >= channel.last_timestamp_ns:
+                self._note(channel.channel_id)
+                if mirror := self._by_channel.get(channel.channel_id):
+                    mirror.save_start()
+            yield
+        for name in tuple(state.kept_ids):
+            if self._is_mirrored(name) and remains_of(values_of(state, name)).lost:
+                self._deleted[name] = _Deleted(name, state)
             yield
 
-    async def _retry_replicas(self) -> None:
-        """Periodically check the streams that lack replicas, until JetStream refuses one again."""
-        pending = self._replicas.pending
+    def start(self) -> Iterator[None]:
+        """Start all configured sources. The remaining mirrors follow in the background."""
+        port = self._port
+        port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
+        port.shell.start(self._watch, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
+        for source in self._sources.values():
+            port.shell.start(source.run, f"Copying {source.describe()}", retry_s=RETRY_DELAYS_S[-1])
+            yield
+
+    async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(RETRY_S)
-            for name in tuple(pending):
-                if (mirror := self._by_name.get(name)) is None:
-                    pending.pop(name, None)
-                    continue
-                await mirror.refresh()
-                if name in pending:
-                    pending[name] = pending.pop(name)  # the next round begins with another stream
-                    break
+            await asyncio.sleep(WATCH_INTERVAL_S)
+            for mirror in tuple(self._by_name.values()):
+                self._port.shell.start(mirror.look, f"Checking {mirror.describe()}", retry_s=WATCH_INTERVAL_S)
+                await asyncio.sleep(WATCH_STEP_S)
 
     def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
@@ -154,15 +177,16 @@ class Mirrors(Extension):
         await self._port.shell.run_in_slices(map(self._note, missing))
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
-        """Return the running mirrors of existing channels, and the sources of the channels served here."""
-        sources = (one for one in self._sources if one.is_served)
-        return [*(one for one in self._by_channel.values() if one is not None and one.channel), *sources]
+        """Return the mirrors and sources of the channels served here, and the deleted channels that have losses."""
+        running: list[Mirror | Source] = [*filter(None, self._by_channel.values()), *self._sources.values()]
+        deleted = (one for name, one in self._deleted.items() if name in self._port.store.state.kept_ids)
+        return [*(one for one in running if one.is_served), *deleted]
 
     def mirror_of(self, channel: Channel) -> Mirror:
         """Return the mirror of `channel`. Raises RequestError if it is not mirrored."""
         self._note(channel.channel_id)
         mirror = self._by_channel.get(channel.channel_id)
-        if mirror is None and channel.name in self._options.sources():
+        if mirror is None and channel.name in self._sources:
             text = (
                 f'channel "{channel.name}" has a source, so its sequences do not correspond to those of the stream: '
                 "create the consumer with JetStream's tools, or go back to mirroring the channel first"
@@ -177,37 +201,123 @@ class Mirrors(Extension):
 
         Channels that have a source, the channels that store source positions, and outboxes are never mirrored.
         """
-        if name in self._options.sources() or name.startswith((POSITION_CHANNEL_PREFIX, OUTBOX_PREFIX)):
+        if name in self._sources or name.startswith((POSITION_CHANNEL_PREFIX, OUTBOX_PREFIX)):
             return False
-        return self._rules.limits_of(name).max_msgs > 0
+        return self._patterns.entry_of(name) is not None
 
-    def _new_mirror(self, channel: Channel, stream: str, *, is_new: bool = False) -> Mirror:
-        options, name = self._options, channel.name
-        destination = Destination(name, options.prefix + name, self._replicas, stream, self._chosen_names)
-        return Mirror(self._shared, channel, destination, is_new=is_new)
+    def _initial_binding(self, name: str, first_seq: int, *, is_new: bool) -> Binding:
+        state = self._port.store.state
+        may_have_past = self._port.options.store == "MEMORY" or state.restored_ns or self._shared.has_deleted_channels
+        is_first = not may_have_past or remains_of(values_of(state, name)).is_first
+        return Binding(origin=1 if is_new else first_seq, is_new=is_new, is_first=is_first)
+
+    def _new_mirror(self, channel: Channel, stream: str = "") -> Mirror:
+        name = channel.name
+        is_new = channel.channel_id >= self._first_new_id and name not in self._port.store.state.homes
+        initial = self._initial_binding(name, channel.first_seq, is_new=is_new)
+        cluster, stream = self._port.options.cluster_id, stream or self._stream_names.get(name, "")
+        destination = Destination(
+            cluster, name, self._options.prefix + name, self._replicas, stream, self._chosen_names
+        )
+        return Mirror(self._shared, channel, destination, initial)
 
     def _start_mirror(self, channel: Channel) -> Mirror:
-        port, name = self._port, channel.name
-        is_new = channel.channel_id >= self._first_new_id and name not in port.store.state.homes
-        previous = self._by_name.get(name)
-        mirror = self._by_name[name] = self._new_mirror(channel, self._stream_names.get(name, ""), is_new=is_new)
+        name, mirror = channel.name, self._new_mirror(channel)
 
         async def run() -> None:
-            nonlocal previous
-            if previous is not None:  # the deleted channel's last messages must not be mixed with this one's
+            # A deleted channel's last messages must not be mixed with this one's.
+            while (previous := self._by_name.setdefault(name, mirror)) is not mirror and mirror.is_served:
                 previous.check_soon()
-                await previous.has_ended.wait()
-                previous = None
+                await asyncio.sleep(POLL_INTERVAL_S)
             await mirror.run()
             del self._by_channel[channel.channel_id]
-            if self._by_name[name] is mirror:
+            if previous is mirror:
                 del self._by_name[name]
 
-        port.shell.start(run, f'Mirroring channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
+        self._port.shell.start(run, f'Mirroring channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
         return mirror
 
     def _connected(self) -> None:
         self._shared.connection_number += 1
-        self._port.shell.schedule_in_slices(map(Mirror.check_soon, tuple(self._by_name.values())))
-        for source in self._sources:
-            source.connected()
+        runners = (*self._sources.values(), *self._by_name.values())
+        self._port.shell.schedule_in_slices(map(methodcaller("check_soon"), runners))
+
+    # ---- a mirror is a consumer of its channel (O727)
+
+    def creating(self, name: str, channel_id: int) -> None:
+        if self._is_mirrored(name):
+            binding = self._initial_binding(name, 1, is_new=True)
+            self._port.propose(SetExtensionState(channel_id, BINDING_KEY, binding.encode()))
+
+    def _view(self, channel: Channel) -> Mirror | None:
+        """Return the channel's mirror, if it is mirrored. One that is not running knows only the records."""
+        if not self._is_mirrored(channel.name):
+            return None
+        return self._by_channel.get(channel.channel_id) or self._new_mirror(channel)
+
+    def uncopied(self, channel: Channel) -> Uncopied:
+        return Uncopied(mirror.stream, mirror.first_uncopied) if (mirror := self._view(channel)) else Uncopied()
+
+    def is_behind(self, channel: Channel) -> bool:
+        mirror = self._view(channel)
+        return bool(mirror and channel.last_seq and (mirror.trouble or mirror.first_uncopied <= channel.last_seq))
+
+    def drain(self, channel: Channel, last_seq: int, done: Callable[[], None]) -> None:
+        async def wait() -> None:
+            with suppress(TimeoutError, RequestError, JetStreamError):
+                async with asyncio.timeout(DRAIN_TIMEOUT_S):
+                    await self.mirror_of(channel).wait_for_sequence(last_seq, is_patient=False)
+            done()
+
+        if last_seq and self._is_mirrored(channel.name):
+            self._port.shell.start(wait, f'Deleting channel "{channel.name}"', retry_s=None)
+        else:
+            done()
+
+    def deleting(self, channel: Channel, last_seq: int) -> None:
+        name, state, record = channel.name, self._port.store.state, b""
+        if (mirror := self._view(channel)) is None:
+            return
+        self._deleted.pop(name, None)
+        if mirror.is_served or state.stale.get(name):  # otherwise another cluster group has the messages and records
+            remains = mirror.remains(last_seq)
+            record = remains.SerializeToString() if remains.lost or remains.end else b""
+            if remains.lost:
+                self._deleted[name] = _Deleted(name, state)
+        if record != channel.extension_state.get(REMAINS_KEY, b""):
+            self._port.propose(SetExtensionState(channel.channel_id, REMAINS_KEY, record))
+
+    # ---- a channel moves only to a cluster group that has the same stream (O798)
+
+    def settings_of(self, name: str) -> list[str]:
+        domain = f'jetstream domain "{self._options.domain}"'
+        if (feed := self._port.feeds.get(name)) is not None:
+            return [feed.setting, domain]
+        if not self._is_mirrored(name):
+            return []
+        stream = self._stream_names.get(name)
+        naming = f'jetstream streams "{name}={stream}"' if stream else f'the default stream name for "{name}"'
+        return [f'jetstream mirror "{name}"', naming, f'jetstream prefix "{self._options.prefix}"', domain]
+
+    async def identity_of(self, name: str) -> str:
+        copy = self._sources.get(name) or self._view(self._port.admin.channel(name))
+        return await self._identify(copy.stream) if copy else ""
+
+    async def mismatch(self, name: str, settings: Sequence[str], identity: str) -> str:
+        # One JetStream can be reached with different domains, which is the last setting.
+        if (lacking := await super().mismatch(name, settings[:-1] if identity else settings, "")) or not identity:
+            return lacking
+        try:
+            own = await self._identify(identity.partition('"')[2].rpartition('"')[0])
+        except JetStreamError as error:
+            return f"cannot check that it has the {identity}: {error}"
+        return "" if own == identity else f"uses another JetStream, which lacks the {identity}: check jetstream.url"
+
+    async def _identify(self, stream: str) -> str:
+        """Describe a stream if it exists. A restart can change its creation time, so both sides must ask for it now."""
+        try:
+            async with asyncio.timeout(IDENTITY_TIMEOUT_S):
+                info = await info_of(self._jetstream, stream)
+        except TimeoutError as error:
+            raise JetStreamError(f"JetStream did not respond within {IDENTITY_TIMEOUT_S:.0f} s") from error
+        return f'stream "{stream}" created at {info["created"]}' if info else ""

@@ -7,7 +7,7 @@ old messages from the new ones.
 """
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
@@ -40,6 +40,8 @@ class StreamState:
     """The timestamp of the message `last`, which may have been removed."""
     created_ns: int = 0
     """The creation time. NATS before 2.15 also changes it after an edit and a restart, so it is only a hint."""
+    owner: str = ""
+    """The ID of the cluster whose mirror writes or wrote to the stream, if the stream records one."""
 
     @property
     def removed_to(self) -> int:
@@ -97,6 +99,12 @@ def decode(record: bytes) -> Position:
     return Position(
         stream, (sequence, time_ns), passed, highest, newest_ns, is_exact, holes, holes_to, losses, copied_to
     )
+
+
+def position_in(values: Mapping[str, bytes], stream: str) -> Position:
+    """Return the position in a channel's extension state if `stream` was its last source, or else an empty one."""
+    record = values.get(POSITION_KEY)
+    return position if record and (position := decode(record)).stream == stream else Position(stream)
 
 
 def anchor_of(message: StreamMessage | None) -> Anchor:

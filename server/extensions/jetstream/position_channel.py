@@ -1,20 +1,31 @@
-"""Keeps a source's position in an internal channel, as releases 0.2.0 and 0.3.0 do, until feature level 4 is in effect.
+"""Finds the position of a source that ran below feature level 4, once, so that it can be stored with the channel.
 
-Those releases read and write only the channel's last message: its data is a stream sequence, and its reply field is the
-stream's name and creation time. This release puts the whole position into the message before it.
+Releases 0.2.0 and 0.3.0 kept it in the last message of an internal channel: the data is a stream sequence, and the
+reply field is the stream's name and creation time. Releases 0.4.0 and 0.5.0 put the whole position into the message
+before that. A last message without a reply field is an operator's answer.
 """
 
+import asyncio
 import logging
+import shlex
+from collections import deque
+from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
-from server.extensions.jetstream.api import JetStream, stream_info, time_ns
+from server.broker.loading import read_loaded
+from server.extensions.jetstream.api import JetStreamError, time_ns
+from server.extensions.jetstream.binding import BINDING_KEY
+from server.extensions.jetstream.mirror_pb2 import StoredMessage
 from server.extensions.jetstream.position import Position, decode
-from server.extensions.jetstream.reading import open_consumer
-from server.extensions.jetstream.stream_search import state_of
+from server.extensions.jetstream.reading import open_consumer, read_batches
+from server.extensions.jetstream.resume import CLOCK_SLACK_NS
+from server.extensions.jetstream.reversal import is_mirrored_from
+from server.extensions.jetstream.runner import Shared
+from server.extensions.jetstream.stream_view import state_of, stored_message
+from server.extensions.jetstream.streams import Info
 from server.extensions.port import BrokerPort
-from server.protocol.stan_pb2 import MsgProto
-from store.entries.operations import Expire
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
@@ -22,33 +33,56 @@ logger = logging.getLogger(__name__)
 POSITION_CHANNEL_PREFIX: Final = "_STAN.source."
 """Name prefix of the internal channels. The name of the source's channel follows it."""
 
+COMPARED: Final = 64
+"""Number of a channel's last messages that are searched for in the stream."""
+
+_UNKNOWN: Final = "an earlier release may have copied part of the stream, but its position has expired"
+
 
 def find(port: BrokerPort, name: str) -> Channel | None:
     """Return the position channel of the channel `name`, if it exists."""
     return port.store.state.channels.get(POSITION_CHANNEL_PREFIX + name)
 
 
-def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[MsgProto]:
+def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[StoredMessage]:
     sequences = range(max(channel.last_seq + 1 - count, channel.first_seq), channel.last_seq + 1)
-    return [MsgProto.FromString(one) for seq in sequences for one in port.store.read_messages(channel, seq, 1, 1)[1]]
+    return [StoredMessage.FromString(one) for seq in sequences if (one := stored_message(port.store, channel, seq))]
 
 
-async def read(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -> Position | None:
-    """Return the position of the channel `name`, whose source is `stream`, or None. Raises JetStreamError.
+async def read(shared: Shared, name: str, info: Info, last_error: str) -> Position | None:
+    """Return the position of the channel `name` in the stream `info`, or None. Raises JetStreamError."""
+    port, stream, state = shared.port, info["config"]["name"], state_of(info)
+    channel, target = find(port, name), port.store.state.channels.get(name)
+    clock_lead_ns = max(time_ns(info["ts"]) - port.shell.wall_ns(), 0)  # never too high, which could skip messages
+    copied_to = 0 if target is None else target.last_seq
+
+    def after(seq: int) -> Position | None:
+        return Position(stream, passed=seq, highest=seq, newest_ns=state.last_ns, copied_to=copied_to) if seq else None
+
+    if channel is None or not channel.last_seq:
+        if last_error.startswith(_UNKNOWN):  # the search is expensive, and would have the same result
+            raise JetStreamError(last_error)
+        if not (target and copied_to and shared.has_deleted_channels) or BINDING_KEY in target.extension_state:
+            return None
+        return after(await _search(shared, target, stream, target.last_timestamp_ns + clock_lead_ns + CLOCK_SLACK_NS))
+    if (stored := _last_messages(port, channel, 1)) and not stored[-1].reply:
+        if not (answer := stored[-1].data.strip()[:32]).isdigit() or int(answer) > state.last:
+            raise JetStreamError(f'channel "{channel.name}" ends with {answer!r}, allowed: 0 to {state.last}')
+        return after(int(answer))
+    return await _convert(shared, channel, info, channel.last_timestamp_ns + clock_lead_ns)
+
+
+async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int) -> Position:
+    """Return the position in the last messages of a position channel.
 
     An earlier release stored no JetStream timestamp. Its sequence is trusted if the stream appears unchanged. Otherwise
     the time of its last write is used as the timestamp, which depends on the clocks.
     """
-    channel, target = find(port, name), port.store.state.channels.get(name)
-    if channel is None:
-        return None
-    stored = _last_messages(port, channel, 2)
-    if stored and not stored[0].reply:
-        return decode(stored[0].data)
-    info = await stream_info(jetstream, stream)
-    clock_lead_ns = max(time_ns(info["ts"]) - port.shell.wall_ns(), 0)  # never too high, which could skip messages
-    state, written_ns = state_of(info), channel.last_timestamp_ns + clock_lead_ns
+    port, stream, state = shared.port, info["config"]["name"], state_of(info)
+    target = port.store.state.channels.get(name := channel.name.removeprefix(POSITION_CHANNEL_PREFIX))
     copied_to = 0 if target is None else target.last_seq
+    if (stored := _last_messages(port, channel, 2)) and not stored[0].reply:
+        return decode(stored[0].data)
     if not stored:
         logger.warning(
             'The position of channel "%s" in stream "%s" was removed by limits under an earlier release: '
@@ -56,11 +90,11 @@ async def read(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -
         )  # fmt: skip
         highest = state.removed_to + state.holes + copied_to
         return Position(stream, passed=state.removed_to, highest=highest, newest_ns=written_ns, copied_to=copied_to)
-    (former, _, created), sequence = stored[-1].reply.rpartition(" "), int(stored[-1].data)
+    (former, _, created), sequence = stored[-1].reply.decode().rpartition(" "), int(stored[-1].data)
     position = Position(former, passed=sequence, highest=sequence, newest_ns=written_ns, copied_to=copied_to)
     if former != stream or state.last < sequence:
         return position
-    async with open_consumer(jetstream, stream, sequence) as consumer:
+    async with await open_consumer(shared.jetstream, stream, sequence) as consumer:
         first = (await consumer.read(prefetch=False))[:1] if consumer.pending else []
     is_same = created == info["created"] or state.created_ns <= written_ns
     for message in first:
@@ -70,13 +104,42 @@ async def read(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -
     return replace(position, newest_ns=max(written_ns, state.last_ns)) if is_same else position
 
 
-def check(port: BrokerPort, name: str) -> None:
-    """Raise RequestError if `append` would refuse a position."""
-    port.check_append(POSITION_CHANNEL_PREFIX + name, "", b"")
+async def _search(shared: Shared, channel: Channel, stream: str, until_ns: int) -> int:
+    """Return the stream sequence of the channel's last message, or 0 if it has no message of the stream.
+
+    Only the messages that JetStream stored until `until_ns` can have been copied. Raises JetStreamError if in doubt.
+    """
+    port, matches, samples, recent = shared.port, list[int](), set[int](), deque[int](maxlen=COMPARED)
+    tail = [hash(one.data) for one in reversed(_last_messages(port, channel, COMPARED))]
+    is_own = partial(is_mirrored_from, port.store, channel, stream, needs_binding=False)
+    async with aclosing(read_batches(shared.jetstream, stream)) as batches:
+        async for messages in batches:
+            for one in messages:
+                if one.timestamp_ns <= until_ns and not await read_loaded(port.shell, partial(is_own, one)):
+                    recent.appendleft(hash(one.payload))
+                    if len(samples) < COMPARED or recent[0] in tail or one is messages[-1]:
+                        samples.add(recent[0])
+                    if tail and all(ours == theirs for ours, theirs in zip(tail, recent, strict=False)):
+                        matches.append(one.sequence)
+            if messages[-1].timestamp_ns > until_ns or len(matches) > 1:
+                break
+    if len(matches) == 1:
+        logger.warning('Channel "%s" already has stream "%s" up to sequence %d', channel.name, stream, matches[0])
+        return matches[0]
+    if samples and (not tail or await _has_any(port, channel, samples.union(recent))):
+        raise JetStreamError(
+            f"{_UNKNOWN}. Publish the stream sequence of the last message that the channel has received, or 0 to copy "
+            f"all: stan-pub {shlex.quote(POSITION_CHANNEL_PREFIX + channel.name)} SEQUENCE"
+        )
+    return 0
 
 
-def append(port: BrokerPort, name: str, position: Position, created: str) -> Expire:
-    """Append a position, and return the operation that removes the earlier ones. `created` is JetStream's text."""
-    channel_id, first = port.append(POSITION_CHANNEL_PREFIX + name, "", position.encode())
-    port.append(POSITION_CHANNEL_PREFIX + name, f"{position.stream} {created}", b"%d" % position.passed)
-    return Expire(channel_id, first)
+async def _has_any(port: BrokerPort, channel: Channel, hashes: set[int]) -> bool:
+    seq, last = 1, channel.last_seq
+    while (seq := max(seq, channel.first_seq)) <= last:
+        first, stored = await read_loaded(port.shell, partial(port.store.read_messages, channel, seq, 1024, 65536))
+        if any(hash(StoredMessage.FromString(one).data) in hashes for one in stored):
+            return True
+        seq = first + len(stored)
+        await asyncio.sleep(0)
+    return False

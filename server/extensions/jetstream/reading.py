@@ -10,11 +10,11 @@ message that no other consumer needs cannot be read a second time.
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.nats.link import new_inbox
@@ -93,6 +93,10 @@ class Deliveries:
     _left_bytes: int = 0
     _is_next_large: bool = False
 
+    @property
+    def is_ready(self) -> bool:
+        return bool(self.messages or self.is_idle or self.error)
+
     def next_request(self) -> bytes | None:
         """Return the pull request to send now, or None if one is still open."""
         if self._left or self.error is not None:
@@ -152,27 +156,40 @@ class Deliveries:
 
 
 class Consumer:
-    """One ephemeral consumer, which `open_consumer` creates."""
+    """One ephemeral consumer, which `open_consumer` creates. `name` includes the stream's."""
 
-    def __init__(self, jetstream: JetStream, subject: str, deliveries: Deliveries, silence_max_s: float) -> None:
-        self.inbox = new_inbox()
-        self._link, self._subject, self._silence_max_s = jetstream.link, subject, silence_max_s
-        self._deliveries = deliveries
-        self._arrived = asyncio.Event()
+    def __init__(self, jetstream: JetStream, name: str, deliveries: Deliveries, silence_max_s: float) -> None:
+        self.name, self.deliveries, self._jetstream, self._silence_max_s = name, deliveries, jetstream, silence_max_s
+        self.wakeup = asyncio.Event()
+        self._inbox = new_inbox()
+        self._sid = jetstream.link.listen_to_reads(self._inbox, self._on_read)
+        self._deadline = 0.0
+        """The loop time at which the current silence becomes too long, or 0 if nobody has waited during it."""
 
     @property
     def pending(self) -> int:
         """The number of messages in the stream that `read` has not returned yet, as last reported by JetStream."""
-        return self._deliveries.pending + len(self._deliveries.messages)
+        return self.deliveries.pending + len(self.deliveries.messages)
 
-    def on_read(self, received: Received) -> None:
-        self._deliveries.add(received)
-        self._arrived.set()
+    def _on_read(self, received: Received) -> None:
+        self.deliveries.add(received)
+        self._deadline = 0
+        self.wakeup.set()
 
-    def abandon(self, reason: str) -> None:
-        """Make `read` raise ConsumerLostError, once it has returned the messages that have already arrived."""
-        self._deliveries.lose(reason)
-        self._arrived.set()
+    async def wait(self, *, may_block: bool = True) -> bool:
+        """Wait until `read` would not block or `wakeup` is set, and return whether `read` would not block."""
+        deliveries = self.deliveries
+        if not deliveries.is_ready:
+            self._pull()
+            self._deadline = self._deadline or asyncio.get_running_loop().time() + self._silence_max_s
+            try:
+                async with asyncio.timeout_at(self._deadline):
+                    self.wakeup.clear()
+                    await (self.wakeup.wait() if may_block else asyncio.sleep(0))
+            except TimeoutError:
+                if self._deadline:  # after a stall of this process, the data and the timeout come together
+                    deliveries.lose(f"JetStream sent no heartbeat for {self._silence_max_s:.0f} s")
+        return deliveries.is_ready
 
     async def read(self, *, prefetch: bool = True) -> list[StreamMessage]:
         """Return the next messages, or an empty list about once a second while there are none.
@@ -180,36 +197,46 @@ class Consumer:
         With `prefetch`, one more pull request is served while the caller processes them. Raises ConsumerLostError, or
         JetStreamError if a new consumer is unlikely to help.
         """
-        deliveries = self._deliveries
-        while not deliveries.messages:
+        deliveries = self.deliveries
+        while not deliveries.is_ready:
+            await self.wait()
+        if not deliveries.messages:
             if deliveries.error is not None:
                 raise deliveries.error
-            if deliveries.is_idle:
-                self._silence_max_s = SILENCE_MAX_S
-                break
-            self._pull()
-            self._arrived.clear()
-            try:
-                async with asyncio.timeout(self._silence_max_s):
-                    await self._arrived.wait()
-            except TimeoutError:
-                if not self._arrived.is_set():  # after a stall of this process, the data and the timeout come together
-                    deliveries.lose(f"JetStream sent no heartbeat for {self._silence_max_s:.0f} s")
+            self._silence_max_s = SILENCE_MAX_S
         messages, deliveries.messages, deliveries.is_idle = deliveries.messages, [], False
         if prefetch:
             self._pull()
         return messages
 
     def _pull(self) -> None:
-        if (request := self._deliveries.next_request()) is not None:
-            self._link.publish(self._subject, request, self.inbox)
+        if (request := self.deliveries.next_request()) is not None:
+            self._send("MSG.NEXT", request)
+
+    def _send(self, verb: str, payload: bytes) -> None:
+        self._jetstream.link.publish(self._jetstream.subject(f"CONSUMER.{verb}.{self.name}"), payload, self._inbox)
+
+    def close(self, *, must_delete: bool = True) -> None:
+        """Delete the consumer. If that request is lost, JetStream does so after a few seconds without a pull."""
+        self._jetstream.link.unsubscribe(self._sid)
+        if must_delete:
+            self._send("DELETE", b"")
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        can_wait = not isinstance(error, (JetStreamError, asyncio.CancelledError))
+        self.close(must_delete=not can_wait)
+        if can_wait:  # the next consumer could otherwise exceed the stream's max_consumers
+            with suppress(JetStreamError):
+                await self._jetstream.request(f"CONSUMER.DELETE.{self.name}")
 
 
-@asynccontextmanager
 async def open_consumer(
     jetstream: JetStream, stream: str, first: int, *, attempt: int = 0, is_probe: bool = False
-) -> AsyncIterator[Consumer]:
-    """Create a consumer that starts at sequence `first`, and delete it afterwards. Raises JetStreamError.
+) -> Consumer:
+    """Create a consumer that starts at sequence `first`. Raises JetStreamError.
 
     `attempt` counts the consumers that were just lost. Each doubles the time that this one may be silent until its
     first heartbeat, so that a large message can cross a slow link.
@@ -230,28 +257,10 @@ async def open_consumer(
             raise
         text = 'the stream has the retention policy "workqueue", so reading would remove its messages: use "limits"'
         raise JetStreamError(text, error.code) from error
-    name, link = f"{stream}.{created['name']}", jetstream.link
     batch_max = 1 if is_probe else min(created["config"].get("max_batch") or PULL_MAX, PULL_MAX)
-    consumer = Consumer(
-        jetstream,
-        jetstream.subject(f"CONSUMER.MSG.NEXT.{name}"),
-        Deliveries(created["num_pending"], batch_max),
-        SILENCE_MAX_S * 2 ** min(attempt, ATTEMPTS_MAX),
-    )
-    sid, can_wait = link.listen_to_reads(consumer.inbox, consumer.on_read), True
-    try:
-        yield consumer
-    except (JetStreamError, asyncio.CancelledError):
-        can_wait = False
-        raise
-    finally:
-        link.unsubscribe(sid)
-        # If the request is lost, JetStream deletes the consumer after a few seconds without a pull request.
-        if can_wait:
-            with suppress(JetStreamError):
-                await jetstream.request(f"CONSUMER.DELETE.{name}")
-        else:
-            link.publish(jetstream.subject(f"CONSUMER.DELETE.{name}"), b"", consumer.inbox)
+    deliveries = Deliveries(created["num_pending"], batch_max)
+    silence_max_s = SILENCE_MAX_S * 2 ** min(attempt, ATTEMPTS_MAX)
+    return Consumer(jetstream, f"{stream}.{created['name']}", deliveries, silence_max_s)
 
 
 async def probe(jetstream: JetStream, stream: str, first: int) -> StreamMessage | None:
@@ -259,7 +268,7 @@ async def probe(jetstream: JetStream, stream: str, first: int) -> StreamMessage 
 
     The API's request for one message would return the payload in base64, which can exceed `max_payload`.
     """
-    async with open_consumer(jetstream, stream, first, is_probe=True) as consumer:
+    async with await open_consumer(jetstream, stream, first, is_probe=True) as consumer:
         while consumer.pending:
             for message in await consumer.read(prefetch=False):
                 if message.sequence >= first:  # NATS 2.10 starts earlier on a replica that has not reached `first`
@@ -275,7 +284,7 @@ async def read_batches(jetstream: JetStream, stream: str, first: int = 1) -> Asy
     attempt = 0
     while True:
         try:
-            async with open_consumer(jetstream, stream, first, attempt=attempt) as consumer:
+            async with await open_consumer(jetstream, stream, first, attempt=attempt) as consumer:
                 while consumer.pending:
                     if messages := [one for one in await consumer.read() if one.sequence >= first]:
                         first, attempt = messages[-1].sequence + 1, 0

@@ -6,6 +6,7 @@ stream therefore gets as many replicas as JetStream accepts, up to three, and th
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final, Self
 
 from server.config.model import Options
@@ -16,9 +17,6 @@ logger = logging.getLogger(__name__)
 
 CLUSTER_DEFAULT: Final = 3
 """The default number of replicas if the embedded NATS servers form a JetStream cluster."""
-
-RETRY_S: Final = 15.0
-"""Interval between attempts to give a stream the number of replicas that JetStream has refused, in seconds."""
 
 REPLICAS_KEY: Final = "stan.num_replicas"
 """The metadata key for the number that this server last set. A stream with another number was edited by the user."""
@@ -34,8 +32,8 @@ class Replicas:
 
     def __init__(self, wanted: int, *, is_explicit: bool) -> None:
         self._wanted, self._is_explicit = wanted, is_explicit
-        self.pending: dict[str, None] = {}
-        """The channels whose streams could not be given the wanted number, in the order of the attempts."""
+        self.pending: set[str] = set()
+        """The channels whose streams could not be given the wanted number, and are retried."""
         self._only_server: dict[str, str] = {}
         """The NATS server of each channel's stream, if it has one replica in a cluster."""
         self._logged: set[str] = set()
@@ -70,21 +68,18 @@ class Replicas:
         config = info["config"]
         name, count = config["name"], config["num_replicas"]
         is_different = count != self._wanted if self._is_explicit else count < self._wanted
-        self.pending.pop(channel, None)
+        self.pending.discard(channel)
         if is_different and (config.get("metadata") or {}).get(REPLICAS_KEY) == str(count):
             try:
-                updated = await self.place(
-                    lambda **fields: jetstream.request(f"STREAM.UPDATE.{name}", **fields), config, count + 1
-                )
+                updated = await self.place(partial(jetstream.request, f"STREAM.UPDATE.{name}"), config, count + 1)
             except JetStreamError as error:
-                self._warn(
-                    name, f'Stream "{name}" has {count} of {self._wanted} replicas, and will be retried: {error}'
-                )
+                text = f'Stream "{name}" has {count} of {self._wanted} replicas, and will be retried: {error}'
+                self._warn(name, text)
             else:
                 info, count = info | {"config": updated["config"]}, updated["config"]["num_replicas"]
                 logger.info('Set the replicas of stream "%s" to %d', name, count)
             if count != self._wanted:
-                self.pending[channel] = None
+                self.pending.add(channel)
         elif is_different:
             self._warn(
                 name,

@@ -46,6 +46,12 @@ class ChannelView:
     """The highest sequence that this mirror or an earlier one may have written to the stream."""
     sole_writer_ns: int = 0
     """The time since which only this mirror may publish new messages to the stream. 0 before its first check."""
+    floors: Iterable[tuple[int, int]] = ()
+    """See `Checkpoint.floors`."""
+
+    def is_newer(self, seq: int, stored_ns: int) -> bool:
+        """Return whether a removed message is known to be newer than one that JetStream stored at `stored_ns`."""
+        return any(after < seq and 0 < stored_ns < floor_ns - CLOCK_SLACK_NS for after, floor_ns in self.floors)
 
 
 async def resume(binding: Binding, stream: StreamView, channel: ChannelView) -> Binding:
@@ -93,9 +99,9 @@ def _is_copy(binding: Binding, channel: ChannelView, seq: int, mark: Mark | None
     own_ns = channel.timestamp_of(seq)
     if mark is not None and mark.timestamp_ns and own_ns:
         return mark.timestamp_ns == own_ns
-    if binding.is_new:
-        return False
     stored_ns = stored_ns if mark is None else mark.stored_ns
+    if binding.is_new or (not own_ns and channel.is_newer(seq, stored_ns)):
+        return False
     if not (own_ns and stored_ns):
         return not own_ns or bool(binding.stream)
     return own_ns <= stored_ns + CLOCK_SLACK_NS  # a copy cannot be older than its original
@@ -125,7 +131,9 @@ async def _last_common(binding: Binding, stream: StreamView, channel: ChannelVie
     async def is_common(seq: int) -> bool:
         if (mark := await stream.mark_of(seq + offset)) is not None:
             return _is_copy(binding, channel, seq, mark, 0)
-        return was_mirrored and seq <= channel.written and channel.timestamp_of(seq) <= horizon_ns
+        own_ns = channel.timestamp_of(seq)
+        is_older = own_ns <= horizon_ns if own_ns else not channel.is_newer(seq, stream.stored_ns)
+        return was_mirrored and seq <= channel.written and is_older
 
     # The common messages precede all others. The part that the stream still has is better evidence, so it comes first.
     end, kept = min(channel.last_seq, stream.last_seq - offset - 1), stream.first_seq - offset

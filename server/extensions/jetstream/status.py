@@ -1,7 +1,9 @@
 """Data types for the status of copying between channels and JetStream streams, for the data API and the metrics."""
 
-from dataclasses import dataclass, replace
-from typing import Final, Protocol
+from dataclasses import dataclass
+from typing import Final, Protocol, TypeAlias
+
+Ranges: TypeAlias = tuple[tuple[int, int], ...]
 
 SHOWN_RANGES_MAX: Final = 16
 """Number of ranges of lost sequences that a status lists. The log has all of them."""
@@ -14,10 +16,10 @@ STARTING: Final = (NOT_CHECKED, NOT_ATTACHED)
 
 @dataclass(frozen=True, slots=True)
 class Losses:
-    """The messages that a mirror or source could not copy, by their sequences in the stream."""
+    """The messages that a mirror or source could not copy."""
 
     count: int = 0
-    ranges: tuple[tuple[int, int], ...] = ()
+    ranges: Ranges = ()
     """The first and last sequence of the most recent ranges, oldest first."""
 
     def plus(self, first: int, last: int) -> "Losses":
@@ -26,6 +28,15 @@ class Losses:
         if ranges and ranges[-1][1] == first - 1:
             first, ranges = ranges[-1][0], ranges[:-1]
         return Losses(count, (*ranges, (first, last))[-SHOWN_RANGES_MAX:])
+
+    def before(self, seq: int) -> "Losses":
+        """Return these losses without the sequences from `seq` on."""
+        ranges = tuple((first, min(last, seq - 1)) for first, last in self.ranges if first < seq)
+        return Losses(self.count - count_of(self.ranges) + count_of(ranges), ranges)
+
+
+def count_of(ranges: Ranges) -> int:
+    return sum(last + 1 - first for first, last in ranges)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,15 +56,15 @@ class CopyStatus:
     offset: int = 0
     """A mirrored message's sequence in the stream minus its sequence in the channel. It is 0 for a source."""
     lost: int = 0
-    """The sum of `Losses.count` and the number of `unmirrored` messages."""
-    lost_sequences: tuple[tuple[int, int], ...] = ()
-    """See `Losses.ranges`."""
-    unmirrored: tuple[tuple[int, int], ...] = ()
+    """The total of the following four kinds of losses, each of which lists only its most recent ranges."""
+    lost_sequences: Ranges = ()
+    """The stream sequences that were lost in this direction."""
+    unmirrored: Ranges = ()
     """The ranges of channel sequences that had not been mirrored when the stream became the channel's source."""
-
-    def with_unmirrored(self, ranges: tuple[tuple[int, int], ...]) -> "CopyStatus":
-        count = sum(last + 1 - first for first, last in ranges)
-        return replace(self, lost=self.lost + count, unmirrored=ranges) if count else self
+    opposite_sequences: Ranges = ()
+    """The stream sequences that were lost while messages were copied in the other direction."""
+    deleted_sequences: Ranges = ()
+    """The channel sequences that were lost or unconfirmed when a channel with this name was deleted."""
 
 
 class MirrorOrSource(Protocol):

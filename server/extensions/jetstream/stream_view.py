@@ -1,4 +1,4 @@
-"""Reads the evidence from which a mirror decides where to resume: a stream's state and its messages' headers."""
+"""Reads and searches a stream for the evidence from which a mirror or source decides where to resume."""
 
 import asyncio
 from base64 import b64decode
@@ -6,11 +6,13 @@ from collections.abc import Callable
 from contextlib import aclosing, suppress
 from typing import Final
 
-from server.extensions.jetstream.api import NO_MESSAGE_FOUND, JetStream, JetStreamError, time_ns
+from server.extensions.jetstream.api import JetStream, JetStreamError, if_found, time_ns
 from server.extensions.jetstream.frames import Mark, mark_of
-from server.extensions.jetstream.reading import probe, read_batches
+from server.extensions.jetstream.position import NO_ANCHOR, Anchor, Position, StreamState, anchor_of, is_renumbered
+from server.extensions.jetstream.reading import StreamMessage, probe, read_batches
 from server.extensions.jetstream.resume import StreamView
-from server.extensions.jetstream.streams import Info
+from server.extensions.jetstream.runner import Shared
+from server.extensions.jetstream.streams import CLUSTER_KEY, Info, metadata_of
 from store.machine.state import Channel
 from store.store import Store
 
@@ -20,19 +22,17 @@ LISTED_SEQUENCE_BYTES: Final = 12
 
 def stored_message(store: Store, channel: Channel, seq: int) -> bytes:
     """Return a stored message, or b"" if the channel does not have it."""
-    if not channel.first_seq <= seq <= channel.last_seq:
+    if not channel.first_seq <= seq <= channel.last_seq or channel.channel_id not in store.state.channels_by_id:
         return b""
     first, messages = store.read_messages(channel, seq, 1, 1)
     return messages[0] if first == seq else b""
 
 
-def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[int], int]) -> StreamView:
-    """Return a view of the stream that `info`, which has just arrived, describes.
-
-    `size_of` returns the size of the channel's message that belongs at a stream sequence, or 0 if there is none.
-    """
+def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> StreamView:
+    """Return a view of the channel's stream, whose description, `info`, has just arrived."""
+    jetstream, store = shared.jetstream, shared.port.store
     name, state = info["config"]["name"], info["state"]
-    skew_ns = now_ns - time_ns(info["ts"]) if "ts" in info else 0
+    skew_ns = shared.port.shell.wall_ns() - time_ns(info["ts"]) if "ts" in info else 0
     small_bytes = jetstream.link.connection.max_payload // 2
 
     def local(remote_ns: int) -> int:
@@ -41,7 +41,12 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
     marks: dict[int, Mark] = {}
 
     async def read_ahead(first: int, last: int) -> None:
-        marks.update(await _marks_of(jetstream, info, first, last, local))
+        with suppress(JetStreamError):  # `read` requests the remaining ones
+            async with aclosing(read_batches(jetstream, name, first)) as batches:
+                async for messages in batches:
+                    marks.update((one.sequence, mark_of(one.headers, local(one.timestamp_ns))) for one in messages)
+                    if messages[-1].sequence >= last:
+                        break
 
     async def read(seq: int) -> Mark | None:
         if seq in marks:
@@ -49,38 +54,21 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
             return marks[seq]
         # A request is cheaper than a consumer, but its reply has the payload in base64. A leaf node closes its
         # connection if that exceeds max_payload.
-        if state["bytes"] > small_bytes and not 0 < (size := size_of(seq)) <= small_bytes:
+        if (
+            state["bytes"] > small_bytes
+            and not 0 < (size := len(stored_message(store, channel, seq - offset))) <= small_bytes
+        ):
             if info["config"]["retention"] != "workqueue":
                 found = await probe(jetstream, name, seq)
                 return mark_of(found.headers, local(found.timestamp_ns)) if found and found.sequence == seq else None
             if size:
                 return None
-        try:
-            message = (await jetstream.request(f"STREAM.MSG.GET.{name}", seq=seq))["message"]
-        except JetStreamError as error:
-            if error.code != NO_MESSAGE_FOUND:
-                raise
-            return None
-        return mark_of(b64decode(message.get("hdrs", "")), local(time_ns(message["time"])))
+        message = (await if_found(jetstream.request(f"STREAM.MSG.GET.{name}", seq=seq))).get("message")
+        return mark_of(b64decode(message.get("hdrs", "")), local(time_ns(message["time"]))) if message else None
 
     first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
-    return StreamView(name, first_seq, state["last_seq"], local(time_ns(state["last_ts"])), read, read_ahead)
-
-
-async def _marks_of(
-    jetstream: JetStream, info: Info, first: int, last: int, local: Callable[[int], int]
-) -> dict[int, Mark]:
-    """Return the marks from `first` to `last` by sequence. After an error, the remaining ones are omitted."""
-    marks: dict[int, Mark] = {}
-    if info["config"]["retention"] != "limits":  # reading would consume the messages
-        return marks
-    with suppress(JetStreamError):
-        async with aclosing(read_batches(jetstream, info["config"]["name"], first)) as batches:
-            async for messages in batches:
-                marks |= {one.sequence: mark_of(one.headers, local(one.timestamp_ns)) for one in messages}
-                if messages[-1].sequence >= last:
-                    break
-    return marks
+    ahead = read_ahead if info["config"].get("retention") == "limits" else None  # it would consume the messages
+    return StreamView(name, first_seq, state["last_seq"], local(time_ns(state["last_ts"])), read, ahead)
 
 
 def hole_count(info: Info) -> int:
@@ -102,3 +90,52 @@ async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[i
         if first <= seq <= last:
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == seq - 1 else seq, seq))
     return ranges
+
+
+def state_of(info: Info) -> StreamState:
+    state, owner = info["state"], metadata_of(info["config"]).get(CLUSTER_KEY, "")
+    last_ns, created_ns = time_ns(state["last_ts"]), time_ns(info["created"])
+    return StreamState(state["first_seq"], state["last_seq"], state["messages"], last_ns, created_ns, owner)
+
+
+async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, anchor: Anchor) -> Anchor:
+    """Return the sequence and timestamp of the message that has the sequence of `anchor` now, or NO_ANCHOR."""
+    if not state.removed_to < anchor[0] <= state.last:
+        return NO_ANCHOR
+    found = anchor_of(await probe(jetstream, stream, anchor[0]))
+    return found if found[0] == anchor[0] else NO_ANCHOR
+
+
+async def has_reused_sequences(jetstream: JetStream, position: Position, state: StreamState) -> bool:
+    """Return whether the stream has lost its end or was recreated since a source was at `position`."""
+    found = (state.last, state.last_ns)
+    if found != position.anchor:  # an idle stream needs no probe
+        found = await anchor_in(jetstream, position.stream, state, position.anchor)
+    return is_renumbered(position, state, NO_ANCHOR if found == position.anchor else found)
+
+
+async def find_boundary(
+    jetstream: JetStream, stream: str, state: StreamState, is_old: Callable[[StreamMessage], bool]
+) -> tuple[Anchor, Anchor]:
+    """Return the last old message and the first other one, by a binary search. The old messages must come first.
+
+    JetStream's own search by time can miss messages in a stream with holes.
+    """
+    last_old = first_new = None
+    low, high, middle = state.removed_to, state.last, state.removed_to + 1  # most often, no message is old
+    while low < high:
+        found = await probe(jetstream, stream, middle)
+        if found is not None and is_old(found):
+            low, last_old = found.sequence, found
+        else:
+            high, first_new = middle - 1, found
+        middle = (low + high + 1) // 2
+    return anchor_of(last_old), anchor_of(first_new)
+
+
+async def has_messages_after(jetstream: JetStream, stream: str, sequence: int) -> bool:
+    """Return whether the stream has a message after `sequence`."""
+    if await probe(jetstream, stream, sequence + 1) is not None:
+        return True
+    # The probe may have read a replica that lags, whereas the stream's leader answers this request.
+    return bool(await if_found(jetstream.request(f"STREAM.MSG.GET.{stream}", seq=sequence + 1, next_by_subj=">")))

@@ -1,11 +1,11 @@
-"""Finds, creates and sizes the streams to which channels are mirrored.
+"""Finds, creates, claims and sizes the streams to which channels are mirrored.
 
 JetStream reserves a stream's `max_bytes` in full, so a stream gets that limit only when it is about to reach it. The
 metadata of a stream that this server created names its channel, and lists the limits that this server last set. A limit
-that differs from that list was edited by the user, and is left alone.
+that differs from that list was edited by the user, and is left alone. The metadata of every stream that a mirror writes
+to names the cluster that owns it.
 """
 
-import asyncio
 import logging
 import math
 from collections.abc import Collection
@@ -17,15 +17,8 @@ from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import format_duration, quote
 from server.extensions.jetstream import names
-from server.extensions.jetstream.api import (
-    INSUFFICIENT_STORAGE,
-    STREAM_NOT_FOUND,
-    JetStream,
-    JetStreamError,
-    stream_info,
-)
+from server.extensions.jetstream.api import STREAM_NOT_FOUND, JetStream, JetStreamError, if_found, stream_info
 from server.extensions.jetstream.replicas import Replicas
-from server.extensions.port import BrokerPort
 
 logger = logging.getLogger(__name__)
 
@@ -33,16 +26,16 @@ Info: TypeAlias = dict[str, Any]
 """JetStream's description of a stream, with its `config` and `state`."""
 
 CHANNEL_KEY: Final = "stan.channel"
+CLUSTER_KEY: Final = "stan.cluster"
 
 NEARLY_FULL: Final = 0.9
 """The fraction of the channel's size limit at which its stream gets `max_bytes`."""
 
-SIZE_POLL_S: Final = 2.0
-"""Interval at which the size of a stream that applications write to is queried, in seconds."""
-
 MAX_AGE_MIN_NS: Final = 100_000_000
 """The smallest `max_age` that JetStream accepts."""
 
+# JetStream's error codes.
+INSUFFICIENT_STORAGE: Final = 10047
 INVALID_CONFIGURATION: Final = 10052
 NAME_IN_USE: Final = 10058
 SUBJECTS_OVERLAP: Final = 10065
@@ -53,6 +46,7 @@ MAX_BYTES_REQUIRED: Final = 10113
 class Destination:
     """The configured destination of a channel's messages."""
 
+    cluster: str
     channel: str
     subject: str
     replicas: Replicas
@@ -70,8 +64,12 @@ class Destination:
 
     def owns(self, config: Info, bound: str) -> bool:
         """Return whether an existing stream is this channel's. Raises JetStreamError if it is, but is unusable."""
-        owner = owner_of(config)
+        owner, cluster = channel_of(config), metadata_of(config).get(CLUSTER_KEY, self.cluster)
         has_subject = Sublist(config.get("subjects") or ()).entry_of(self.subject) is not None
+        if cluster != self.cluster:
+            if self.stream or has_subject:
+                raise foreign_error(config, f"cluster {quote(cluster)}", self.cluster)
+            return False
         if not self.stream and (owner != self.channel if owner else not (has_subject or config["name"] == bound)):
             return False
         if not has_subject:
@@ -84,19 +82,38 @@ class Destination:
         return True
 
 
-def owner_of(config: Info) -> str:
-    """Return the channel for whose mirror this server created a stream, or ""."""
-    return str((config.get("metadata") or {}).get(CHANNEL_KEY, ""))
+def foreign_error(config: Info, owner: str, cluster: str) -> JetStreamError:
+    return JetStreamError(
+        f"stream {quote(config['name'])} belongs to {owner}: set jetstream.prefix to mirror to a separate stream. "
+        f"To take this one over, set {CLUSTER_KEY} to {quote(cluster)} in its metadata"
+    )
+
+
+def metadata_of(config: Info) -> dict[str, str]:
+    return config.get("metadata") or {}
+
+
+def channel_of(config: Info) -> str:
+    """Return the channel for whose mirror a server created a stream, or ""."""
+    return metadata_of(config).get(CHANNEL_KEY, "")
+
+
+async def claim(jetstream: JetStream, info: Info, cluster: str, *, releases_limits: bool) -> Info:
+    """Record `cluster` as the owner of a stream, and return its description. Raises JetStreamError.
+
+    `releases_limits` makes the limits the user's, so that no release of this server changes them again (O729).
+    """
+    config, before = info["config"], metadata_of(info["config"])
+    metadata = {key: value for key, value in before.items() if not (releases_limits and key.startswith("stan.max_"))}
+    if metadata.setdefault(CLUSTER_KEY, cluster) != cluster or metadata == before:
+        return info
+    updated = await jetstream.request(f"STREAM.UPDATE.{config['name']}", **config | {"metadata": metadata})
+    return info | {"config": updated["config"]}
 
 
 async def info_of(jetstream: JetStream, stream: str) -> Info | None:
     """Return the description of a stream, or None if it does not exist. Raises JetStreamError."""
-    try:
-        return await stream_info(jetstream, stream)
-    except JetStreamError as error:
-        if error.code != STREAM_NOT_FOUND:
-            raise
-        return None
+    return await if_found(stream_info(jetstream, stream), STREAM_NOT_FOUND) or None
 
 
 async def find_or_create(
@@ -107,16 +124,6 @@ async def find_or_create(
     `creating` holds the names of the streams that are being created. A NATS cluster may accept two concurrent requests
     for one name.
     """
-    try:
-        info = await _find_or_create(jetstream, destination, bound, limits, creating)
-    except JetStreamError as error:
-        raise destination.replicas.explained(destination.channel, error) from error.__cause__
-    return await destination.replicas.adjust(jetstream, destination.channel, info)
-
-
-async def _find_or_create(
-    jetstream: JetStream, destination: Destination, bound: str, limits: EffectiveLimits, creating: set[str]
-) -> Info:
     candidates, free = destination.candidates(bound), []
     for name in candidates:
         if (info := await info_of(jetstream, name)) is None:
@@ -152,7 +159,7 @@ async def _create(jetstream: JetStream, destination: Destination, name: str, lim
         "retention": "limits",
         "discard": "old",
         "allow_direct": True,
-        "metadata": {CHANNEL_KEY: destination.channel},
+        "metadata": {CLUSTER_KEY: destination.cluster, CHANNEL_KEY: destination.channel},
     }
     wanted, send = _wanted(limits), partial(jetstream.request, f"STREAM.CREATE.{name}")
     try:
@@ -191,14 +198,14 @@ def _wanted(limits: EffectiveLimits) -> dict[str, int]:
 
 def _with_limits(config: Info, limits: dict[str, int]) -> Info:
     applied = {f"stan.{key}": str(value) for key, value in limits.items() if key.startswith("max_")}
-    result = config | limits | {"metadata": (config.get("metadata") or {}) | applied}
+    result = config | limits | {"metadata": metadata_of(config) | applied}
     if 0 < result["max_age"] < result.get("duplicate_window", 0):  # which JetStream would refuse
         result["duplicate_window"] = result["max_age"]
     return result
 
 
 def _is_managed(config: Info, key: str) -> bool:
-    return (config.get("metadata") or {}).get(f"stan.{key}") == str(config[key])
+    return metadata_of(config).get(f"stan.{key}") == str(config[key])
 
 
 def room_of(info: Info, limits: EffectiveLimits) -> float:
@@ -215,41 +222,20 @@ def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> d
         del wanted["max_bytes"]
     changes = {key: value for key, value in wanted.items() if value != config[key] and _is_managed(config, key)}
     # Earlier releases set `first_seq`, with which NATS 2.10 (no `_nats.ver`) purges the stream when it restarts.
-    if info["state"]["first_seq"] <= config.get("first_seq", -1) and "_nats.ver" not in (config.get("metadata") or {}):
+    if info["state"]["first_seq"] <= config.get("first_seq", -1) and "_nats.ver" not in metadata_of(config):
         changes["first_seq"] = 0
     return changes
 
 
-async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits, incoming_bytes: int = 0) -> Info:
+async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits, incoming_bytes: int) -> Info:
     """Apply a channel's limits to a stream that this server created, and return it. Raises JetStreamError."""
-    if not (changes := limit_changes(info, limits, incoming_bytes)):
-        return info
-    name = info["config"]["name"]
-    try:
-        updated: Info = await jetstream.request(f"STREAM.UPDATE.{name}", **_with_limits(info["config"], changes))
-    except JetStreamError as error:
-        explained = _explained(error, limits)
-        raise JetStreamError(f"cannot set {' and '.join(changes)} of the stream: {explained}", error.code) from error
-    shown = (f"{key} {format_duration(one) if key == 'max_age' else one}" for key, one in changes.items())
-    logger.info('Set the limits of stream "%s": %s', name, ", ".join(shown))
-    return updated
-
-
-async def limit_former_mirror(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -> None:
-    """Keep applying a channel's limits to the stream that was its mirror and is now its source.
-
-    Applications write to that stream, so its size is polled, and can exceed the limit until the next request.
-    """
-    reported = ""
-    while True:
+    name, changes = info["config"]["name"], limit_changes(info, limits, incoming_bytes)
+    for key in sorted(changes, key=lambda key: key == "max_bytes"):  # a full disk refuses it, but needs the others
+        value = changes[key]
         try:
-            info = await info_of(jetstream, stream)
-            if info is not None and owner_of(info["config"]) != name:
-                return
-            if info is not None and name in port.store.state.channels and port.serves(name):
-                await apply_limits(jetstream, info, port.limits_of(name))
+            info = await jetstream.request(f"STREAM.UPDATE.{name}", **_with_limits(info["config"], {key: value}))
         except JetStreamError as error:
-            if error.code and str(error) != reported:  # the source itself reports an unreachable JetStream
-                reported = str(error)
-                logger.warning('Stream "%s" of channel "%s": %s', stream, name, error)
-        await asyncio.sleep(SIZE_POLL_S)
+            raise JetStreamError(f"cannot set {key} of the stream: {_explained(error, limits)}", error.code) from error
+        shown = format_duration(value) if key == "max_age" else value
+        logger.info('Set the limits of stream "%s": %s %s', name, key, shown)
+    return info

@@ -7,13 +7,14 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
+from server.broker.loading import until_loaded
 from server.broker.requests.transfer import ChannelTransfer
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.protocol import Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
-from server.extensions.moves.side import Side
+from server.extensions.moves.side import RESTART_S, Side
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import MoveChannel, MoveStatus
@@ -46,21 +47,28 @@ class Commands:
             raise RequestError(text, field="channel", value=name)
 
     def _read_offer(self, request: ReadMoveOffer, done: Respond[MoveCheck]) -> None:
-        try:
-            self._validate(request.channel, request.to)
-            move = self._new_move(request.channel, request.to)
-        except RequestError as error:
-            done(MoveCheck(refusal=error.wire_text))
-        else:
-            fields = Donor(self.port, self.transfer, move, on_failure=lambda _error: None).offer()
-            done(MoveCheck(offer=pb.Envelope(move=move.message(), **fields).SerializeToString().hex()))
+        async def read() -> None:
+            try:
+                self._validate(request.channel, request.to)
+                move = self._new_move(request.channel, request.to)
+                fields = await Donor(self.port, self.transfer, move, on_failure=lambda _error: None).offer()
+            except RequestError as error:
+                done(MoveCheck(refusal=error.wire_text))
+            else:
+                done(MoveCheck(offer=pb.Envelope(move=move.message(), **fields).SerializeToString().hex()))
+
+        self.port.shell.start(partial(until_loaded, self.port.shell, read), "Planning a move", retry_s=RESTART_S)
 
     def _check_offer(self, request: CheckMoveOffer, done: Respond[MoveCheck]) -> None:
         try:
             offer = pb.Envelope.FromString(bytes.fromhex(request.offer))
         except (ValueError, DecodeError):
             raise InvalidValueError("offer", request.offer, f"the offer from {ReadMoveOffer.verb}") from None
-        done(MoveCheck(refusal=Recipient(self.port, self.transfer, MoveId.of(offer.move)).refusal_of(offer)))
+
+        async def check() -> None:
+            done(MoveCheck(refusal=await Recipient(self.port, self.transfer, MoveId.of(offer.move)).refusal_of(offer)))
+
+        self.port.shell.start(check, "Planning a move", retry_s=RESTART_S)
 
     def _move(self, request: MoveChannel, done: Respond[MoveStatus]) -> None:
         name, to, state = request.channel, request.to, self.port.store.state

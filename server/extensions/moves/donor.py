@@ -10,6 +10,7 @@ from zlib import crc32
 
 from server.broker.requests.partition import PUBLISH, ChannelRequest
 from server.cluster.subjects import move_subject, moves_subject
+from server.errors import RequestError, ServerError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming, Outgoing
 from server.extensions.moves.limits import limit_error
@@ -52,6 +53,7 @@ class Donor(Side):
     _is_new: bool = False
     """Whether an operator began the move under this leader, and waits for the outcome."""
     _heard_ns: int = 0
+    _identity: str = ""
     _content: tuple[Event, pb.Part, bytes] | None = None
     """The last answer to the recipient, from which its further parts are cut."""
     _outgoing: Outgoing | None = None
@@ -97,7 +99,11 @@ class Donor(Side):
         if not self.move.attempt and self.stage is Stage.OFFERED:
             self.post(Event.CANCEL, pb.Envelope(error="the move was cancelled by an upgrade"))
             return
-        self.send(Event.OFFER, **self.offer())
+        try:
+            self.send(Event.OFFER, **await self.offer())
+        except RequestError as refusal:
+            self.post(Event.REFUSED, pb.Envelope(error=refusal.wire_text))
+            return
         if self._silent_s() < 4 * RETRY_S:
             return
         error = f'group "{self.peer}" does not answer'
@@ -109,11 +115,18 @@ class Donor(Side):
             return
         self.post(Event.REFUSED, pb.Envelope(error=error))
 
-    def offer(self) -> dict[str, Any]:
-        """Return the fields of the offer. After the release, the recipient's limits can no longer refuse it."""
-        settings = self.port.required_settings(self.move.channel)
-        stored = None if self.stage is Stage.RELEASED else self._stored()
-        return {"sequence": self.channel.first_seq, "settings": settings, "stored": stored}
+    async def offer(self) -> dict[str, Any]:
+        """Return the fields of the offer, or raise RequestError. After the release, only settings can refuse it."""
+        name, copier = self.move.channel, self.port.copier
+        fields = {"sequence": self.channel.first_seq, "settings": copier.settings_of(name)}
+        if self.stage is Stage.RELEASED:
+            return fields
+        stored = self._stored()
+        try:
+            self._identity = self._identity or await copier.identity_of(name)
+        except ServerError as error:
+            raise self.error(f'group "{self.move.donor}" cannot identify the stream of "{name}": {error}') from error
+        return fields | {"stored": stored, "identity": self._identity}
 
     def _stored(self) -> pb.Stored:
         channel, max_age_ns = self.channel, self.port.configured_limits(self.move.channel).max_age_ns

@@ -75,10 +75,10 @@ class Recipient(Side):
 
     async def log_copy(self, offer: pb.Envelope) -> None:
         name, record = self.move.channel, self.move.message().SerializeToString()
-        if self.transfer.exists(name):  # its creation is not applied yet
-            return
         try:
-            self._check(offer)
+            await self._check(offer)
+            if self.transfer.exists(name) or self.stage is not Stage.NO_COPY:  # a creation may not be applied yet
+                return
             self._refuse_if(self.port.claim_level(SetExtensionState.level))
             channel_id = self.transfer.create(name, offer.sequence, self.peer, self.move.epoch)
             await self.commit(SetExtensionState(channel_id, MOVE_KEY, record))  # in the entry that creates the copy
@@ -88,19 +88,20 @@ class Recipient(Side):
             self.post(Event.OFFER, offer)
             self.post(Event.TIMER)
 
-    def _check(self, offer: pb.Envelope) -> None:
+    async def _check(self, offer: pb.Envelope) -> None:
         """Raise RequestError if this cluster group's settings or its store do not suit the offered channel."""
-        self.port.require_settings(self.move.channel, offer.settings)
+        if mismatch := await self.port.copier.mismatch(self.move.channel, offer.settings, offer.identity):
+            raise self.error(f'group "{self.move.recipient}" {mismatch}')
         if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
             raise self.error(excess)
         self._refuse_if(self.port.store.owners_refusal(self.move.channel))
 
-    def refusal_of(self, offer: pb.Envelope) -> str:
+    async def refusal_of(self, offer: pb.Envelope) -> str:
         """Return the error with which the offer would be refused, or "". The feature level is not checked."""
         if self.stage is Stage.OCCUPIED:
             return self._occupation()[1]
         try:
-            self._check(offer)
+            await self._check(offer)
         except RequestError as error:
             return error.wire_text
         return self.transfer.creation_refusal(self.move.channel)

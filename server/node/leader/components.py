@@ -152,7 +152,7 @@ class Components:
             limits_of=self.channels.expiry_limits_of,
             find=self.channels.get,
             delete=self.channels.delete,
-            has_subscribers=self.unapplied.has_online,
+            has_consumers=lambda channel: self.unapplied.has_online(channel) or self.channels.copier.is_behind(channel),
         )
         prefixes = [one.publish_prefix for one in self.served]
         self.gate = PublishGate(state, core, self.channels, prefixes, self.unapplied, self.refused, ports.refusal)

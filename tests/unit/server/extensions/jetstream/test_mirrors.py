@@ -58,11 +58,11 @@ def test_a_mirror_that_fails_unexpectedly_is_restarted(leader: Leader, monkeypat
     """The channel needs no further message for that."""
     verbs: list[str] = []
 
-    async def reply_with_nothing(_jetstream: JetStream, verb: str) -> object:
+    async def reply_with_nonsense(_jetstream: JetStream, verb: str) -> object:
         verbs.append(verb)
-        return {}
+        return {"unexpected": True}
 
-    monkeypatch.setattr(JetStream, "request", reply_with_nothing)
+    monkeypatch.setattr(JetStream, "request", reply_with_nonsense)
     leader.client().publish("foo")
     leader.loop.move(RETRY_DELAYS_S[-1])
     assert (verbs, mirrored(leader), leader.fatal) == (["STREAM.INFO.foo"] * 2, ["foo"], [])
@@ -75,7 +75,7 @@ def test_a_recreated_channel_waits_for_the_feature_level(leader: Leader, monkeyp
     written: list[bytes] = []
 
     async def describe(_jetstream: JetStream, _verb: str) -> object:
-        return {"config": config, "state": state}
+        return {"config": config | {"metadata": {"stan.cluster": leader.store.state.cluster_id}}, "state": state}
 
     def write(_link: Link, frames: list[bytes]) -> bool:
         assert binding_of(leader.channel("foo")) == Binding("foo", offset=5, origin=6)
@@ -99,3 +99,9 @@ def test_a_recreated_channel_waits_for_the_feature_level(leader: Leader, monkeyp
     leader.let_store_write()
     leader.loop.move(1)
     assert [header_value(one, b"Nats-Expected-Last-Sequence") for one in written] == [b"5"]
+
+
+def test_the_binding_is_created_with_the_channel(leader: Leader) -> None:
+    """O727: another leader must know that the channel's first messages were meant for the stream."""
+    leader.client().subscribe("foo", "inbox")
+    assert binding_of(leader.channel("foo")) == Binding(is_new=True)

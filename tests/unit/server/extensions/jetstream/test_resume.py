@@ -71,6 +71,13 @@ CASES = {
     "stream deleted": (Binding("S", 2), "", channel(5), (2, 1, 0)),
     "restored": (BOUND, "1@1 2@2 3@3 4@4", channel(1, 2), (2, 3, 0)),
     "restored, sequences reused": (BOUND, "1@1 2@2 3@3 4@4", channel(1, 2, 7, 8, 9), (2, 3, 0)),
+    "restored, reused and purged": (
+        BOUND,
+        "1@1 2@2 3@3",
+        replace(channel(0, 0, 0), floors=[(2, 6 * MINUTE)]),
+        (1, 3, 0),
+    ),
+    "restarted and purged": (BOUND, "1@1 2@2 3@7", replace(channel(0, 0, 0), floors=[(2, 6 * MINUTE)]), (0, 1, 0)),
     "restored, head expired": (BOUND, "-@1 -@2 -@3 4@4", channel(1, 2, 7, 8, 9), (2, 3, 0)),
     "restored, all expired": (BOUND, "-@1 -@2 -@3 -@4", channel(1, 2, 7, 8, 9), (2, 3, 0)),
     "restored from a release's backup": (UNKNOWN, "-@1 2@2 3@3", channel(1, 2, 7), (1, 3, 0)),

@@ -1,22 +1,18 @@
 """What a source reads from the store: the position channel of earlier releases, and the channel's own messages."""
 
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel
-from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.binding import BINDING_KEY, Binding
-from server.extensions.jetstream.mirrored import is_mirrored_from
 from server.extensions.jetstream.position import Position, take
 from server.extensions.jetstream.reading import StreamMessage
+from server.extensions.jetstream.reversal import is_mirrored_from
+from server.extensions.jetstream.runner import Shared
 from server.extensions.port import BrokerPort, Extension
-from server.nats.dial import Security
-from server.nats.link import Link
-from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Expire
 from tests.support import leader_harness
 from tests.support.leader_harness import Leader, leading
@@ -39,17 +35,16 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Leader, BrokerPort]
 
 
 def test_position_channel(parts: tuple[Leader, BrokerPort]) -> None:
-    """O733: the last message is for earlier releases, and the one before it for this release."""
+    """O733: releases 0.4.0 and 0.5.0 put the whole position before the message for earlier ones."""
     leader, port = parts
     ours = Position("S", (7, 77), passed=8, highest=7, newest_ns=77, is_exact=True)
-    for position in (replace(ours, passed=7), ours):
-        port.propose(position_channel.append(port, "foo", position, "CREATED"))
-        leader.loop.run()
-    channel = leader.channel(POSITIONS)
-    last = MsgProto.FromString(port.store.read_messages(channel, channel.last_seq, 1, 1)[1][0])
-    assert (channel.count, last.data, last.reply) == (2, b"8", "S CREATED")
-    jetstream = JetStream(Link(name="unused", servers=("nats://127.0.0.1:1",), security=Security()))  # never dialled
-    reading = leader.loop.create_task(position_channel.read(port, jetstream, "foo", "S"))
+    port.append(POSITIONS, "", ours.encode())
+    port.append(POSITIONS, "S CREATED", b"8")
+    leader.loop.run()
+    time = "2020-01-01T00:00:00Z"
+    state = {"first_seq": 1, "last_seq": 9, "messages": 9, "last_ts": time}
+    info = {"config": {"name": "S"}, "state": state, "ts": time, "created": time}
+    reading = leader.loop.create_task(position_channel.read(Shared(port, None), "foo", info, ""))
     leader.loop.run()
     assert reading.result() == ours
 
@@ -61,15 +56,15 @@ def test_mirror_without_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
     port.propose(Expire(channel.channel_id, 2))
     leader.loop.run()
 
-    def is_mirrored(seq: int, timestamp_ns: int, subject: bytes = b"js.foo", *, has_copied: bool = False) -> bool:
+    def is_mirrored(seq: int, timestamp_ns: int, subject: bytes = b"js.foo", *, needs_binding: bool = False) -> bool:
         headers = b"NATS/1.0\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n\r\n" % (seq, timestamp_ns)
         message = StreamMessage(seq, 1, subject, headers, b"")
-        return is_mirrored_from(port.store, channel, "S", message, has_copied=has_copied)
+        return is_mirrored_from(port.store, channel, "S", message, needs_binding=needs_binding)
 
     stored_ns = channel.last_timestamp_ns
     assert [is_mirrored(3, stored_ns), is_mirrored(1, 5), is_mirrored(2, 0)] == [True] * 3
     others = [is_mirrored(3, 5), is_mirrored(4, stored_ns), is_mirrored(1, 5, b"bar")]
-    assert [*others, is_mirrored(1, 5, has_copied=True)] == [False] * 4
+    assert [*others, is_mirrored(1, 5, needs_binding=True)] == [False] * 4
 
 
 def test_mirror_with_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
@@ -83,7 +78,7 @@ def test_mirror_with_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
         return StreamMessage(seq + 2, 1, b"foo", headers, b"%d" % seq)
 
     def copied(*messages: StreamMessage) -> list[bytes]:
-        is_mirrored = partial(is_mirrored_from, port.store, channel, "S", has_copied=False)
+        is_mirrored = partial(is_mirrored_from, port.store, channel, "S", needs_binding=False)
         return take(Position("S", passed=messages[0].sequence - 1), messages, 9, is_mirrored).payloads
 
     own = mirrored(3, channel.last_timestamp_ns)

@@ -37,7 +37,7 @@ def test_limit_changes(stream: Info, incoming: int, changes: dict[str, int]) -> 
 
 def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
     replicas = Replicas(1, is_explicit=False)
-    ours, other = Destination("a.b", "js.a.b", replicas), Destination("a-b", "js.a-b", replicas)
+    ours, other = Destination("ours", "a.b", "js.a.b", replicas), Destination("ours", "a-b", "js.a-b", replicas)
     config: dict[str, Any] = {"name": "a-b", "subjects": ["js.a.*"]}
     assert (ours.owns(config, ""), other.owns(config, "")) == (True, False)
     assert not other.owns(config | {"metadata": CREATED}, "a-b")

@@ -1,6 +1,6 @@
 """How a mirror interprets JetStream's publish acks."""
 
-from server.extensions.jetstream.window import IN_FLIGHT_MAX_BYTES, Window
+from server.extensions.jetstream.frames import IN_FLIGHT_MAX_BYTES, Window
 from server.nats.reader import Received
 
 REJECTED = b'{"error":{"code":400,"err_code":10071,"description":"wrong last sequence: 11"},"stream":"error","seq":0}'

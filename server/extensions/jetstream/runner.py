@@ -1,0 +1,167 @@
+"""Runs a mirror or a source according to its table in `states.py`, and handles its errors, retries and checks."""
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, field
+from typing import ClassVar, Final
+
+from server.errors import RequestError, ServerError
+from server.extensions.jetstream.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError
+from server.extensions.jetstream.reading import ConsumerLostError
+from server.extensions.jetstream.states import Event, Stage, State, Table
+from server.extensions.port import BrokerPort
+from store.entries.operations import SetExtensionState
+from store.errors import CorruptionError
+from store.machine.state import Channel, Refusal
+
+logger = logging.getLogger(__name__)
+
+SLOTS: Final = 16
+"""Number of mirrors that may have messages in flight at once, about 1 MiB each. As many may check their streams."""
+
+REFRESH_TIMEOUT_S: Final = 8.0
+POLL_INTERVAL_S: Final = 0.02
+
+
+@dataclass(slots=True)
+class Shared:
+    """What all mirrors and sources of one leadership have in common."""
+
+    port: BrokerPort
+    jetstream: JetStream
+    connection_number: int = 1
+    """Increases with each NATS connection. A check is valid only for the connection on which it began."""
+    sending: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
+    checking: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
+    creating: set[str] = field(default_factory=set)
+    """The names of the streams that are being created."""
+
+    @property
+    def has_deleted_channels(self) -> bool:
+        return len(self.port.store.state.channels) < self.port.store.state.next_channel_id - 1
+
+    def serves(self, channel: Channel) -> bool:
+        """Return whether `channel` exists and is served here, unlike the second copy during a channel move."""
+        state, name = self.port.store.state, channel.name
+        return state.channels.get(name) is channel and name not in state.arriving and self.port.serves(name)
+
+    async def record(self, channel_id: int, key: str, value: bytes, last_seq: int = 0) -> None:
+        """Commit a value of a channel's extension state. Raises JetStreamError."""
+        if isinstance(result := await self.port.commit(SetExtensionState(channel_id, key, value, last_seq)), Refusal):
+            raise JetStreamError(f"cannot record the position: {result.text}")
+
+    async def wait_until_stored(self) -> None:
+        """Wait until the store has the feature level on disk, so that a release that ignores the records refuses it."""
+        store = self.port.store
+        index, _ = store.last_applied()
+        store.write_soon()
+        while store.durable_index() < index:  # noqa: ASYNC110  it is rarely needed
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+
+class Runner(ABC):
+    """The base class of `Mirror` and `Source`, which have a method for each stage of their `TABLE`."""
+
+    TABLE: ClassVar[Table]
+    VERB: ClassVar[str]
+    UNCHECKED: ClassVar[str]
+
+    def __init__(self, shared: Shared, name: str, check_slots: asyncio.Semaphore | None = None) -> None:
+        self.name, self.state = name, State()
+        self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
+        self._check_slots = check_slots
+        self._checked_on = 0
+        """The number of the connection on which the last check succeeded, or 0 if it has failed."""
+        self._is_check_due = False
+        self._waiters: list[asyncio.Future[None]] = []
+        """The callers of `refresh`, oldest first. A check answers only those that called before it began."""
+        self._wakeup = asyncio.Event()
+
+    @property
+    @abstractmethod
+    def is_served(self) -> bool: ...
+
+    @abstractmethod
+    def describe(self) -> str:
+        """Return what is copied where, for the log."""
+
+    @abstractmethod
+    def detach(self) -> None:
+        """Stop receiving from JetStream."""
+
+    @property
+    def is_checked(self) -> bool:
+        return self._checked_on == self._shared.connection_number
+
+    @property
+    def trouble(self) -> str:
+        """The reason why copying is not known to work, or ""."""
+        if not self._jetstream.link.connection.is_connected:
+            return NOT_CONNECTED
+        return self.state.error or ("" if self.is_checked else self.UNCHECKED)
+
+    def check_soon(self) -> None:
+        """Check the stream as soon as the messages in flight are confirmed, without any backoff."""
+        self._is_check_due = True
+        self._wakeup.set()
+
+    async def refresh(self) -> None:
+        """Check the stream, and return once the status reflects the result."""
+        if self.is_served and self._jetstream.link.connection.is_connected:
+            self._waiters.append(waiter := asyncio.get_running_loop().create_future())
+            self.check_soon()
+            if not (await asyncio.wait([waiter], timeout=REFRESH_TIMEOUT_S))[0]:
+                self._checked_on = 0  # until the check, which is still due or running, has finished
+
+    async def run(self) -> None:
+        """Copy until the stage is ENDED or the task is cancelled."""
+        self.state = State()
+        try:
+            while (stage := self.state.stage) is not Stage.ENDED:
+                if stage is not Stage.STANDBY and not self.is_served:
+                    self._handle(Event.GONE)
+                    self._conclude(0, len(self._waiters))
+                elif stage in (Stage.CHECKING, Stage.CONFIRMING):
+                    await self._act_for_waiters()
+                else:
+                    await self._act()
+        finally:
+            self._checked_on = 0
+            self.detach()
+
+    async def _act(self) -> None:
+        try:
+            self._handle(await getattr(self, self.state.stage.value)())
+        except (ServerError, CorruptionError) as error:
+            event = Event.INTERRUPTED if isinstance(error, ConsumerLostError) else Event.ERROR
+            self._handle(event, error.wire_text if isinstance(error, RequestError) else str(error))
+
+    async def _act_for_waiters(self) -> None:
+        async with self._check_slots or nullcontext():  # at startup, all mirrors would query JetStream at once
+            number, count, self._is_check_due = self._shared.connection_number, len(self._waiters), False
+            await self._act()
+        stage = self.state.stage
+        self._conclude(number if stage is Stage.COPYING else 0, 0 if stage is Stage.CHECKING else count)
+
+    def _conclude(self, checked_on: int, waiter_count: int) -> None:
+        self._checked_on = checked_on
+        for _ in range(waiter_count):
+            self._waiters.pop(0).set_result(None)
+
+    def _handle(self, event: Event, reason: str = "") -> None:
+        error, self.state = self.state.error, self.state.after(self.TABLE, event, reason)
+        if error != self.state.error and self.is_served:
+            if self.state.error:
+                logger.error("Cannot %s %s: %s", self.VERB, self.describe(), self.state.error)
+            else:
+                logger.info("Resumed %sing %s", self.VERB, self.describe())
+
+    async def back_off(self) -> Event:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_DELAYS_S[min(self.state.failures, len(RETRY_DELAYS_S)) - 1]):
+                while not self._is_check_due:
+                    self._wakeup.clear()
+                    await self._wakeup.wait()
+        return Event.CHECK_DUE

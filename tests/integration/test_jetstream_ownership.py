@@ -1,0 +1,120 @@
+"""Whose a stream is, and what may be removed from a channel or a stream."""
+
+from contextlib import ExitStack
+
+from tests.integration.test_jetstream_mirror import jetstream_in
+from tests.integration.test_jetstream_reversal import payloads, trouble
+from tests.integration.test_jetstream_source import TIMEOUT_S, Application, configure
+from tests.support.processes import wait_until
+from tests.support.server_process import ServerProcess
+
+
+def set_owner(app, stream, owner):
+    config = app.api(f"STREAM.INFO.{stream}")["config"]
+    del config["metadata"]["stan.cluster"]
+    config["metadata"] |= {"stan.cluster": owner} if owner else {}
+    app.api(f"STREAM.UPDATE.{stream}", **config)
+
+
+def test_removals_during_an_outage(tmp_path):
+    """O727: inactivity waits, and the other losses are on record before JetStream is back."""
+    hub = jetstream_in(tmp_path)
+    jetstream = f'mirror: ["idle", "purged", "deleted"], url: "{hub.url}"'
+    limits = 'store_limits { channels { idle { max_inactivity: "1s" }, plain { max_inactivity: "1s" } } }'
+    options = configure(tmp_path / "stan.conf", [], jetstream=jetstream, streaming=limits)
+    with hub, ServerProcess(options=options) as server:
+        app = Application(server.url)
+        for name in ("purged", "deleted"):
+            app.publish(name, "1")
+            app.settled(name, 1)
+        hub.stop()
+        trouble(app, "purged", "not connected")
+        for name in ("idle", "plain", "purged", "deleted"):
+            app.publish(name, "2", "3")
+        assert app.admin("channels", "purge", "purged", "--yes").status == 0
+        assert app.admin("channels", "delete", "deleted", "--yes").status == 0
+        server.wait_for_log('Channel "plain" has been deleted')
+        wait_until(lambda: app.statuses()["purged"].get("lost"), "a loss", timeout_s=TIMEOUT_S)
+        server.kill()
+        hub.start()
+        server.start()
+        assert app.settled("purged", 3)["lost_sequences"] == app.statuses()["deleted"]["deleted_sequences"] == [[2, 3]]
+        server.wait_for_log('Channel "idle" has been deleted')
+        assert payloads(Application(hub.url), "idle") == "2 3"
+        assert {name: row["lost"] for name, row in app.statuses().items()} == {"deleted": 2, "purged": 2}
+
+
+def test_owners_and_limits(tmp_path):
+    """O728, O729."""
+    hub = jetstream_in(tmp_path)
+
+    def settings(*sources, max_msgs=0):
+        jetstream, limits = f'mirror: [">"], url: "{hub.url}"', f"store_limits {{ max_msgs: {max_msgs} }}"
+        return configure(tmp_path / "stan.conf", sources, jetstream=jetstream, streaming=limits)
+
+    with hub, ServerProcess(directory=tmp_path / "first", options=settings()) as server:
+        app, streams = Application(server.url), Application(hub.url)
+        for name in ("taken", "released", "reversed"):
+            app.publish(name, "1", "2")
+            app.settled(name, 2)
+        server.stop()
+        set_owner(streams, "taken", "other")
+        set_owner(streams, "released", "")
+        with ServerProcess(directory=tmp_path / "second", options=settings()) as second:
+            intruder = Application(second.url)
+            for _ in range(2):
+                intruder.publish("released", "foreign")
+                trouble(intruder, "released", "belongs to the mirror of another installation")
+                assert intruder.admin("channels", "delete", "released", "--yes").status == 0
+        streams.write("reversed", "3")
+        settings("reversed", max_msgs=1)
+        server.start()
+        app.publish("taken", "foreign")
+        trouble(app, "taken", 'stream "taken" belongs to cluster "other"')
+        app.settled("released", 2)
+        assert streams.api("STREAM.INFO.released")["config"]["metadata"]["stan.cluster"] == "test-cluster"
+        app.settled("reversed", 3)
+        settings(max_msgs=1)
+        server.restart()
+        app.publish("reversed", "4")
+        app.settled("reversed", 4)
+        assert [payloads(streams, name) for name in ("taken", "released", "reversed")] == ["1 2", "2", "1 2 3 4"]
+
+
+def test_a_channel_does_not_move_to_another_jetstream(tmp_path):
+    """O798: even if that has a stream with the same name."""
+    with ExitStack() as stack:
+        hubs = {name: stack.enter_context(jetstream_in(tmp_path / name)) for name in ("eu", "us")}
+        for (name, hub), channels in zip(hubs.items(), ('">": {}', ""), strict=True):
+            Application(hub.url).create("in", "1")
+            streaming = f"""partitioning: true, store_limits {{ channels {{ {channels} }} }}
+                cluster {{ group: {name}, bootstrap: true, node_id: {name}, log_path: "{tmp_path}/{name}-log" }}"""
+            jetstream = f'mirror: ["out"], url: "{hub.url}"'
+            options = configure(tmp_path / f"{name}.conf", ["in"], jetstream=jetstream, streaming=streaming)
+            stack.enter_context(ServerProcess(nats_url=hubs["eu"].url, options=(*options, "-clustered")))
+        app = Application(hubs["eu"].url)
+        app.publish("out", "1")
+        for name in ("in", "out"):
+            app.settled(name, 1)
+            done = app.admin("channels", "move", name, "--to", "us")
+            assert (done.status, f'uses another JetStream, which lacks the stream "{name}"' in done.err) == (1, True)
+
+
+def test_a_position_channel_that_has_expired(tmp_path):
+    """O733: the channel's messages give the position. If they are ambiguous, the operator does."""
+    conf, copies = tmp_path / "stan.conf", {"found": "xab", "repeated": "aa", "mixed": "abx", "unrelated": "xy"}
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=configure(conf, [])) as server:
+        app = Application(nats.url)
+        for name, texts in copies.items():
+            app.create(name, *("aaa" if name == "repeated" else "abc"))
+            app.publish(name, *texts)
+        app.publish("_STAN.source.found", "2")
+        assert app.admin("channels", "delete", "_STAN.source.found", "--yes").status == 0
+        configure(conf, list(copies))
+        server.restart()
+        for name in ("repeated", "mixed"):
+            trouble(app, name, f"stan-pub _STAN.source.{name} SEQUENCE")
+            app.publish(f"_STAN.source.{name}", "4")
+            trouble(app, name, "allowed: 0 to 3")
+            app.publish(f"_STAN.source.{name}", "2")
+        assert ["".join(app.copied(name, 3)[0]) for name in copies] == ["xabc", "aaa", "abxc", "xyabc"]
