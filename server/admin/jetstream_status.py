@@ -89,9 +89,11 @@ async def collect(data: DataLink, groups: Collection[str]) -> Report:
     unmatched = await asyncio.gather(*(_read(data, one, report, has_old=has_old) for one in configured))
     is_mixed = has_old or not all(one.lists_names for one in servers)
     inventories = await asyncio.gather(*(_inventory(data, one, report, has_old=is_mixed) for one in servers))
-    report.rows += not_running(inventories, report.rows)
+    errors, wildcards = not_running(inventories, report.rows)
+    report.rows += errors
     report.rows.sort(key=lambda row: row.channel)
-    report.warnings += _unmatched([entry for entries in unmatched for entry in entries], report.rows)
+    report.warnings += _unmatched([entry for entries in unmatched for entry in entries], report.rows + wildcards)
+    report.warnings += _summed_up(wildcards)
     report.warnings += (describe_losses(row) for row in report.rows if row.lost)
     return report
 
@@ -143,16 +145,17 @@ async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_
     return Inventory(server)
 
 
-def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> list[CopyInfo]:
+def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> tuple[list[CopyInfo], list[CopyInfo]]:
     """Return a row with the reason for each configured mirror and source that is not among the running `rows`.
 
     Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move.
+    The second list has the channels that only a wildcard matches, which may be meant for its own cluster group alone.
     """
     running = {row.channel: row for row in rows}
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
     owners = {name: one for one in inventories for name in one.channels}
     patterns = {one.server.name: Sublist(one.mirror) for one in inventories}
-    found: list[CopyInfo] = []
+    found, wildcards = list[CopyInfo](), list[CopyInfo]()
 
     def belongs(channel: str, otherwise: str) -> str:
         row = running.get(channel)
@@ -181,8 +184,17 @@ def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> l
                 is_wanted = patterns[one.server.name].entry_of(channel) is not None
                 is_missing = is_wanted and patterns[owner.server.name].entry_of(channel) is None
             if is_missing:
-                found.append(_error_row(one.server, channel, "to", "", belongs(channel, "does not mirror it")))
-    return found
+                row = _error_row(one.server, channel, "to", "", belongs(channel, "does not mirror it"))
+                (found if channel in named else wildcards).append(row)
+    return found, wildcards
+
+
+def _summed_up(rows: Sequence[CopyInfo]) -> Iterator[str]:
+    """Yield one warning for all mirrors that are not running for the same reason."""
+    for trouble in dict.fromkeys(row.trouble for row in rows):
+        first, *others = sorted({row.channel for row in rows if row.trouble == trouble})
+        more = f". The same applies to {counted(len(others), 'other channel')}" if others else ""
+        yield f"the mirror of channel {quote(first)} is {trouble}{more}"
 
 
 def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> CopyInfo:

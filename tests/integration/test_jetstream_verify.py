@@ -177,10 +177,10 @@ def test_cluster_groups(tmp_path: Path) -> None:
 
         publish(nats.url, ["us.b"], 1, eu.cluster_id)
         done = admin("jetstream", "status", "--json")
-        assert (done.status, done.err) == (1, "")
+        warning = '"us.b" is not running: the channel belongs to cluster group "us", which does not mirror it'
+        assert (done.status, warning in done.err) == (1, True)
         assert [(row["channel"], row["trouble"]) for row in json.loads(done.out) if row["trouble"]] == [
             ("eu.a", 'not running: the channel belongs to cluster group "eu", which copies it to stream "eu-a"'),
-            ("us.b", 'not running: the channel belongs to cluster group "us", which does not mirror it'),
         ]
 
         us.nodes["a"].kill()

@@ -29,7 +29,9 @@ EU, US = (ServerInfo(name=n, group=n, is_partitioned=True, known_groups=[], has_
 )
 def test_entries_that_no_server_runs(eu, us, rows, reason) -> None:
     """O750: the cluster group "us" owns the channel "a"."""
-    found = not_running([Inventory(EU, **eu), Inventory(US, channels=["a"], **us)], rows)
+    errors, warnings = not_running([Inventory(EU, **eu), Inventory(US, channels=["a"], **us)], rows)
+    found, others = (warnings, errors) if eu == {"mirror": ["*"]} else (errors, warnings)
+    assert others == []
     assert [reason in row.trouble for row in found] == [True] * bool(reason), found
 
 
