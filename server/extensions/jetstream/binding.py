@@ -63,6 +63,15 @@ class Binding:
                 others.append((begin, end))
         return replace(self, losses=Losses(count, tuple(sorted([*others, (low, high)])[-SHOWN_RANGES_MAX:])))
 
+    def ended(self, first: int, last: int) -> "Binding":
+        """Return the binding of a mirror that a source has replaced, and whose stream lacks `first` to `last`."""
+        unmirrored = (self.unmirrored + ((first, last),) * (first <= last))[-SHOWN_RANGES_MAX:]
+        return replace(self, reversed_at=first, unmirrored=unmirrored, losses=self.losses.before(first + self.offset))
+
+    def mirrored_to(self, stream: str) -> int | None:
+        """Return the sequence at which the mirror ended when `stream` became the source, if it did."""
+        return self.reversed_at - 1 + self.offset if self.reversed_at and self.stream == stream else None
+
     def reported_in(self, status: CopyStatus, values: Mapping[str, bytes]) -> CopyStatus:
         """Add all recorded losses to `status`. Neither a change of direction nor a deletion clears them."""
         if status.direction == "to" and not (self.losses.count or values.keys() - {BINDING_KEY, CHECKPOINT_KEY}):
@@ -73,7 +82,7 @@ class Binding:
         status = replace(status, lost=lost, lost_sequences=own.ranges, unmirrored=self.unmirrored)
         return replace(status, opposite_sequences=opposite.ranges, deleted_sequences=_pairs(deleted.lost_ranges))
 
-    def added_to(self, remains: pb.Remains, stream: str, end: int, first: int, last: int) -> pb.Remains:
+    def added_to(self, remains: pb.Remains, first: int, last: int) -> pb.Remains:
         """Add the channel to `remains`, because it is deleted while its messages `first` to `last` are unconfirmed."""
         known, unconfirmed = self.losses.before(first + self.offset), ((first, max(last, first - 1)),)
         shifted = ((max(low - self.offset, self.start), high - self.offset) for low, high in known.ranges)
@@ -81,8 +90,6 @@ class Binding:
         for low, high in (*self.unmirrored, *shifted, *unconfirmed):
             remains.lost_ranges.extend((low, high) if low <= high else ())
         del remains.lost_ranges[: -2 * SHOWN_RANGES_MAX]
-        if self.stream or not remains.stream:
-            remains.stream, remains.end, remains.is_first = stream, end, self.is_first and not self.stream
         return remains
 
     def encode(self) -> bytes:
@@ -101,13 +108,9 @@ def binding_of(channel: Channel) -> Binding | None:
     return Binding(losses=Losses(one.lost, _pairs(one.lost_ranges)), unmirrored=_pairs(one.unmirrored), **scalars)
 
 
-def checkpoint_of(channel: Channel) -> pb.Checkpoint:
-    return pb.Checkpoint.FromString(channel.extension_state.get(CHECKPOINT_KEY, b""))
-
-
 def remains_of(values: Mapping[str, bytes]) -> pb.Remains:
     return pb.Remains.FromString(values.get(REMAINS_KEY, b""))
 
 
 def _pairs(numbers: Sequence[int]) -> Ranges:
-    return tuple(zip(numbers[::2], numbers[1::2], strict=True))
+    return tuple(zip(numbers[::2], numbers[1::2], strict=True))[-SHOWN_RANGES_MAX:]

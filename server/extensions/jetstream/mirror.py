@@ -20,19 +20,12 @@ from server.broker.loading import until_loaded
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream import states, streams
 from server.extensions.jetstream.api import NOT_CONNECTED, JetStreamError, stream_info
-from server.extensions.jetstream.binding import (
-    BINDING_KEY,
-    CHECKPOINT_KEY,
-    Binding,
-    binding_of,
-    checkpoint_of,
-    remains_of,
-)
+from server.extensions.jetstream.binding import BINDING_KEY, CHECKPOINT_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.frames import IN_FLIGHT_MAX, Framer, Window
 from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.resume import CLOCK_SLACK_NS, ChannelView, StreamView, displaced, resume
-from server.extensions.jetstream.reversal import foreign_message_error, past_copies, reopened
+from server.extensions.jetstream.reversal import checked, foreign_message_error, past_copies, reopened
 from server.extensions.jetstream.runner import POLL_INTERVAL_S, Runner, Shared
 from server.extensions.jetstream.states import Event
 from server.extensions.jetstream.status import NOT_CHECKED, SHOWN_RANGES_MAX, CopyStatus
@@ -77,7 +70,7 @@ class Mirror(Runner):
         self.channel, self._destination = channel, destination
         self._binding = reopened(binding_of(channel) or initial, channel)
         """The committed binding. Below feature level 4 it exists only in memory, and its offset is 0."""
-        saved = checkpoint_of(channel)
+        saved = Checkpoint.FromString(channel.extension_state.get(CHECKPOINT_KEY, b""))
         self._floors = dict(sorted(saved.floors.items())[:FLOORS_MAX]) | {channel.last_seq: self._port.shell.wall_ns()}
         position = max(saved.confirmed, self.start - 1) + self.offset
         self._window = Window(position, position)
@@ -140,12 +133,9 @@ class Mirror(Runner):
         acked, is_unbound = self._window.acked, BINDING_KEY not in self.channel.extension_state
         if self.is_served and self.trouble:
             return  # it is retrying anyway
-        if (
-            not self.is_served
-            or self._limits != self._port.limits_of(self.name)
-            or self.name in self._destination.replicas.pending
-            or (is_unbound and not self._port.claim_level(SetExtensionState.level))
-        ):
+        is_outdated = not self.is_served or self._limits != self._port.limits_of(self.name)
+        lacks_replicas = self.name in self._destination.replicas.pending
+        if is_outdated or lacks_replicas or (is_unbound and not self._port.claim_level(SetExtensionState.level)):
             self.check_soon()
         elif acked == self.channel.deliverable_seq + self.offset:
             with suppress(JetStreamError):
@@ -175,9 +165,9 @@ class Mirror(Runner):
     def _has_reached(self, seq: int) -> bool:
         return self.trouble != NOT_CONNECTED and self.is_checked and self._window.acked >= seq + self.offset
 
-    async def finish(self, seq: int) -> None:
-        """Write the messages up to `seq`, but change nothing else. Raises ServerError if a retry does not help."""
-        failed_at = -1
+    async def finish(self, first: int, seq: int) -> None:
+        """Write the messages `first` to `seq`, but change nothing else. Raises ServerError if a retry does not help."""
+        failed_at, self._written = -1, first - 1
         try:
             while True:
                 number = self._shared.connection_number
@@ -193,6 +183,7 @@ class Mirror(Runner):
                     failed_at = self._window.acked
                 await asyncio.sleep(POLL_INTERVAL_S)
         finally:
+            self.save_checkpoint()
             self.detach()
 
     async def back_off(self) -> Event:
@@ -220,14 +211,19 @@ class Mirror(Runner):
 
     def remains(self, last: int) -> Remains:
         """Log and return what must be remembered of the channel, which is being deleted and ends at `last`."""
-        first, window = self.first_uncopied, self._window
+        first, window, binding = self.first_uncopied, self._window, self._binding
         if first <= last:
             logger.warning(
                 'Channel "%s" was deleted before stream "%s" confirmed its messages %d to %d: they %s lost', self.name,
                 self.stream, first, last, "are" if self._sole_writer_ns and window.sent == window.acked else "may be",
             )  # fmt: skip
-        end = window.acked if self.trouble and not self._binding.blocked_at else 0
-        return self._binding.added_to(remains_of(self.channel.extension_state), self.stream, end, first, last)
+        remains = binding.added_to(remains_of(self.channel.extension_state), first, last)
+        remains.lost += position_in(self.channel.extension_state, self.stream).losses.count
+        if binding.stream or not remains.stream:
+            remains.end = window.acked if self.trouble or self._waiters else 0
+            remains.stream, remains.offset, remains.time_ns = self.stream, self.offset, self._port.shell.wall_ns()
+            remains.is_first = binding.is_first and not binding.stream
+        return remains
 
     def _require_channel(self) -> None:
         if not self.is_served:
@@ -274,6 +270,7 @@ class Mirror(Runner):
         if not (info["state"]["messages"] or info["config"].get("deny_purge")):
             await self._skip_removed()
         self._attach(info)
+        self.save_checkpoint()
         return Event.CHECKED
 
     async def _locate(self, limits: EffectiveLimits) -> Info:
@@ -291,7 +288,7 @@ class Mirror(Runner):
         before = await past_copies(jetstream, info, self.channel, before)
         if before.copied_to > self._binding.copied_to and stream.last_seq:  # in case the source has not done so
             info = await streams.claim(jetstream, info, destination.cluster, releases_limits=True)
-        await self._find_position(before, stream, info["config"])
+        await self._find_position(before, stream, info)
         if hole_count(info) not in (0, self._holes):
             await self._record_holes(info)
         self._holes = hole_count(info)
@@ -309,17 +306,18 @@ class Mirror(Runner):
                 stream.name, self.name,
             )  # fmt: skip
 
-    async def _find_position(self, before: Binding, stream: StreamView, config: Info) -> None:
+    async def _find_position(self, before: Binding, stream: StreamView, info: Info) -> None:
         """Commit the binding that fits `stream`, and start a window at its end. Raises JetStreamError."""
-        window, last, floors = self._window, stream.last_seq, self._floors.items()
+        window, last, config = self._window, stream.last_seq, info["config"]
         written = max(self._written, window.written(last) - before.offset)
-        channel = ChannelView(self.channel.last_seq, self._timestamp_of, written, self._sole_writer_ns, floors)
+        times = self._sole_writer_ns, self._floors.items(), self._port.store.state.restored_ns
+        channel = ChannelView(self.channel.last_seq, self._timestamp_of, written, *times)
         binding = await until_loaded(self._port.shell, partial(resume, before, stream, channel))
         is_unrelated = last and not before.stream and (binding.offset == last or binding.blocked_at == 1)
         if is_unrelated and streams.CLUSTER_KEY not in streams.metadata_of(config):
             await until_loaded(self._port.shell, partial(self._check_adoption, before, stream, config))
         remains = remains_of(self.channel.extension_state)
-        if before.is_new and remains.stream == stream.name and 0 < last < remains.end:
+        if before.is_new and last < remains.end and (await checked(self._jetstream, info, remains)).lost > remains.lost:
             # The stream has lost the deleted channel's last messages. Keeping their sequences reports them.
             binding = binding if binding.blocked_at else replace(binding, offset=remains.end)
         is_shifted = binding.offset != before.offset
@@ -463,9 +461,8 @@ class Mirror(Runner):
         self._require_channel()
         channel, offset = self.channel, self.offset
         seq, end = self._window.sent + 1 - offset, channel.deliverable_seq
-        first, messages = self._port.store.read_messages(
-            channel, max(seq, self.start), min(end - seq + 1, IN_FLIGHT_MAX), READ_MAX_BYTES
-        )
+        count = min(end - seq + 1, IN_FLIGHT_MAX)
+        first, messages = self._port.store.read_messages(channel, max(seq, self.start), count, READ_MAX_BYTES)
         if first > seq:
             last = min(first - 1, end)
             await self._record_losses([(seq + offset, last + offset)], _REMOVED)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import methodcaller
-from typing import Final, NamedTuple, Unpack
+from typing import Final, Unpack
 
 from server.broker.copier import Copier, Uncopied
 from server.broker.requests.channels import Feed
@@ -15,12 +15,14 @@ from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream, JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, REMAINS_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.mirror_pb2 import Remains
 from server.extensions.jetstream.position import POSITION_KEY
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
 from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.reversal import checked
 from server.extensions.jetstream.runner import POLL_INTERVAL_S, Shared
 from server.extensions.jetstream.source import Source
-from server.extensions.jetstream.status import CopyStatus, MirrorOrSource
+from server.extensions.jetstream.status import NOT_CHECKED, CopyStatus, MirrorOrSource
 from server.extensions.jetstream.streams import Destination, info_of
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
@@ -28,7 +30,7 @@ from server.nats.link import Link
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
-from store.machine.state import Channel, State
+from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
 
@@ -80,18 +82,21 @@ class JetStreamConnection:
         await self.link.close()
 
 
-class _Deleted(NamedTuple):
-    """Reports the losses of a mirror whose channel was deleted."""
+class _Deleted:
+    """Reports the losses of a deleted channel's mirror, including those in a stream that it could not check."""
 
-    name: str
-    state: State
+    def __init__(self, name: str, remains: Remains, jetstream: JetStream) -> None:
+        self.name, self.remains, self._jetstream = name, remains, jetstream
 
     def copy_status(self) -> CopyStatus:
-        values = values_of(self.state, self.name)
-        return Binding().reported_in(CopyStatus(self.name, remains_of(values).stream, "to", 0, 0, ""), values)
+        status = CopyStatus(self.name, self.remains.stream, "to", 0, 0, NOT_CHECKED if self.remains.end else "")
+        return Binding().reported_in(status, {REMAINS_KEY: self.remains.SerializeToString()})
 
     async def refresh(self) -> None:
-        """Do nothing, because the losses are final."""
+        with suppress(JetStreamError):
+            if self.remains.end and (info := await info_of(self._jetstream, self.remains.stream)):
+                self.remains = await checked(self._jetstream, info, self.remains)
+            self.remains.end = 0
 
 
 class Mirrors(Extension, Copier):
@@ -136,8 +141,8 @@ class Mirrors(Extension, Copier):
                     mirror.save_start()
             yield
         for name in tuple(state.kept_ids):
-            if self._is_mirrored(name) and remains_of(values_of(state, name)).lost:
-                self._deleted[name] = _Deleted(name, state)
+            if self._is_mirrored(name) and (remains := remains_of(values_of(state, name))).stream:
+                self._deleted[name] = _Deleted(name, remains, self._jetstream)
             yield
 
     def start(self) -> Iterator[None]:
@@ -180,7 +185,10 @@ class Mirrors(Extension, Copier):
         """Return the mirrors and sources of the channels served here, and the deleted channels that have losses."""
         running: list[Mirror | Source] = [*filter(None, self._by_channel.values()), *self._sources.values()]
         deleted = (one for name, one in self._deleted.items() if name in self._port.store.state.kept_ids)
-        return [*(one for one in running if one.is_served), *deleted]
+        return [
+            *(one for one in running if one.is_served),
+            *(one for one in deleted if one.remains.lost or one.remains.end),
+        ]
 
     def mirror_of(self, channel: Channel) -> Mirror:
         """Return the mirror of `channel`. Raises RequestError if it is not mirrored."""
@@ -212,13 +220,11 @@ class Mirrors(Extension, Copier):
         return Binding(origin=1 if is_new else first_seq, is_new=is_new, is_first=is_first)
 
     def _new_mirror(self, channel: Channel, stream: str = "") -> Mirror:
-        name = channel.name
+        name, subject = channel.name, self._options.prefix + channel.name
         is_new = channel.channel_id >= self._first_new_id and name not in self._port.store.state.homes
         initial = self._initial_binding(name, channel.first_seq, is_new=is_new)
         cluster, stream = self._port.options.cluster_id, stream or self._stream_names.get(name, "")
-        destination = Destination(
-            cluster, name, self._options.prefix + name, self._replicas, stream, self._chosen_names
-        )
+        destination = Destination(cluster, name, subject, self._replicas, stream, self._chosen_names)
         return Mirror(self._shared, channel, destination, initial)
 
     def _start_mirror(self, channel: Channel) -> Mirror:
@@ -282,8 +288,8 @@ class Mirrors(Extension, Copier):
         if mirror.is_served or state.stale.get(name):  # otherwise another cluster group has the messages and records
             remains = mirror.remains(last_seq)
             record = remains.SerializeToString() if remains.lost or remains.end else b""
-            if remains.lost:
-                self._deleted[name] = _Deleted(name, state)
+            if record:
+                self._deleted[name] = _Deleted(name, remains, self._jetstream)
         if record != channel.extension_state.get(REMAINS_KEY, b""):
             self._port.propose(SetExtensionState(channel.channel_id, REMAINS_KEY, record))
 
@@ -301,6 +307,8 @@ class Mirrors(Extension, Copier):
 
     async def identity_of(self, name: str) -> str:
         copy = self._sources.get(name) or self._view(self._port.admin.channel(name))
+        if isinstance(copy, Mirror) and not await self._identify(copy.stream):  # it could be created during the move
+            await (copy := self.mirror_of(copy.channel)).wait_for_sequence(0, is_patient=False)
         return await self._identify(copy.stream) if copy else ""
 
     async def mismatch(self, name: str, settings: Sequence[str], identity: str) -> str:

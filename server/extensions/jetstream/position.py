@@ -54,8 +54,8 @@ class StreamState:
         return self.last - self.removed_to - self.count
 
     def count_after(self, sequence: int) -> int:
-        """Return a lower bound for the number of messages after `sequence`, but at least 1 if the stream is longer."""
-        return max(self.last - max(sequence, self.removed_to) - self.holes, int(self.last > sequence))
+        """Return how many messages after `sequence` remain to be copied or counted as lost, as a lower bound."""
+        return max(self.last - sequence - self.holes, int(self.last > sequence))
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,13 +92,12 @@ class Position:
 
 
 def decode(record: bytes) -> Position:
-    *numbers, copied_to, lost, is_exact, count = _FIXED.unpack_from(record)
-    sequence, time_ns, passed, highest, newest_ns, holes, holes_to = numbers
+    seq, time_ns, passed, highest, newest, holes, holes_to, copied_to, lost, is_exact, count = _FIXED.unpack_from(
+        record
+    )
     end = _FIXED.size + count * _RANGE.size
     stream, losses = record[end:].decode(), Losses(lost, tuple(_RANGE.iter_unpack(record[_FIXED.size : end])))
-    return Position(
-        stream, (sequence, time_ns), passed, highest, newest_ns, is_exact, holes, holes_to, losses, copied_to
-    )
+    return Position(stream, (seq, time_ns), passed, highest, newest, is_exact, holes, holes_to, losses, copied_to)
 
 
 def position_in(values: Mapping[str, bytes], stream: str) -> Position:
@@ -191,10 +190,8 @@ def take(
         else:
             step.too_large.append(sequence)
             step.position = replace(step.position, losses=step.position.losses.plus(sequence, sequence))
-    anchor = anchor_of(messages[-1])
-    step.position = replace(
-        step.position, anchor=anchor, passed=passed, highest=highest, newest_ns=newest_ns, is_exact=is_exact
-    )
+    anchored = replace(step.position, anchor=anchor_of(messages[-1]), is_exact=is_exact)
+    step.position = replace(anchored, passed=passed, highest=highest, newest_ns=newest_ns)
     return step
 
 

@@ -48,6 +48,8 @@ class ChannelView:
     """The time since which only this mirror may publish new messages to the stream. 0 before its first check."""
     floors: Iterable[tuple[int, int]] = ()
     """See `Checkpoint.floors`."""
+    restored_ns: int = 0
+    """The newest timestamp in the backup from which the store was last restored, or 0."""
 
     def is_newer(self, seq: int, stored_ns: int) -> bool:
         """Return whether a removed message is known to be newer than one that JetStream stored at `stored_ns`."""
@@ -120,11 +122,20 @@ def _is_foreign(binding: Binding, channel: ChannelView, seq: int, mark: Mark) ->
 
 async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: Mark | None) -> int:
     """Return the last channel sequence that is in the stream, whose last message, `last`, is not at its position."""
-    offset = binding.offset
-    if last is not None and last.sequence and last.timestamp_ns:
-        is_own = last.sequence <= channel.last_seq and channel.timestamp_of(last.sequence) == last.timestamp_ns
-        if is_own and last.sequence <= stream.last_seq:  # the binding was restored from before a change of the offset
-            return last.sequence
+    offset, newest = binding.offset, [(stream.last_seq, last)]
+
+    async def is_in_backup(seq: int) -> bool:
+        if (mark := await stream.mark_of(seq)) and mark.sequence is not None and not mark.timestamp_ns:
+            return mark.sequence <= channel.last_seq
+        return mark is None or (mark.timestamp_ns or mark.stored_ns) <= channel.restored_ns
+
+    if channel.restored_ns:
+        seq = await _bisect(stream.first_seq, stream.last_seq, is_in_backup)
+        newest.append((seq, await stream.mark_of(seq)))
+    for seq, mark in newest:  # the binding may have been restored from before a change of the offset
+        own = mark.sequence if mark and mark.sequence and mark.sequence <= channel.last_seq else 0
+        if mark and binding.start <= own != seq - offset and 0 < channel.timestamp_of(own) == mark.timestamp_ns:
+            return own
     was_mirrored = bool(binding.stream) or (not binding.is_new and last is not None and last.sequence is not None)
     horizon_ns = (last is not None and last.timestamp_ns) or stream.stored_ns
 
@@ -138,10 +149,15 @@ async def _last_common(binding: Binding, stream: StreamView, channel: ChannelVie
     # The common messages precede all others. The part that the stream still has is better evidence, so it comes first.
     end, kept = min(channel.last_seq, stream.last_seq - offset - 1), stream.first_seq - offset
     for first, top in ((max(binding.start, kept), end), (binding.start, min(end, kept - 1))):
-        low, high = first - 1, top
-        while low < high:
-            middle = (low + high + 1) // 2
-            low, high = (middle, high) if await is_common(middle) else (low, middle - 1)
-        if low >= first:
-            return low
+        if (found := await _bisect(first, top, is_common)) >= first:
+            return found
     return binding.start - 1
+
+
+async def _bisect(first: int, high: int, holds: Callable[[int], Awaitable[bool]]) -> int:
+    """Return the last sequence from `first` to `high` for which `holds` is true, or else `first - 1`."""
+    low = first - 1
+    while low < high:
+        middle = (low + high + 1) // 2
+        low, high = (middle, high) if await holds(middle) else (low, middle - 1)
+    return low

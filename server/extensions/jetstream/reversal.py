@@ -7,27 +7,22 @@ When the stream becomes the mirror again, the mirror continues after the message
 
 import logging
 from collections.abc import Awaitable, Callable
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 
 from server.broker.loading import read_loaded, until_loaded
 from server.errors import ServerError
-from server.extensions.jetstream import names
+from server.extensions.jetstream import names, stream_view
 from server.extensions.jetstream.api import JetStream, stream_info
-from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of, checkpoint_of
+from server.extensions.jetstream.binding import BINDING_KEY, CHECKPOINT_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import mark_of
+from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.position import Position, position_in
 from server.extensions.jetstream.reading import StreamMessage, probe
 from server.extensions.jetstream.resume import ChannelView, resume
 from server.extensions.jetstream.runner import Shared
-from server.extensions.jetstream.status import SHOWN_RANGES_MAX
-from server.extensions.jetstream.stream_view import (
-    find_boundary,
-    has_reused_sequences,
-    state_of,
-    stored_message,
-    view_of,
-)
+from server.extensions.jetstream.stream_view import find_boundary, state_of, stored_message, view_of
 from server.extensions.jetstream.streams import Info, channel_of
 from store.entries.message import timestamp_ns
 from store.machine.state import Channel
@@ -44,10 +39,10 @@ class Reversal:
     channel: Channel
     stream: str
 
-    async def complete(self, info: Info, finish: Callable[[int], Awaitable[None]], *, is_first: bool) -> bool:
+    async def complete(self, info: Info, finish: Callable[[int, int], Awaitable[None]], *, is_first: bool) -> bool:
         """End the mirror, and return whether there was one. `is_first` means that the source has no position yet.
 
-        `finish` writes the channel's messages up to a sequence.
+        `finish` writes a range of the channel's messages.
         """
         if (binding := await self._former_binding(info, is_first=is_first)) is None:
             return False
@@ -57,11 +52,13 @@ class Reversal:
         if first <= last and is_writable:
             await self._commit(binding)
             try:
-                await finish(last)
+                await finish(first, last)
+                end = last + 1
             except ServerError as error:
-                reason = reason if (binding_of(self.channel) or binding).blocked_at else str(error)
+                binding = binding_of(self.channel) or binding
+                reason = reason if binding.blocked_at else str(error)
+                end, _ = await self._mirrored_end(await stream_info(self.shared.jetstream, self.stream), binding)
             binding = binding_of(self.channel) or binding
-            end, _ = await self._mirrored_end(await stream_info(self.shared.jetstream, self.stream), binding)
         if end <= last:
             logger.warning(
                 'Stream "%s" is missing messages %d to %d of channel "%s", which were not mirrored before the stream '
@@ -69,9 +66,21 @@ class Reversal:
                 "them to the stream, from which the channel will receive them again",
                 self.stream, end, last, self.channel.name, reason,
             )  # fmt: skip
-            binding = replace(binding, unmirrored=(*binding.unmirrored, (end, last))[-SHOWN_RANGES_MAX:])
-        await self._commit(replace(binding, reversed_at=end, losses=binding.losses.before(end + binding.offset)))
+        await self._commit(binding.ended(end, last))
         return True
+
+    async def check_end(self, info: Info, position: Position) -> None:
+        """Record the mirrored messages after `position` that JetStream has lost since the mirror ended."""
+        binding = binding_of(self.channel) or Binding()
+        end = binding.mirrored_to(self.stream)
+        if end is None or position.passed >= end or state_of(info).created_ns > position.newest_ns:
+            return
+        kept = await _kept_to(self.shared.jetstream, info, end, max(position.newest_ns, self.channel.last_timestamp_ns))
+        if kept < end:
+            logger.warning('Stream "%s" has lost the mirrored messages %d to %d', self.stream, kept + 1, end)
+            if kept + 1 < binding.start + binding.offset:  # these had an earlier offset
+                binding = binding.with_loss(kept + 1, kept := binding.start + binding.offset - 1)
+            await self._commit(binding.ended(kept + 1 - binding.offset, binding.reversed_at - 1))
 
     async def _former_binding(self, info: Info, *, is_first: bool) -> Binding | None:
         """Return the binding of a mirror that wrote, or was about to write, to the stream and has not been ended."""
@@ -85,11 +94,8 @@ class Reversal:
                 return None
             binding = replace(binding or Binding(origin=channel.first_seq), stream=stream)
         if binding.is_new:  # so a deleted channel's mirror wrote all mirrored messages
-            state = state_of(info)
-            (last_old, _), _ = await find_boundary(
-                self.shared.jetstream, stream, state, lambda one: mark_of(one.headers).sequence is not None
-            )
-            binding = replace(binding, offset=max(last_old, state.removed_to), is_new=False)
+            offset = await _kept_to(self.shared.jetstream, info, state_of(info).last, 0)
+            binding = replace(binding, offset=offset, is_new=False)
         return await past_copies(self.shared.jetstream, info, channel, binding)
 
     async def _is_own(self, info: Info, *, was_mirrored: bool) -> bool:
@@ -101,17 +107,17 @@ class Reversal:
         if was_mirrored and self.stream in names.candidates(self.channel.name):
             return True
         oldest = await probe(self.shared.jetstream, self.stream, 1)
-        return oldest is not None and await read_loaded(
-            self.shared.port.shell,
-            partial(is_mirrored_from, self.shared.port.store, self.channel, self.stream, oldest, needs_binding=False),
-        )
+        is_own = partial(is_mirrored_from, self.shared.port.store, self.channel, self.stream, needs_binding=False)
+        return oldest is not None and await read_loaded(self.shared.port.shell, partial(is_own, oldest))
 
     async def _mirrored_end(self, info: Info, binding: Binding) -> tuple[int, bool]:
         """Return the first channel sequence after the mirrored ones, and whether the stream has nothing after those."""
         message = partial(stored_message, self.shared.port.store, self.channel)
         stream = view_of(self.shared, info, self.channel, binding.offset)
-        last, floors = self.channel.last_seq, checkpoint_of(self.channel).floors.items()
-        channel = ChannelView(last, lambda seq: timestamp_ns(message(seq)), last, 0, floors)
+        saved = Checkpoint.FromString(self.channel.extension_state.get(CHECKPOINT_KEY, b""))
+        last, backup_ns = self.channel.last_seq, self.shared.port.store.state.restored_ns
+        written = saved.confirmed if saved.HasField("confirmed") else last  # a removed message may be an application's
+        channel = ChannelView(last, lambda seq: timestamp_ns(message(seq)), written, 0, saved.floors.items(), backup_ns)
         found = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
         end = found.blocked_at or stream.last_seq + 1 - found.offset
         is_writable = not found.blocked_at and found.offset == binding.offset
@@ -120,6 +126,29 @@ class Reversal:
     async def _commit(self, binding: Binding) -> None:
         if binding != binding_of(self.channel):
             await self.shared.record(self.channel.channel_id, BINDING_KEY, binding.encode())
+
+
+async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> int:
+    """Return `end`, or less if the stream is shorter or applications have taken its sequences since `time_ns`."""
+    stream, state = info["config"]["name"], state_of(info)
+
+    def is_old(one: StreamMessage) -> bool:
+        return one.timestamp_ns <= time_ns or mark_of(one.headers).sequence is not None
+
+    if (last := await probe(jetstream, stream, min(end, state.last))) is None or is_old(last):
+        return min(end, state.last)
+    return min(end, max((await find_boundary(jetstream, stream, state, is_old))[0][0], state.removed_to))
+
+
+async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains:
+    """Return `remains` with the confirmed messages that the stream has lost. A recreated stream has lost nothing."""
+    result, offset = copy(remains), remains.offset
+    if remains.end and remains.stream == info["config"]["name"]:
+        kept, result.end = await _kept_to(jetstream, info, remains.end, remains.time_ns), 0
+        if kept < remains.end and (kept or state_of(info).created_ns < remains.time_ns):
+            result.lost += remains.end - kept
+            result.lost_ranges.extend((max(kept - offset, 0) + 1, remains.end - offset) * (remains.end > offset))
+    return result
 
 
 def is_mirrored_from(
@@ -132,21 +161,16 @@ def is_mirrored_from(
     """
     if b"Stan-Sequence" not in message.headers or (mark := mark_of(message.headers)).sequence is None:
         return False
-    binding = binding_of(channel)
-    offset, is_bound = 0, False  # a mirror that ran below feature level 4 left no binding, and had no offset
-    if binding is not None and binding.stream == stream:
-        offset, is_bound = binding.offset, True
-        if message.sequence < binding.start + offset:
-            return True
-    if (
-        (needs_binding and not is_bound)
-        or mark.sequence + offset != message.sequence
-        or mark.sequence > channel.last_seq
-    ):
+    binding = binding_of(channel) or Binding()
+    if not (is_bound := binding.stream == stream):
+        binding = Binding()  # a mirror that ran below feature level 4 left none, and had no offset
+    if message.sequence < binding.start + binding.offset:
+        return True
+    if (needs_binding and not is_bound) or not message.sequence - binding.offset == mark.sequence <= channel.last_seq:
         return False
     if mark.timestamp_ns and (stored := stored_message(store, channel, mark.sequence)):
         return timestamp_ns(stored) == mark.timestamp_ns
-    if is_bound and binding is not None and 0 < binding.reversed_at <= mark.sequence:
+    if 0 < binding.reversed_at <= mark.sequence:
         return False  # the channel was restored, and has reused the sequence
     return is_bound or message.subject.endswith(channel.name.encode())
 
@@ -160,14 +184,15 @@ def reopened(binding: Binding, channel: Channel) -> Binding:
 async def past_copies(jetstream: JetStream, info: Info, channel: Channel, binding: Binding) -> Binding:
     """Return `binding` with an offset that skips what a source has copied since the mirror last ran.
 
-    If the stream has lost those messages, they are not skipped. Raises JetStreamError.
+    If the stream was recreated or has replaced those messages, they are not skipped. Raises JetStreamError.
     """
     stream = info["config"]["name"]
     position = position_in(channel.extension_state, stream)
     if position.copied_to <= binding.copied_to:
         return binding
-    binding = replace(binding, copied_to=position.copied_to)
-    if await has_reused_sequences(jetstream, position, state_of(info)):
+    binding, state = replace(binding, copied_to=position.copied_to), state_of(info)
+    has_newer = max(state.created_ns, state.last_ns) > position.newest_ns
+    if has_newer and await stream_view.has_reused_sequences(jetstream, position, state):
         return binding
     offset, start = position.passed - position.copied_to, position.copied_to + 1
     origin = min(binding.origin, position.passed + 1)

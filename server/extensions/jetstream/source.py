@@ -17,25 +17,14 @@ from functools import partial
 from typing import Final
 
 from server.broker.loading import read_loaded, until_loaded
+from server.extensions.jetstream import position as positions
 from server.extensions.jetstream import position_channel, states, stream_view, streams
 from server.extensions.jetstream.api import JetStreamError, stream_info
-from server.extensions.jetstream.binding import Binding, binding_of
+from server.extensions.jetstream.binding import REMAINS_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.mirror import Mirror
-from server.extensions.jetstream.position import (
-    NO_ANCHOR,
-    POSITION_KEY,
-    Position,
-    Step,
-    StreamState,
-    anchor_of,
-    beginning,
-    decode,
-    is_renumbered,
-    relocated,
-    take,
-)
+from server.extensions.jetstream.position import NO_ANCHOR, POSITION_KEY, Position, Step, StreamState, anchor_of, decode
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
-from server.extensions.jetstream.reversal import Reversal, is_mirrored_from
+from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
 from server.extensions.jetstream.states import Event
 from server.extensions.jetstream.status import NOT_ATTACHED, CopyStatus
@@ -127,8 +116,10 @@ class Source(Runner):
         if before is None:
             read = partial(position_channel.read, self._shared, self.name, info, self.state.error)
             before = await until_loaded(self._port.shell, read)
-        self._seen = state = stream_view.state_of(await self._end_mirror(info, before))
+        self._seen = state = stream_view.state_of(info := await self._end_mirror(info, before))
         step = Step(await self._place(self._position or before, state))
+        if self._channel is not None:
+            await Reversal(self._shared, self._channel, self.stream).check_end(info, step.position)
         step.pass_missing(step.position.passed + 1, state.removed_to)
         passed, anchor = step.position.passed, step.position.anchor
         may_end_with_hole = state.holes and state.last > passed
@@ -166,12 +157,16 @@ class Source(Runner):
 
     async def _end_mirror(self, info: Info, before: Position | None) -> Info:
         """End the channel's mirror if the direction has just changed, and return the stream's new description."""
+        remains = remains_of(values_of(self._port.store.state, self.name))
+        if (found := await checked(self._jetstream, info, remains)) != remains:
+            channel_id = self._port.check_append(self.name, "", b"")
+            await self._shared.record(channel_id, REMAINS_KEY, found.SerializeToString())
         if (channel := self._channel) is not None:
 
-            async def finish(last: int) -> None:
+            async def finish(first: int, last: int) -> None:
                 # Applications may publish between the mirror's messages. A search for its last one would skip theirs.
                 await self._commit(Step(await self._place(before, stream_view.state_of(info))))
-                await self._new_mirror(channel, self.stream).finish(last)
+                await self._new_mirror(channel, self.stream).finish(first, last)
 
             if await Reversal(self._shared, channel, self.stream).complete(info, finish, is_first=before is None):
                 info = await stream_info(self._jetstream, self.stream)
@@ -183,13 +178,12 @@ class Source(Runner):
 
     async def _place(self, before: Position | None, state: StreamState) -> Position:
         """Return the position at which to continue."""
-        before, binding = before or beginning(self.stream, state), self._binding()
-        found = await self._locate(before, state)
-        mirrored_to = binding.reversed_at - 1 + binding.offset
-        if binding.reversed_at and binding.stream == before.stream == self.stream and before.passed < mirrored_to:
-            # The channel has the messages that were mirrored since the source last ran, so their removal is no loss.
-            return replace(found, passed=max(found.passed, min(mirrored_to, state.removed_to)))
-        return found
+        first, end = positions.beginning(self.stream, state), self._binding().mirrored_to(self.stream)
+        if end is None or (before and (before.stream != self.stream or before.passed >= end)):
+            return await self._locate(before or first, state)
+        # The channel has the mirrored messages, so their removal is no loss, but that of any later one is.
+        found = await self._locate(before or replace(first, passed=0), state)
+        return replace(found, passed=max(found.passed, min(end, state.removed_to)))
 
     async def _locate(self, position: Position, state: StreamState) -> Position:
         """Return `position` if the stream has its anchor, and otherwise the position before the first new message."""
@@ -198,14 +192,12 @@ class Source(Runner):
             return replace(position, stream=stream)
         if position.stream != stream:
             return await self._locate(await self._change_stream(position, state), state)
-        last_old, first_new = await until_loaded(
-            self._port.shell,
-            lambda: stream_view.find_boundary(
-                self._jetstream, stream, state, lambda one: position.has_taken(one) or self._is_mirrored(position, one)
-            ),
-        )
-        found = relocated(position, state, last_old, first_new)
-        if is_renumbered(position, state, first_new):
+        is_mirrored = partial(self._is_mirrored, position)
+        search = partial(stream_view.find_boundary, self._jetstream, stream, state)
+        search_old = partial(search, lambda one: position.has_taken(one) or is_mirrored(one))
+        last_old, first_new = await until_loaded(self._port.shell, search_old)
+        found = positions.relocated(position, state, last_old, first_new)
+        if positions.is_renumbered(position, state, first_new):
             logger.warning(
                 'Stream "%s" has lost its last messages or was recreated: channel "%s" was at its sequence %d, and '
                 "continues with the new messages after %d", stream, self.name, position.passed, found.passed,
@@ -228,7 +220,7 @@ class Source(Runner):
             'The source of channel "%s" has changed from stream "%s" to "%s", which is copied from %s',
             self.name, former.stream, self.stream, "its beginning" if record is None else "its earlier position",
         )  # fmt: skip
-        return beginning(self.stream, state) if record is None else decode(record)
+        return positions.beginning(self.stream, state) if record is None else decode(record)
 
     def _is_mirrored(self, position: Position, message: StreamMessage) -> bool:
         assert self._seen is not None
@@ -264,7 +256,9 @@ class Source(Runner):
                 heartbeats, self._was_behind = 0 if messages else heartbeats + 1, is_behind
                 if messages:
                     max_bytes = self._port.data_max_bytes(self.name, len(messages))
-                    taking = partial(take, position, messages, max_bytes, partial(self._is_mirrored, position))
+                    taking = partial(
+                        positions.take, position, messages, max_bytes, partial(self._is_mirrored, position)
+                    )
                     await self._commit(await read_loaded(self._port.shell, taking))
                     self._handle(Event.PROGRESS)
             if self._is_check_due:

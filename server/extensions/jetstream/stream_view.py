@@ -34,6 +34,7 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
     name, state = info["config"]["name"], info["state"]
     skew_ns = shared.port.shell.wall_ns() - time_ns(info["ts"]) if "ts" in info else 0
     small_bytes = jetstream.link.connection.max_payload // 2
+    is_large = state["bytes"] > small_bytes
 
     def local(remote_ns: int) -> int:
         return remote_ns + skew_ns if remote_ns > 0 else 0
@@ -54,10 +55,7 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
             return marks[seq]
         # A request is cheaper than a consumer, but its reply has the payload in base64. A leaf node closes its
         # connection if that exceeds max_payload.
-        if (
-            state["bytes"] > small_bytes
-            and not 0 < (size := len(stored_message(store, channel, seq - offset))) <= small_bytes
-        ):
+        if is_large and not 0 < (size := len(stored_message(store, channel, seq - offset))) <= small_bytes:
             if info["config"]["retention"] != "workqueue":
                 found = await probe(jetstream, name, seq)
                 return mark_of(found.headers, local(found.timestamp_ns)) if found and found.sequence == seq else None
