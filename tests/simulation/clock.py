@@ -84,6 +84,12 @@ class ProcessLoop(MovedLoop):
         self._tasks.append(super().create_task(coro, **options))
         return self._tasks[-1]
 
+    def create_future(self) -> "asyncio.Future[Any]":
+        """Return a future. A killed process gets an error, so that its `finally` clauses end instead of waiting."""
+        if self.is_dead:
+            raise RuntimeError("the process is dead")
+        return super().create_future()
+
     def start(self, coroutine: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         """Start a task whose failure ends the run."""
         task = self.create_task(coroutine)

@@ -64,6 +64,11 @@ def test_a_seed_runs_alike_in_every_process() -> None:
     assert int(done.stdout) == run_seed(1, draw(1, (3, 1), "rough"))[0].time.digest
 
 
+@pytest.mark.parametrize("seeds", ["0:2", pytest.param("2:24", marks=pytest.mark.slow)])
+def test_the_bridge_copies_or_reports_every_message(seeds: str) -> None:
+    assert run.main(["--bridge", "--seeds", seeds]) == 0
+
+
 def test_command_line_names_the_replay(capsys: pytest.CaptureFixture[str]) -> None:
     """A seed that fails is printed with the broken rule and the command that shows it again."""
     assert run.main(["--seeds", "0:1", "--nodes", "3", "--defect", "ungated"]) == 1

@@ -27,6 +27,9 @@ NAME: Final = "orders"
 RANGES_MAX: Final = 16
 """The number of ranges from which a list in a status may omit older ones."""
 
+CHECK_AGE_S: Final = {"command": 0.2, "inactivity": 10.0}
+"""How old the check that permits a deletion can be: a round trip, or an idle mirror's interval and timeout."""
+
 NO_ROW: Final = CopyInfo(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
 """What a status implies by not listing the channel."""
 
@@ -52,6 +55,9 @@ class Timeline:
     channel: tuple[str, int] | None = None
     """The cluster group that has the channel, and its ID there."""
     first_seq: int = 1
+    deleted_at: float = 0.0
+    is_linked: bool = False
+    """Whether the present channel was seen to be copied to or from the stream."""
     named: frozenset[bytes] = frozenset()
     """The payloads that a status has named as lost."""
 
@@ -89,6 +95,8 @@ class Ledger:
         self.reversed_at = 0.0
         self._restored_at = 0.0
         self._excused: set[bytes] = set()
+        self._forgotten: set[int] = set()
+        """The stream sequences that were written between a backup and its restore."""
         self._edits: int | None = None
         """The number of the model's edits when a source was first seen to work."""
 
@@ -127,6 +135,20 @@ class Ledger:
                     line.messages.append(Message(one.data, one.sequence, self._time.now, one.data in self.known))
                     self._world.note(f"committed {line.messages[-1]}")
                     self.known.add(one.data)
+        if not line.is_linked and (current := line.current()):
+            since_ns = EPOCH_NS + self._restored_at * 1e9
+            mirrored = {one.packet.data for one in self.stream.history if one.time_ns > since_ns}
+            if current[-1].is_copy:
+                self._source_works()
+            line.is_linked |= any(one.data in mirrored for one in current)
+
+    def _source_works(self) -> None:
+        """Note that a source has attached. Unless it follows a mirror, it owes nothing that is already gone (O732)."""
+        if not self.timeline.is_linked:
+            self._excused |= {one.packet.data for one in self._published(math.inf) if one not in self.stream.messages}
+        self.timeline.is_linked = True
+        if self._edits is None:
+            self._edits = len(self._models[0].edits)
 
     def _deleted(self) -> None:
         line, now = self.timeline, self._time.now
@@ -136,7 +158,10 @@ class Ledger:
             arrived = {one.packet.data for one in self.stream.history}
             uncopied = (one for one in line.held() if one.data not in arrived and self._has_latest_offset(one))
             _forbid("inactivity", "max_inactivity deleted messages that were not copied", uncopied)
-        line.channel, line.messages = None, [replace(one, deleted_at=min(one.deleted_at, now)) for one in line.messages]
+        blind_s = CHECK_AGE_S["command" if line.channel in self.doomed else "inactivity"]
+        self._excused |= {one.packet.data for one in self.stream.history if now - blind_s < one.dropped_at <= now}
+        line.channel, line.deleted_at, line.is_linked = None, now, False
+        line.messages = [replace(one, deleted_at=min(one.deleted_at, now)) for one in line.messages]
 
     def restored(self, backup: Timeline, time: float, last_seq: int) -> None:
         """Return to a backup that was made at `time`, when the stream ended at `last_seq`.
@@ -145,10 +170,13 @@ class Ledger:
         """
         if self.stream.last_seq != last_seq or len(self._arrived(time)) != len(self._arrived(math.inf)):
             waiting = {one.data for one in self.timeline.held() if one.time > self.reversed_at}
-            absent = {one.data for one in self._absent(backup.current(), self._time.now)}
+            confirmed = {one.packet.data for one in self.stream.history}
+            unrecorded = [one for one in backup.messages if one.deleted_at == math.inf or one.data in confirmed]
+            absent = {one.data for one in self._absent(unrecorded, self._time.now)}
             self._excused |= absent - waiting - backup.named
         if self.reversed_at > time:  # the source that copied them is no longer configured
             self._excused |= {one.packet.data for one in self._published(self.reversed_at)}
+        self._forgotten |= {one.seq for one in self._arrived(math.inf) if one.time_ns > EPOCH_NS + time * 1e9}
         self.timeline, self._restored_at = backup.copy(), self._time.now
 
     def _published(self, time: float) -> list[Stored]:
@@ -156,11 +184,22 @@ class Ledger:
         end_ns = EPOCH_NS + time * 1e9
         return [one for one in self._arrived(math.inf) if not one.packet.headers and one.time_ns < end_ns]
 
+    def _excuse_overwritten(self) -> None:
+        """Excuse both messages if an application's took the sequence of a lost one, and limits removed it unread."""
+        stream, copied = self.stream, {one.data for one in self.timeline.messages}
+        dropped = [one for one in stream.history if one.dropped_at < math.inf]
+        for one in self._published(math.inf):
+            earlier = {other.packet.data for other in dropped if other.seq == one.seq}
+            if earlier and one.packet.data not in copied and one.seq <= stream.last_seq - len(stream.messages):
+                self._excused |= {one.packet.data, *earlier}
+
     # ---- checks
 
     def check(self) -> None:
         """Check the rules that hold at all times."""
-        in_stream = Counter(one.packet.data for one in self._arrived(math.inf))
+        removed_to = self.stream.last_seq - len(self.stream.messages)
+        traceable = (one for one in self._arrived(math.inf) if one.seq > removed_to or one.seq not in self._forgotten)
+        in_stream = Counter(one.packet.data for one in traceable)
         in_channel = Counter((one.data, one.deleted_at) for one in self.timeline.messages)
         for place, counts in (("stream", in_stream), ("channel", in_channel)):
             _forbid("duplicate", f"messages are in the {place} twice", (one for one in counts if counts[one] > 1))
@@ -169,14 +208,15 @@ class Ledger:
         _forbid("misrouted", "messages went to another JetStream", strays)
         if self._edits is not None:
             _forbid("edited", "the server changed a source's stream", self._models[0].edits[self._edits :])
-        elif any(one.is_copy for one in self.timeline.messages):
-            self._edits = len(self._models[0].edits)
+        elif any(one.is_copy for one in self.timeline.current()):
+            self._source_works()
 
     def check_status(self, row: CopyInfo, time: float) -> None:
         """Check that a row without an error, requested at `time`, accounts for all earlier messages."""
         line, is_mirror = self.timeline, row.direction == "to"
-        if not is_mirror and self._edits is None:
-            self._edits = len(self._models[0].edits)
+        if not is_mirror:
+            self._source_works()
+        self._excuse_overwritten()
         ranges, deleted = (row.lost_sequences, row.opposite_sequences), row.deleted_sequences
         lost_to, lost_from = map(_numbers, ranges if is_mirror else ranges[::-1])
         copied = {one.data for one in line.messages} | self._excused
@@ -193,8 +233,12 @@ class Ledger:
                 line.named |= {one.data}
             else:
                 unnamed.append(one)
-        # A status shows only the latest offset, so the losses under earlier ones are matched by their number.
-        unnamed += shifted[len(lost_to) :] + [one for one in uncopied if one.seq not in lost_from]
+        for one in uncopied:
+            if one.seq not in lost_from:
+                (shifted if one.time_ns < EPOCH_NS + line.deleted_at * 1e9 else unnamed).append(one)
+        # A status shows neither earlier offsets nor a deleted source's ranges, so those losses are only counted.
+        unlisted = row.lost - sum(last + 1 - first for one in (*ranges, row.unmirrored, deleted) for first, last in one)
+        unnamed += shifted[len(lost_to) + unlisted :]
         is_cut = any(len(one) == RANGES_MAX for one in (*ranges, row.unmirrored, deleted))
         if len(absent) + len(uncopied) > row.lost + row.lag or (len(unnamed) > row.lag and not is_cut):
             _forbid("unreported", f"the status ({row}) omits missing messages", unnamed or absent + uncopied)

@@ -118,18 +118,118 @@ def source_in_the_wrong_cluster_group(world: World) -> None:
         raise ViolationError("unlisted", f"a source that does not run has no error: {row}")
 
 
-@scenario(is_clean=False)
+@scenario()
 def upgraded_source_without_its_position_channel(world: World) -> None:
     """The channel has copies of messages but no position, as release 0.3.0 leaves it after `max_inactivity`."""
     world.create_stream()
     world.restart(JetStreamOptions())
     world.form()
+    world.do(world.client.connect())
+    world.client.publish(position := f"_STAN.source.{NAME}")
+    world.wait(0.1)
+    assert world.do(world.client.command("change.channels.delete", channel=position, id=1))["messages"]
     for data in (b"first", b"second", b"third"):
         world.ledger.known.add(data)
         world.site.model.receive(Packet(NAME, data=data))
-        world.do(world.client.connect())
         copy = pb.PubMsg(clientID=world.client.name, guid="1", subject=NAME, data=data)
         world.do(world.client.ask(f"{SUBJECTS.publish_prefix}.{NAME}", copy.SerializeToString()))
     assert len(world.ledger.timeline.held()) == 3
     world.restart(SOURCE)
     world.publish(2, wait_s=3.0)
+
+
+@scenario(node_counts=(1, 1))
+def move_before_the_stream_exists(world: World) -> None:
+    world.groups[1].jetstream = world.other_site.accept
+    world.restart(MIRROR)
+    world.form()
+    world.site.network.slow("hub", "leaf", 0.2)
+    world.publish(2, wait_s=0.05)
+    world.move()
+    world.wait(3.0)
+
+
+def _delete_after_a_lost_tail(world: World, lost: int) -> None:
+    world.publish(5)
+    world.site.crash(lost)
+    world.wait(1.0)
+    world.delete()
+    world.site.start()
+
+
+@scenario()
+def lost_tail_of_a_deleted_channel(world: World) -> None:
+    """The deleted channel's row reports it, and then the next channel's, although the stream is empty."""
+    _delete_after_a_lost_tail(world, 5)
+    world.catch_up()
+    world.publish(7)
+
+
+@scenario()
+def source_after_the_lost_tail_of_a_deleted_channel(world: World) -> None:
+    _delete_after_a_lost_tail(world, 2)
+    world.reverse()
+    world.publish(3)
+
+
+@scenario()
+def lost_tail_after_a_reversal(world: World) -> None:
+    world.publish(5)
+    world.reverse()
+    world.catch_up()
+    world.site.crash(2)
+    world.site.start()
+    world.publish(3)
+
+
+@scenario()
+def lost_tail_before_going_back(world: World) -> None:
+    """The mirror must not mistake the source's remaining messages for another publisher's."""
+    world.create_stream()
+    world.reverse()
+    world.publish(5)
+    world.catch_up()
+    world.reverse()
+    world.site.crash(2)
+    world.site.start()
+    world.publish(2)
+    world.catch_up()
+    assert not world.is_source
+
+
+@scenario()
+def stream_limits_overtake_a_reversal(world: World) -> None:
+    """Applications take the sequences of unmirrored messages, and limits remove theirs. A deletion keeps the count."""
+    world.create_stream(max_msgs=2)
+    _fall_behind(world)
+    world.reverse()
+    world.site.start()
+    world.publish(10)
+    world.catch_up()
+    world.reverse()
+    world.catch_up()
+    world.delete()
+
+
+@scenario()
+def backup_from_before_a_new_offset(world: World) -> None:
+    world.publish(2)
+    world.delete()
+    world.site.crash()
+    world.publish(3)
+    restore = world.back_up()
+    world.site.start()
+    world.publish(2)
+    world.catch_up()
+    restore()
+
+
+@scenario()
+def stream_limits_overtake_a_lost_consumer(world: World) -> None:
+    """Until the source has counted the removed messages as lost, they are part of its lag."""
+    world.create_stream(max_msgs=2)
+    world.reverse()
+    world.catch_up()
+    world.site.crash(with_leaf=False)
+    world.site.start()
+    world.publish(5)

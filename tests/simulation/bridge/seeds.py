@@ -44,7 +44,7 @@ class Seed(World):
             self.groups[1].jetstream = self.other_site.accept
         self.form()
         self.catch_up()
-        tasks = [self.loop.create_task(self._publish())]
+        tasks = [self.loop.create_task(one) for one in (self._publish(), self._supervise())]
         if profile.weather == "rough":
             tasks += [self.loop.create_task(self._disrupt(one)) for one in JETSTREAM_FAULTS if random.random() < 0.45]
             for group in self.groups:
@@ -80,6 +80,14 @@ class Seed(World):
         )
         always = [self.status, lambda: self.publish(choice((1, 5)), choice((0.0, 0.01))), self.move]
         return always + [step for steps in kinds if self.random.random() < 0.6 for step in steps]
+
+    async def _supervise(self) -> None:
+        """Restart the nodes that a fault has left down, because some steps wait for a leader."""
+        while True:
+            await asyncio.sleep(10.0)
+            for group in self.groups:
+                for host in group.hosts.values():
+                    group.restart(host)
 
     async def _publish(self) -> None:
         client = Client(self, "publisher", is_judged=False)

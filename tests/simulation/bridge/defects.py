@@ -1,0 +1,79 @@
+"""The planted defects of the JetStream bridge. Importing this module adds them to `DEFECTS`."""
+
+from typing import Any
+
+from server.admin import jetstream_status
+from server.broker.copier import Copier
+from server.extensions.jetstream import position_channel, streams
+from server.extensions.jetstream.binding import Binding
+from server.extensions.jetstream.consumer_plans import Position
+from server.extensions.jetstream.mirrors import Mirrors
+from tests.simulation.defects import DEFECTS, Defect
+
+_claim = streams.claim
+
+
+async def _keep_limits(*arguments: Any, **_options: bool) -> streams.Info:
+    return await _claim(*arguments, releases_limits=False)
+
+
+async def _find_nothing(*_arguments: object) -> int:
+    return 0
+
+
+DEFECTS |= {
+    "inactive_mirror": Defect(
+        "an unfinished copy does not count as activity",
+        lambda: [(Mirrors, "is_behind", Copier.is_behind)],
+        "outage_beyond_max_inactivity",
+        ("inactivity",),
+    ),
+    "unrecorded_removal": Defect(
+        "a mirror does not record what limits and purges remove ahead of it",
+        lambda: [(Binding, "with_loss", lambda binding, *_range: binding)],
+        "limits_and_purge_ahead_of_the_mirror",
+        ("unreported",),
+    ),
+    "unrecorded_deletion": Defect(
+        "a deletion does not record what the stream lacks",
+        lambda: [(Mirrors, "deleting", Copier.deleting)],
+        "deletion_ahead_of_the_mirror",
+        ("unreported",),
+    ),
+    "consumer_before_a_purge": Defect(
+        "a consumer starts at its durable's last ack, although the channel has removed later messages",
+        lambda: [(Position, "starting_at", lambda position, _seq: position)],
+        "durable_moves_after_a_purge",
+        ("consumer",),
+    ),
+    "shared_stream": Defect(
+        "a mirror writes to a stream whatever its owner",
+        lambda: [(streams.Destination, "owns", lambda *_: True)],
+        "second_cluster_id_on_one_jetstream",
+        ("foreign",),
+    ),
+    "trimmed_source": Defect(
+        "the server keeps managing the limits of a stream that became a source",
+        lambda: [(streams, "claim", _keep_limits)],
+        "lower_limits_after_a_reversal",
+        ("edited",),
+    ),
+    "unidentified_stream": Defect(
+        "a channel move compares only the text of the settings",
+        lambda: [(Mirrors, "identity_of", Copier.identity_of)],
+        "move_to_another_jetstream",
+        ("misrouted",),
+    ),
+    "unlisted_source": Defect(
+        "the status lists only the sources that run",
+        lambda: [(jetstream_status, "not_running", lambda *_: ([], []))],
+        "source_in_the_wrong_cluster_group",
+        ("unlisted",),
+    ),
+    "restarted_source": Defect(
+        "a source without its position channel starts at the beginning of the stream",
+        lambda: [(position_channel, "_search", _find_nothing)],
+        "upgraded_source_without_its_position_channel",
+        ("duplicate",),
+    ),
+}
