@@ -116,7 +116,8 @@ class Reversal:
         stream = view_of(self.shared, info, self.channel, binding.offset)
         saved = Checkpoint.FromString(self.channel.extension_state.get(CHECKPOINT_KEY, b""))
         last, backup_ns = self.channel.last_seq, self.shared.port.store.state.restored_ns
-        written = saved.confirmed if saved.HasField("confirmed") else last  # a removed message may be an application's
+        is_known = saved.HasField("confirmed") or (binding_of(self.channel) or binding).is_new
+        written = saved.confirmed if is_known else last  # a removed message may be an application's
         channel = ChannelView(last, lambda seq: timestamp_ns(message(seq)), written, 0, saved.floors.items(), backup_ns)
         found = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
         end = found.blocked_at or stream.last_seq + 1 - found.offset
@@ -184,7 +185,7 @@ def reopened(binding: Binding, channel: Channel) -> Binding:
 async def past_copies(jetstream: JetStream, info: Info, channel: Channel, binding: Binding) -> Binding:
     """Return `binding` with an offset that skips what a source has copied since the mirror last ran.
 
-    If the stream was recreated or has replaced those messages, they are not skipped. Raises JetStreamError.
+    If the stream was recreated, those messages are not skipped. Raises JetStreamError.
     """
     stream = info["config"]["name"]
     position = position_in(channel.extension_state, stream)
@@ -193,7 +194,9 @@ async def past_copies(jetstream: JetStream, info: Info, channel: Channel, bindin
     binding, state = replace(binding, copied_to=position.copied_to), state_of(info)
     has_newer = max(state.created_ns, state.last_ns) > position.newest_ns
     if has_newer and await stream_view.has_reused_sequences(jetstream, position, state):
-        return binding
+        if state.created_ns > position.newest_ns:
+            return binding
+        position = replace(position, passed=await _kept_to(jetstream, info, position.passed, position.newest_ns))
     offset, start = position.passed - position.copied_to, position.copied_to + 1
     origin = min(binding.origin, position.passed + 1)
     return replace(binding, stream=stream, offset=offset, start=start, origin=origin, is_new=False, blocked_at=0)

@@ -233,3 +233,31 @@ def stream_limits_overtake_a_lost_consumer(world: World) -> None:
     world.site.crash(with_leaf=False)
     world.site.start()
     world.publish(5)
+
+
+@scenario()
+def applications_overtake_a_new_channel(world: World) -> None:
+    """Limits remove messages while the source searches the stream. None of them can be the channel's."""
+    world.create_stream(max_msgs=2)
+    world.site.crash()
+    world.publish(3)
+    world.reverse()
+    world.site.start()
+    world.site.network.slow("hub", "leaf", 0.1)
+    for _ in range(30):
+        world.publish(1, wait_s=0.1)
+
+
+@scenario()
+def restore_of_a_source_after_a_lost_tail(world: World) -> None:
+    """The mirror must not write the source's copies back, although placeholders have replaced the last ones."""
+    world.create_stream()
+    world.reverse()
+    world.publish(5)
+    world.catch_up()
+    restore = world.back_up()
+    world.reverse()
+    world.site.crash(2)
+    world.site.start()
+    world.catch_up()
+    restore()
