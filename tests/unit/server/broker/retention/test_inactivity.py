@@ -38,8 +38,8 @@ def test_channel_in_use_is_looked_at_once_per_interval(idling):
     me = idling.client()
     me.subscribe("foo", "in")
     sweeper = idling.leadership.components.sweeper
-    looks, has_subscribers = [], sweeper.has_subscribers
-    sweeper.has_subscribers = lambda channel: looks.append(channel.name) or has_subscribers(channel)
+    looks, has_consumers = [], sweeper.has_consumers
+    sweeper.has_consumers = lambda channel: looks.append(channel.name) or has_consumers(channel)
     for _ in range(100):
         idling.loop.move(0.5)
         me.publish("foo")
