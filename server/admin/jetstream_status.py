@@ -16,9 +16,9 @@ from server.admin.servers import ROUND_S, find_servers
 from server.cluster.partitioning.sublist import Sublist
 from server.config.units import quote
 from server.errors import ServerError
+from server.protocol.copy_status import CopyStatus
 from server.protocol.data_api import Request, Result, UnknownRequestError
 from server.protocol.data_requests import (
-    CopyInfo,
     NameKind,
     ReadCopies,
     ReadJetStream,
@@ -41,7 +41,7 @@ OLD_GROUP: Final = "a server is older than release 0.4.0, so its mirrors and sou
 class Report:
     """The mirrors and sources, and what is wrong apart from their own errors."""
 
-    rows: list[CopyInfo] = field(default_factory=list)
+    rows: list[CopyStatus] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     """The reasons why `rows` may be incomplete or out of date."""
     warnings: list[str] = field(default_factory=list)
@@ -145,7 +145,9 @@ async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_
     return Inventory(server)
 
 
-def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> tuple[list[CopyInfo], list[CopyInfo]]:
+def not_running(
+    inventories: Sequence[Inventory], rows: Sequence[CopyStatus]
+) -> tuple[list[CopyStatus], list[CopyStatus]]:
     """Return a row with the reason for each configured mirror and source that is not among the running `rows`.
 
     Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move.
@@ -155,7 +157,7 @@ def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> t
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
     owners = {name: one for one in inventories for name in one.channels}
     patterns = {one.server.name: Sublist(one.mirror) for one in inventories}
-    found, wildcards = list[CopyInfo](), list[CopyInfo]()
+    found, wildcards = list[CopyStatus](), list[CopyStatus]()
 
     def belongs(channel: str, otherwise: str) -> str:
         row = running.get(channel)
@@ -189,7 +191,7 @@ def not_running(inventories: Sequence[Inventory], rows: Sequence[CopyInfo]) -> t
     return found, wildcards
 
 
-def _summed_up(rows: Sequence[CopyInfo]) -> Iterator[str]:
+def _summed_up(rows: Sequence[CopyStatus]) -> Iterator[str]:
     """Yield one warning for all mirrors that are not running for the same reason."""
     for trouble in dict.fromkeys(row.trouble for row in rows):
         first, *others = sorted({row.channel for row in rows if row.trouble == trouble})
@@ -197,14 +199,14 @@ def _summed_up(rows: Sequence[CopyInfo]) -> Iterator[str]:
         yield f"the mirror of channel {quote(first)} is {trouble}{more}"
 
 
-def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> CopyInfo:
+def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> CopyStatus:
     trouble, group = f"not running: {reason}", server.group
-    return CopyInfo(
+    return CopyStatus(
         channel=channel, stream=stream, direction=direction, last_sequence=0, lag=None, trouble=trouble, group=group
     )
 
 
-def _unmatched(entries: Sequence[str], rows: Sequence[CopyInfo]) -> Iterator[str]:
+def _unmatched(entries: Sequence[str], rows: Sequence[CopyStatus]) -> Iterator[str]:
     """Yield a warning for each of the `mirror` entries that matches no channel of another cluster group either."""
     patterns = Sublist(entries)
     matched = {entry for row in rows for entry in patterns.entries_of(row.channel)}
@@ -215,7 +217,7 @@ def _describe(server: ServerInfo) -> str:
     return f"cluster group {quote(server.group)}" if server.group else "a server without a cluster group"
 
 
-def describe_losses(row: CopyInfo) -> str:
+def describe_losses(row: CopyStatus) -> str:
     """Return a sentence that names the messages that a mirror or source has lost."""
     stream, opposite = f"stream {quote(row.stream)}", "from" if row.direction == "to" else "to"
     kinds = (
@@ -242,7 +244,7 @@ def _listed(ranges: Sequence[tuple[int, int]]) -> str:
     return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in ranges)
 
 
-def table(rows: Sequence[CopyInfo]) -> Columns:
+def table(rows: Sequence[CopyStatus]) -> Columns:
     """Return a table of mirrors and sources. It has the columns GROUP, OFFSET and LOST only if a row needs them."""
     columns = [
         (Column("CHANNEL"), [row.channel for row in rows], True),

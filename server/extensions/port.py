@@ -52,10 +52,6 @@ class Extension:
     timers belong to the shell, which cancels them, and `Shell.at_end` covers anything else.
     """
 
-    def data_handlers(self) -> Handlers:
-        """Return the handlers of the extension's own data API requests. This is called only if the API is enabled."""
-        return {}
-
     async def prepare(self) -> None:
         """Wait for whatever the leader must learn from other servers before it acts on its state."""
 

@@ -230,8 +230,8 @@ class Server:
             dialling["servers"] = options.jetstream.url
             dialling["follows_announced"] = True
         connection = JetStreamConnection(**dialling)
-        self._stops.push_async_callback(connection.close)
-        connection.connect()
+        self._stops.push_async_callback(connection.link.close)
+        self._stops.callback(asyncio.create_task(connection.connect()).cancel)  # channels are served meanwhile
         return connection
 
     async def _start_partitioning(

@@ -29,11 +29,9 @@ def build_extensions(
     elif port.options.partitioning:
         extensions.append(StandaloneRestore(port))
     if port.options.allow_data_requests:
-        from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
-        from server.extensions.owners.commands import OwnerCommands  # noqa: PLC0415
+        from server.node.data_api import build_data_api  # noqa: PLC0415  its models would slow every start
 
-        extensions += [OwnerCommands(one) for one in extensions if isinstance(one, Owners)]
-        extensions.append(DataApi(port, extensions, heard_groups, meter))
+        extensions.append(build_data_api(port, extensions, heard_groups, meter))
     return extensions
 
 

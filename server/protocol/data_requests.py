@@ -8,6 +8,7 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import BeforeValidator, Field, Strict, StrictInt
 
+from server.protocol.copy_status import CopyStatus
 from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, Text, allowed
 
 # ---- the server
@@ -425,33 +426,8 @@ class ResetDurable(Request[Repositioned]):
 
 # ---- JetStream
 
-SequenceRanges = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)]
-"""The first and last sequence of each range."""
 
-
-class CopyInfo(Reply):
-    """The status of one mirror or source. `server/extensions/jetstream/status.py` describes the fields."""
-
-    channel: str
-    stream: str
-    direction: str
-    last_sequence: int
-    lag: int | None
-    trouble: str
-    offset: int = 0
-    lost: int = 0
-    """The total of the four kinds of loss below. Each kind lists only its last 16 ranges."""
-    lost_sequences: SequenceRanges = ()
-    unmirrored: SequenceRanges = ()
-    deleted_sequences: SequenceRanges = ()
-    """The sequences of deleted channels of this name that were lost, or that JetStream had not confirmed."""
-    opposite_sequences: SequenceRanges = ()
-    """The stream sequences that were lost while the channel was copied in the other direction."""
-    group: str = ""
-    """The cluster group that has the channel. Only `stan-admin` sets it."""
-
-
-class ReadJetStream(Request[list[CopyInfo]]):
+class ReadJetStream(Request[list[CopyStatus]]):
     """Requests the status of all mirrors and sources in one reply, as `stan-admin` did up to release 0.3.0."""
 
     verb = "read.jetstream"
@@ -460,7 +436,7 @@ class ReadJetStream(Request[list[CopyInfo]]):
 class CopyPage(Reply):
     """Mirrors and sources in the order of their channels' names. If `is_cut` is set, more follow."""
 
-    copies: list[CopyInfo]
+    copies: list[CopyStatus]
     unmatched: list[str]
     """The entries of the `mirror` option, in the same range of names, that match no channel."""
     is_cut: bool
@@ -483,7 +459,7 @@ class ComparisonStart(Reply):
     """The channel sequences `first` to `last` that a comparison covers, and the channel's `id`."""
 
     id: int
-    mirror: CopyInfo
+    mirror: CopyStatus
     first: int
     last: int
     extra: Annotated[tuple[int, int], Strict(False)] | None = None

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 
 from raft.engine import Role
 from server.config.units import SECOND_NS
-from server.extensions.jetstream.status import CopyStatus
 from server.extensions.moves.service import RunningMove
 from server.monitoring.console.history import SERIES, History
 from server.monitoring.endpoints import health
@@ -23,6 +22,7 @@ from server.monitoring.source import ServerState
 from server.monitoring.status.problems import PROBLEMS_MAX
 from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
+from server.protocol.copy_status import CopyStatus
 from store.machine.state import State
 from tests.support.monitoring_source import CLUSTERED, GROUPED, HEALTHY, MonitoringSource
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
@@ -174,11 +174,14 @@ def _events() -> Iterator[Document]:
 def _statuses() -> Iterator[Document]:
     """Yield the status of a leader that has every kind of entry, and of a follower without a report from it."""
     node = Node()
-    copies = [CopyStatus("a", "A", "to", 7, 2, ""), CopyStatus("b", "B", "from", 7, None, "not connected")]
+    copies = [
+        CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble=""),
+        CopyStatus(channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="not connected"),
+    ]
     node.source.rest = replace(
         node.source.rest,
         storage=replace(STORAGE, disk_free_bytes=1),
-        jetstream=lambda: [Mock(copy_status=partial(replace, one)) for one in copies],
+        jetstream=lambda: [Mock(copy_status=one.model_copy) for one in copies],
         moves=lambda: [RunningMove("c", "eu", "us", "copying", "")],
     )
     yield _document(node.source, "statusz")

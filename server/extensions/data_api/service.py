@@ -2,7 +2,7 @@
 
 import json
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any, Final, TypeGuard
 
@@ -82,7 +82,7 @@ class DataApi(Extension):
     """
 
     def __init__(
-        self, port: BrokerPort, others: Iterable[Extension], heard_groups: Collection[str] = (), meter: LoadMeter = IDLE
+        self, port: BrokerPort, others: Handlers, heard_groups: Collection[str] = (), meter: LoadMeter = IDLE
     ) -> None:
         self._port = port
         self._token = new_token()
@@ -97,9 +97,7 @@ class DataApi(Extension):
         }
         for module in (channels, clients, durables, messages, republishing):
             handlers |= module.handlers(port)
-        handlers |= groups.handlers(port, meter)
-        for extension in others:
-            handlers |= extension.data_handlers()
+        handlers |= groups.handlers(port, meter) | others
         self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}
 
     def listen(self) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Awaitable
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
@@ -15,6 +16,7 @@ REQUEST_TIMEOUT_S: Final = 5.0
 RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
 """Backoff delays of a mirror or source after consecutive failures, in seconds. The last one repeats."""
 
+POLL_INTERVAL_S: Final = 0.02
 NOT_CONNECTED: Final = "not connected to NATS"
 
 NO_MESSAGE_FOUND: Final = 10037
@@ -68,6 +70,13 @@ async def if_found(request: Awaitable[dict[str, Any]], code: int = NO_MESSAGE_FO
         if error.code != code:
             raise
         return {}
+
+
+async def briefly(waiting: Awaitable[None], timeout_s: float) -> None:
+    """Wait for something, but continue if it is slow or JetStream fails."""
+    with suppress(TimeoutError, JetStreamError):
+        async with asyncio.timeout(timeout_s):
+            await waiting
 
 
 async def stream_info(jetstream: JetStream, stream: str) -> dict[str, Any]:

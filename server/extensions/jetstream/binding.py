@@ -7,11 +7,12 @@ mirror's position, which is the stream's last sequence, and so they change rarel
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 from server.extensions.jetstream import mirror_pb2 as pb
 from server.extensions.jetstream.position import position_in
-from server.extensions.jetstream.status import SHOWN_RANGES_MAX, CopyStatus, Losses, Ranges, count_of
+from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses, count_of
+from server.protocol.copy_status import CopyStatus, Ranges
 from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 
@@ -72,15 +73,17 @@ class Binding:
         """Return the sequence at which the mirror ended when `stream` became the source, if it did."""
         return self.reversed_at - 1 + self.offset if self.reversed_at and self.stream == stream else None
 
-    def reported_in(self, status: CopyStatus, values: Mapping[str, bytes]) -> CopyStatus:
-        """Add all recorded losses to `status`. Neither a change of direction nor a deletion clears them."""
+    def status(self, values: Mapping[str, bytes], channel: str, stream: str, **progress: Any) -> CopyStatus:
+        """Return a status with all recorded losses. Neither a change of direction nor a deletion clears them."""
+        status = CopyStatus(channel=channel, stream=stream, **progress)
         if status.direction == "to" and not (self.losses.count or values.keys() - {BINDING_KEY, CHECKPOINT_KEY}):
             return status  # the usual case, which metrics request for every channel
         mirrored, copied, deleted = self.losses, position_in(values, status.stream).losses, remains_of(values)
         own, opposite = (mirrored, copied) if status.direction == "to" else (copied, mirrored)
-        lost = own.count + opposite.count + count_of(self.unmirrored) + deleted.lost
-        status = replace(status, lost=lost, lost_sequences=own.ranges, unmirrored=self.unmirrored)
-        return replace(status, opposite_sequences=opposite.ranges, deleted_sequences=_pairs(deleted.lost_ranges))
+        status.lost = own.count + opposite.count + count_of(self.unmirrored) + deleted.lost
+        status.lost_sequences, status.opposite_sequences = own.ranges, opposite.ranges
+        status.unmirrored, status.deleted_sequences = self.unmirrored, _pairs(deleted.lost_ranges)
+        return status
 
     def added_to(self, remains: pb.Remains, first: int, last: int) -> pb.Remains:
         """Add the channel to `remains`, because it is deleted while its messages `first` to `last` are unconfirmed."""

@@ -1,22 +1,20 @@
 """Runs each of the data API's JetStream requests as a task, and turns its errors into refusals."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.durable_moves import Move
-from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.reports import Reports
-from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.jetstream.verification import Verification
-from server.extensions.port import BrokerPort, Handlers, Respond
+from server.extensions.port import Handlers, Respond
 from server.protocol import data_requests as requests
 from server.protocol.data_api import Request
 from store.errors import CorruptionError
-from store.machine.state import Channel, Refusal
+from store.machine.state import Refusal
 
 POLL_S: Final = 4.0
 """Time after which a polling request is answered although its move continues, in seconds.
@@ -25,22 +23,14 @@ POLL_S: Final = 4.0
 """
 
 
-def handlers(
-    port: BrokerPort,
-    jetstream: JetStream,
-    start_mirrors: Callable[[], Awaitable[object]],
-    copies: Callable[[], Sequence[MirrorOrSource]],
-    mirror_of: Callable[[Channel], Mirror],
-) -> Handlers:
-    """Return the handlers of one leadership. `mirror_of` raises RequestError for a channel that is not mirrored."""
-    reports, verification = Reports(port, jetstream.link, copies), Verification(port, jetstream, mirror_of)
-    new_move, move_lock = partial(Move, port, jetstream, mirror_of), asyncio.Lock()
+def handlers(mirrors: Mirrors) -> Handlers:
+    port, reports, verification, move_lock = mirrors.port, Reports(mirrors), Verification(mirrors), asyncio.Lock()
     moves: dict[requests.MoveDurable, asyncio.Future[object]] = {}
 
     def handle(work: Callable[[Any], Awaitable[object]], request: Request[Any], done: Respond[object]) -> None:
         async def run() -> None:
             try:
-                await start_mirrors()
+                await mirrors.complete()
                 result = await work(request)
             except (ServerError, CorruptionError) as error:
                 result = Refusal(error.wire_text if isinstance(error, RequestError) else str(error))
@@ -53,7 +43,7 @@ def handlers(
 
     async def move(request: requests.MoveDurable) -> object:
         async with move_lock:
-            return await new_move(request).run(keep=request.keep)
+            return await Move(mirrors, request).run(keep=request.keep)
 
     async def join_move(request: requests.MoveDurable) -> object:
         """Wait for a move. It has its own task, so that it outlasts a poll and a repeated request can join it."""
@@ -68,6 +58,6 @@ def handlers(
         requests.ReadCopies: partial(handle, reports.page),
         requests.BeginComparison: partial(handle, verification.begin),
         requests.CompareMessages: partial(handle, verification.step),
-        requests.PlanDurableMove: partial(handle, lambda request: new_move(request).preview()),
+        requests.PlanDurableMove: partial(handle, lambda request: Move(mirrors, request).preview()),
         requests.MoveDurable: partial(handle, join_move),
     }

@@ -8,15 +8,13 @@ from typing import Any, Final, TypeAlias
 
 from server.extensions.jetstream.frames import mark_of
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
+from server.extensions.jetstream.resume import CLOCK_SLACK_NS
 from server.nats.reader import header_value
 from server.protocol.data_requests import Finding
 from store.entries.message import timestamp_ns
 
 OVERHEAD_MAX_BYTES: Final = 1024
 """Upper bound on what JetStream counts for a mirrored message beyond its size in the channel, in bytes."""
-
-CLOCK_SKEW_MAX_NS: Final = 1_000_000_000
-"""The difference between the clocks of two leaders that is allowed for in a message's age, in nanoseconds."""
 
 _USUAL_HEADERS: Final = b"\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n"
 
@@ -36,7 +34,7 @@ def limits_exclude(info: Mapping[str, Any], stored: bytes, now_ns: int) -> bool:
     return (
         any(0 < config.get(key, 0) <= state["messages"] for key in ("max_msgs", "max_msgs_per_subject"))
         or 0 < config["max_bytes"] < state["bytes"] + len(stored) + OVERHEAD_MAX_BYTES
-        or 0 < config["max_age"] <= now_ns - timestamp_ns(stored) + CLOCK_SKEW_MAX_NS
+        or 0 < config["max_age"] <= now_ns - timestamp_ns(stored) + CLOCK_SLACK_NS
     )
 
 

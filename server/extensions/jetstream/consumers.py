@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from server.config.units import quote
-from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError, stream_info
+from server.extensions.jetstream.api import POLL_INTERVAL_S, REQUEST_TIMEOUT_S, JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.consumer_plans import STATE, Config, Consumers, Position, metadata_of
-from server.extensions.jetstream.reading import consumer_sequence_of, sequence_of
+from server.extensions.jetstream.reading import numbers_of, sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from server.protocol.tokens import new_token
@@ -23,9 +23,6 @@ BATCH_MAX: Final = 500
 """Maximum number of messages that a preparation receives or acknowledges at once."""
 
 PREPARING_ACK_WAIT_NS: Final = 365 * 24 * 3600 * 1_000_000_000
-
-POLL_INTERVAL_S: Final = 0.02
-"""Interval at which a preparation checks whether JetStream has noticed the end of its subscription, in seconds."""
 
 CONSUMER_NOT_FOUND: Final = 10014
 MAX_ACK_PENDING_EXCEEDS_LIMIT: Final = 10121
@@ -149,7 +146,7 @@ class _Creation:
         replies: list[bytes] = []
         while len(replies) < count and (reply := await _next(self._arrived)):
             self._delivered += 1
-            if consumer_sequence_of(reply) != self._delivered:
+            if int(numbers_of(reply)[1]) != self._delivered:
                 raise JetStreamError(_DISTURBED)
             replies.append(reply)
         return replies

@@ -6,7 +6,6 @@ unfinished when a move begins has been abandoned.
 """
 
 import logging
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -15,15 +14,14 @@ from server.broker.requests.administration import Durable
 from server.config.units import quote
 from server.errors import RequestError, ServerError
 from server.extensions.jetstream import consumer_plans
-from server.extensions.jetstream.api import JetStream, stream_info
+from server.extensions.jetstream.api import stream_info
 from server.extensions.jetstream.consumer_plans import Config, Consumers, Origin, Position, metadata_of, next_of
 from server.extensions.jetstream.consumers import create_consumer, list_consumers
-from server.extensions.jetstream.mirror import Mirror
-from server.extensions.port import BrokerPort
+from server.extensions.jetstream.mirrors import Mirrors
 from server.protocol.data_api import InvalidValueError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, MoveDurable, PlanDurableMove
 from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_jetstream_name
-from store.machine.state import Channel, Group, Refusal, Result
+from store.machine.state import Group, Refusal, Result
 
 logger = logging.getLogger(__name__)
 
@@ -33,20 +31,14 @@ _VANISHED: Final = "the durable was removed or reset in the meantime: run the co
 class Move:
     """The move of one durable. The constructor and the methods raise ServerError."""
 
-    def __init__(
-        self,
-        port: BrokerPort,
-        jetstream: JetStream,
-        mirror_of: Callable[[Channel], Mirror],
-        request: MoveDurable | PlanDurableMove,
-    ) -> None:
+    def __init__(self, mirrors: Mirrors, request: MoveDurable | PlanDurableMove) -> None:
         if request.consumer is not None and not is_jetstream_name(request.consumer):
             raise InvalidValueError("consumer", request.consumer, JETSTREAM_NAME_ALLOWED)
-        self._port, self._jetstream, self._request = port, jetstream, request
-        one = port.admin.offline_durable(request.channel, request.id)
+        self._port, self._jetstream, self._request = mirrors.port, mirrors.jetstream, request
+        one = self._port.admin.offline_durable(request.channel, request.id)
         self._usage = None if one is None else _usage(one)
-        self._channel = port.admin.channel(request.channel)
-        self._mirror = mirror_of(self._channel)
+        self._channel = self._port.admin.channel(request.channel)
+        self._mirror = mirrors.mirror_of(self._channel)
 
     async def preview(self) -> ConsumerPlan:
         first = self._channel.first_seq

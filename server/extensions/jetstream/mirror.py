@@ -19,21 +19,22 @@ from typing import Final
 from server.broker.loading import until_loaded
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream import states, streams
-from server.extensions.jetstream.api import NOT_CONNECTED, JetStreamError, stream_info
+from server.extensions.jetstream.api import NOT_CONNECTED, POLL_INTERVAL_S, JetStreamError, stream_info
 from server.extensions.jetstream.binding import BINDING_KEY, CHECKPOINT_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.frames import IN_FLIGHT_MAX, Framer, Window
 from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.resume import CLOCK_SLACK_NS, ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.reversal import checked, foreign_message_error, past_copies, reopened
-from server.extensions.jetstream.runner import POLL_INTERVAL_S, Runner, Shared
+from server.extensions.jetstream.runner import Runner, Shared
 from server.extensions.jetstream.states import Event
-from server.extensions.jetstream.status import NOT_CHECKED, SHOWN_RANGES_MAX, CopyStatus
+from server.extensions.jetstream.status import NOT_CHECKED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.streams import Destination, Info
 from server.nats.lines import hpub_head
 from server.nats.link import new_inbox
 from server.nats.reader import Received
+from server.protocol.copy_status import CopyStatus
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
 from store.machine.state import Channel
@@ -121,8 +122,8 @@ class Mirror(Runner):
         channel, acked = self.channel, self._window.acked
         lag = max(channel.last_seq + self.offset - acked, 0)
         lag = lag if self.is_checked else min(lag, channel.count)
-        status = CopyStatus(self.name, self.stream, "to", acked, lag, self.trouble, self.offset)
-        return self._binding.reported_in(status, channel.extension_state)
+        progress = {"last_sequence": acked, "lag": lag, "trouble": self.trouble, "offset": self.offset}
+        return self._binding.status(channel.extension_state, self.name, self.stream, direction="to", **progress)
 
     async def look(self) -> None:
         """Save the checkpoint, and check the stream if a setting has changed or a cheap request shows a difference.

@@ -12,7 +12,7 @@ from server.broker.copier import Copier, Uncopied
 from server.broker.requests.channels import Feed
 from server.cluster.partitioning.sublist import Sublist
 from server.errors import NatsUnavailableError, RequestError
-from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream, JetStreamError
+from server.extensions.jetstream.api import POLL_INTERVAL_S, RETRY_DELAYS_S, JetStream, JetStreamError, briefly
 from server.extensions.jetstream.binding import BINDING_KEY, REMAINS_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.mirror_pb2 import Remains
@@ -20,13 +20,14 @@ from server.extensions.jetstream.position import POSITION_KEY
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
 from server.extensions.jetstream.replicas import Replicas
 from server.extensions.jetstream.reversal import checked
-from server.extensions.jetstream.runner import POLL_INTERVAL_S, Shared
+from server.extensions.jetstream.runner import Shared
 from server.extensions.jetstream.source import Source
-from server.extensions.jetstream.status import NOT_CHECKED, CopyStatus, MirrorOrSource
+from server.extensions.jetstream.status import NOT_CHECKED, MirrorOrSource
 from server.extensions.jetstream.streams import Destination, info_of
-from server.extensions.port import BrokerPort, Extension, Handlers
+from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
+from server.protocol.copy_status import CopyStatus
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
@@ -55,17 +56,13 @@ class JetStreamConnection:
         self.link = Link(name="_NSS-jetstream", on_connected=self._connected, **dialling)
         self.observers: list[Callable[[], None]] = []
         """The functions to call each time the connection is established."""
-        self._connecting: asyncio.Task[None] | None = None
 
     def _connected(self) -> None:
         for observer in self.observers:
             observer()
 
-    def connect(self) -> None:
-        """Start connecting to JetStream in the background. Channels are served without waiting for it."""
-        self._connecting = asyncio.get_running_loop().create_task(self._connect())
-
-    async def _connect(self) -> None:
+    async def connect(self) -> None:
+        """Try to connect until that succeeds."""
         while True:
             try:
                 await self.link.connect()
@@ -75,12 +72,6 @@ class JetStreamConnection:
             else:
                 return
 
-    async def close(self) -> None:
-        """Close the connection, or stop trying to establish it."""
-        if self._connecting is not None:
-            self._connecting.cancel()
-        await self.link.close()
-
 
 class _Deleted:
     """Reports the losses of a deleted channel's mirror, including those in a stream that it could not check."""
@@ -89,8 +80,9 @@ class _Deleted:
         self.name, self.remains, self._jetstream = name, remains, jetstream
 
     def copy_status(self) -> CopyStatus:
-        status = CopyStatus(self.name, self.remains.stream, "to", 0, 0, NOT_CHECKED if self.remains.end else "")
-        return Binding().reported_in(status, {REMAINS_KEY: self.remains.SerializeToString()})
+        values, trouble = {REMAINS_KEY: self.remains.SerializeToString()}, NOT_CHECKED if self.remains.end else ""
+        progress = {"direction": "to", "last_sequence": 0, "lag": 0, "trouble": trouble}
+        return Binding().status(values, self.name, self.remains.stream, **progress)
 
     async def refresh(self) -> None:
         with suppress(JetStreamError):
@@ -103,14 +95,14 @@ class Mirrors(Extension, Copier):
     """Runs the mirrors (channel to stream) and the sources (stream to channel) for one leadership."""
 
     def __init__(self, port: BrokerPort, connection: JetStreamConnection) -> None:
-        self._port, self._connection = port, connection
+        self.port, self._connection = port, connection
         self._options = options = port.options.jetstream
-        self._jetstream = JetStream(connection.link, options.domain)
+        self.jetstream = JetStream(connection.link, options.domain)
         self._patterns = Sublist(options.mirror)
         self._stream_names = options.stream_names()
         self._chosen_names = frozenset(self._stream_names.values())
         self._replicas = Replicas.of(port.options)
-        self._shared = Shared(port, self._jetstream)
+        self._shared = Shared(port, self.jetstream)
         self._first_new_id = port.store.state.next_channel_id
         """The ID of the first channel that is created during this leadership."""
         self._by_name: dict[str, Mirror] = {}
@@ -129,7 +121,7 @@ class Mirrors(Extension, Copier):
 
     def recover(self) -> Iterator[None]:
         """Start the mirrors whose records must precede the next message: the new, reopened and restored ones."""
-        port, state, observers = self._port, self._port.store.state, self._connection.observers
+        port, state, observers = self.port, self.port.store.state, self._connection.observers
         port.observe(self._note)
         observers.append(self._connected)
         port.shell.at_end(partial(observers.remove, self._connected))
@@ -142,12 +134,12 @@ class Mirrors(Extension, Copier):
             yield
         for name in tuple(state.kept_ids):
             if self._is_mirrored(name) and (remains := remains_of(values_of(state, name))).stream:
-                self._deleted[name] = _Deleted(name, remains, self._jetstream)
+                self._deleted[name] = _Deleted(name, remains, self.jetstream)
             yield
 
     def start(self) -> Iterator[None]:
         """Start all configured sources. The remaining mirrors follow in the background."""
-        port = self._port
+        port = self.port
         port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
         port.shell.start(self._watch, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
         for source in self._sources.values():
@@ -158,33 +150,28 @@ class Mirrors(Extension, Copier):
         while True:
             await asyncio.sleep(WATCH_INTERVAL_S)
             for mirror in tuple(self._by_name.values()):
-                self._port.shell.start(mirror.look, f"Checking {mirror.describe()}", retry_s=WATCH_INTERVAL_S)
+                self.port.shell.start(mirror.look, f"Checking {mirror.describe()}", retry_s=WATCH_INTERVAL_S)
                 await asyncio.sleep(WATCH_STEP_S)
 
     def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
         if channel_id not in self._by_channel:
-            channel = self._port.store.state.channels_by_id.get(channel_id)
+            channel = self.port.store.state.channels_by_id.get(channel_id)
             if channel is None or not self._shared.serves(channel):  # an arriving channel is noted again when served
                 return
             self._by_channel[channel_id] = self._start_mirror(channel) if self._is_mirrored(channel.name) else None
         if (mirror := self._by_channel[channel_id]) is not None:
             mirror.wake()
 
-    def data_handlers(self) -> Handlers:
-        from server.extensions.jetstream import commands  # noqa: PLC0415  its models slow the start
-
-        return commands.handlers(self._port, self._jetstream, self.complete, self.mirrors_and_sources, self.mirror_of)
-
     async def complete(self) -> None:
         """Start the mirrors that are still missing: those of channels without messages, and of a new leader."""
-        missing = self._port.store.state.channels_by_id.keys() - self._by_channel.keys()
-        await self._port.shell.run_in_slices(map(self._note, missing))
+        missing = self.port.store.state.channels_by_id.keys() - self._by_channel.keys()
+        await self.port.shell.run_in_slices(map(self._note, missing))
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the mirrors and sources of the channels served here, and the deleted channels that have losses."""
         running: list[Mirror | Source] = [*filter(None, self._by_channel.values()), *self._sources.values()]
-        deleted = (one for name, one in self._deleted.items() if name in self._port.store.state.kept_ids)
+        deleted = (one for name, one in self._deleted.items() if name in self.port.store.state.kept_ids)
         return [
             *(one for one in running if one.is_served),
             *(one for one in deleted if one.remains.lost or one.remains.end),
@@ -214,16 +201,16 @@ class Mirrors(Extension, Copier):
         return self._patterns.entry_of(name) is not None
 
     def _initial_binding(self, name: str, first_seq: int, *, is_new: bool) -> Binding:
-        state = self._port.store.state
-        may_have_past = self._port.options.store == "MEMORY" or state.restored_ns or self._shared.has_deleted_channels
+        state = self.port.store.state
+        may_have_past = self.port.options.store == "MEMORY" or state.restored_ns or self._shared.has_deleted_channels
         is_first = not may_have_past or remains_of(values_of(state, name)).is_first
         return Binding(origin=1 if is_new else first_seq, is_new=is_new, is_first=is_first)
 
     def _new_mirror(self, channel: Channel, stream: str = "") -> Mirror:
         name, subject = channel.name, self._options.prefix + channel.name
-        is_new = channel.channel_id >= self._first_new_id and name not in self._port.store.state.homes
+        is_new = channel.channel_id >= self._first_new_id and name not in self.port.store.state.homes
         initial = self._initial_binding(name, channel.first_seq, is_new=is_new)
-        cluster, stream = self._port.options.cluster_id, stream or self._stream_names.get(name, "")
+        cluster, stream = self.port.options.cluster_id, stream or self._stream_names.get(name, "")
         destination = Destination(cluster, name, subject, self._replicas, stream, self._chosen_names)
         return Mirror(self._shared, channel, destination, initial)
 
@@ -240,20 +227,20 @@ class Mirrors(Extension, Copier):
             if previous is mirror:
                 del self._by_name[name]
 
-        self._port.shell.start(run, f'Mirroring channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
+        self.port.shell.start(run, f'Mirroring channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
         return mirror
 
     def _connected(self) -> None:
         self._shared.connection_number += 1
         runners = (*self._sources.values(), *self._by_name.values())
-        self._port.shell.schedule_in_slices(map(methodcaller("check_soon"), runners))
+        self.port.shell.schedule_in_slices(map(methodcaller("check_soon"), runners))
 
     # ---- a mirror is a consumer of its channel (O727)
 
     def creating(self, name: str, channel_id: int) -> None:
         if self._is_mirrored(name):
             binding = self._initial_binding(name, 1, is_new=True)
-            self._port.propose(SetExtensionState(channel_id, BINDING_KEY, binding.encode()))
+            self.port.propose(SetExtensionState(channel_id, BINDING_KEY, binding.encode()))
 
     def _view(self, channel: Channel) -> Mirror | None:
         """Return the channel's mirror, if it is mirrored. One that is not running knows only the records."""
@@ -270,18 +257,17 @@ class Mirrors(Extension, Copier):
 
     def drain(self, channel: Channel, last_seq: int, done: Callable[[], None]) -> None:
         async def wait() -> None:
-            with suppress(TimeoutError, RequestError, JetStreamError):
-                async with asyncio.timeout(DRAIN_TIMEOUT_S):
-                    await self.mirror_of(channel).wait_for_sequence(last_seq, is_patient=False)
+            with suppress(RequestError):
+                await briefly(self.mirror_of(channel).wait_for_sequence(last_seq, is_patient=False), DRAIN_TIMEOUT_S)
             done()
 
         if last_seq and self._is_mirrored(channel.name):
-            self._port.shell.start(wait, f'Deleting channel "{channel.name}"', retry_s=None)
+            self.port.shell.start(wait, f'Deleting channel "{channel.name}"', retry_s=None)
         else:
             done()
 
     def deleting(self, channel: Channel, last_seq: int) -> None:
-        name, state, record = channel.name, self._port.store.state, b""
+        name, state, record = channel.name, self.port.store.state, b""
         if (mirror := self._view(channel)) is None:
             return
         self._deleted.pop(name, None)
@@ -289,15 +275,15 @@ class Mirrors(Extension, Copier):
             remains = mirror.remains(last_seq)
             record = remains.SerializeToString() if remains.lost or remains.end else b""
             if record:
-                self._deleted[name] = _Deleted(name, remains, self._jetstream)
+                self._deleted[name] = _Deleted(name, remains, self.jetstream)
         if record != channel.extension_state.get(REMAINS_KEY, b""):
-            self._port.propose(SetExtensionState(channel.channel_id, REMAINS_KEY, record))
+            self.port.propose(SetExtensionState(channel.channel_id, REMAINS_KEY, record))
 
     # ---- a channel moves only to a cluster group that has the same stream (O798)
 
     def settings_of(self, name: str) -> list[str]:
         domain = f'jetstream domain "{self._options.domain}"'
-        if (feed := self._port.feeds.get(name)) is not None:
+        if (feed := self.port.feeds.get(name)) is not None:
             return [feed.setting, domain]
         if not self._is_mirrored(name):
             return []
@@ -306,7 +292,7 @@ class Mirrors(Extension, Copier):
         return [f'jetstream mirror "{name}"', naming, f'jetstream prefix "{self._options.prefix}"', domain]
 
     async def identity_of(self, name: str) -> str:
-        copy = self._sources.get(name) or self._view(self._port.admin.channel(name))
+        copy = self._sources.get(name) or self._view(self.port.admin.channel(name))
         if isinstance(copy, Mirror) and not await self._identify(copy.stream):  # it could be created during the move
             await (copy := self.mirror_of(copy.channel)).wait_for_sequence(0, is_patient=False)
         return await self._identify(copy.stream) if copy else ""
@@ -325,7 +311,7 @@ class Mirrors(Extension, Copier):
         """Describe a stream if it exists. A restart can change its creation time, so both sides must ask for it now."""
         try:
             async with asyncio.timeout(IDENTITY_TIMEOUT_S):
-                info = await info_of(self._jetstream, stream)
+                info = await info_of(self.jetstream, stream)
         except TimeoutError as error:
             raise JetStreamError(f"JetStream did not respond within {IDENTITY_TIMEOUT_S:.0f} s") from error
         return f'stream "{stream}" created at {info["created"]}' if info else ""

@@ -58,7 +58,7 @@ class StreamMessage(NamedTuple):
     payload: bytes
 
 
-def _numbers_of(reply: bytes) -> list[bytes]:
+def numbers_of(reply: bytes) -> list[bytes]:
     """Return the stream sequence, consumer sequence, timestamp and pending count in a message's ack subject."""
     tokens = reply.split(b".")
     return tokens[5:] if len(tokens) == SHORT_FORM_TOKENS else tokens[7:11]
@@ -66,12 +66,7 @@ def _numbers_of(reply: bytes) -> list[bytes]:
 
 def sequence_of(reply: bytes) -> int:
     """Return the stream sequence encoded in the reply subject of a message that a consumer delivered."""
-    return int(_numbers_of(reply)[0])
-
-
-def consumer_sequence_of(reply: bytes) -> int:
-    """Return how many deliveries a consumer had made when it sent the message with this reply subject."""
-    return int(_numbers_of(reply)[1])
+    return int(numbers_of(reply)[0])
 
 
 @dataclass(slots=True)
@@ -125,7 +120,7 @@ class Deliveries:
 
     def _add_message(self, subject: bytes, reply: bytes, headers: bytes, payload: bytes) -> None:
         try:
-            sequence, delivered, timestamp_ns, pending = map(int, _numbers_of(reply))
+            sequence, delivered, timestamp_ns, pending = map(int, numbers_of(reply))
         except ValueError:
             self.error = JetStreamError(f"a message has the reply subject {reply!r}, which is not an ack subject")
             return

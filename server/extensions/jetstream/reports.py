@@ -6,16 +6,15 @@ Each mirror and source is checked against JetStream for the request. One that co
 import asyncio
 import json
 from bisect import insort
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Final
 
 from server.cluster.partitioning.sublist import Sublist
-from server.extensions.jetstream.status import CopyStatus, MirrorOrSource
-from server.extensions.port import BrokerPort
-from server.nats.link import Link
-from server.protocol.data_requests import CopyInfo, CopyPage, ReadCopies, ReadJetStream
+from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.jetstream.status import MirrorOrSource
+from server.protocol.copy_status import CopyStatus
+from server.protocol.data_requests import CopyPage, ReadCopies, ReadJetStream
 
 PAGE_MAX: Final = 250
 """Maximum number of mirrors, sources and unmatched `mirror` entries in one reply."""
@@ -37,14 +36,11 @@ NOT_CONNECTED: Final = "not checked: the server is not connected to JetStream"
 TIMED_OUT: Final = f"not checked: JetStream did not respond within {CHECK_TIMEOUT_S:.0f} s"
 
 
-@dataclass(frozen=True, slots=True)
 class Reports:
     """Reports the status of the mirrors and sources of one leadership."""
 
-    port: BrokerPort
-    link: Link
-    """The connection to JetStream."""
-    copies: Callable[[], Sequence[MirrorOrSource]]
+    def __init__(self, mirrors: Mirrors) -> None:
+        self.mirrors, self.port, self.link = mirrors, mirrors.port, mirrors.jetstream.link
 
     async def page(self, request: ReadCopies) -> CopyPage:
         """Check and return the mirrors and sources whose channels follow `request.after` by name."""
@@ -62,14 +58,14 @@ class Reports:
             is_stalled=is_stalled,
         )
 
-    async def everything(self, _request: ReadJetStream) -> list[CopyInfo]:
+    async def everything(self, _request: ReadJetStream) -> list[CopyStatus]:
         """Check all mirrors and sources. If they do not fit into one reply, an error takes the place of the rest."""
-        rows, _ = await self._check(self.copies(), CHECK_TIMEOUT_S)
+        rows, _ = await self._check(self.mirrors.mirrors_and_sources(), CHECK_TIMEOUT_S)
         if _fitting(rows, self.port.max_payload) == len(rows):
             return rows
         rows.sort(key=lambda row: (not row.trouble, not row.lag))
         trouble = f"not all {len(rows)} mirrors and sources fit into one reply: upgrade stan-admin to see them"
-        rest = CopyInfo(channel="...", stream="...", direction="to", last_sequence=0, lag=None, trouble=trouble)
+        rest = CopyStatus(channel="...", stream="...", direction="to", last_sequence=0, lag=None, trouble=trouble)
         return [*rows[: _fitting((rest, *rows), self.port.max_payload) - 1], rest]
 
     def _select(self, after: str, selected: list[tuple[str, MirrorOrSource | None]]) -> Iterator[None]:
@@ -85,7 +81,7 @@ class Reports:
 
         unmatched = dict.fromkeys(self.port.options.jetstream.mirror)
         entries = Sublist(unmatched)
-        for copy in self.copies():
+        for copy in self.mirrors.mirrors_and_sources():
             name = copy.copy_status().channel
             offer(name, copy)
             for entry in entries.entries_of(name):
@@ -95,13 +91,13 @@ class Reports:
             offer(entry, None)
             yield
 
-    async def _check(self, copies: Sequence[MirrorOrSource], timeout_s: float) -> tuple[list[CopyInfo], bool]:
+    async def _check(self, copies: Sequence[MirrorOrSource], timeout_s: float) -> tuple[list[CopyStatus], bool]:
         """Return the current status of each of `copies`, and whether the time ran out before all checks had begun."""
         checked: dict[int, CopyStatus] = {}
         waiting = enumerate(copies)
         is_connected = self.link.connection.is_connected
         reason = TIMED_OUT if is_connected else NOT_CONNECTED
-        rows: list[CopyInfo] = []
+        rows: list[CopyStatus] = []
         finished = asyncio.Event()
 
         async def check_next() -> None:
@@ -113,7 +109,7 @@ class Reports:
                 finished.set()
 
         def add_row(index: int) -> None:
-            rows.append(row := CopyInfo(**asdict(checked.get(index) or copies[index].copy_status())))
+            rows.append(row := checked.get(index) or copies[index].copy_status())
             if index not in checked:
                 row.trouble = f"{reason}; last error: {row.trouble}" if row.trouble else reason
 
@@ -127,7 +123,7 @@ class Reports:
         return rows, is_connected and next(waiting, None) is not None
 
 
-def _fitting(rows: Iterable[CopyInfo | str], max_payload: int) -> int:
+def _fitting(rows: Iterable[CopyStatus | str], max_payload: int) -> int:
     """Return how many of the first `rows` fit into one reply. The first always counts, so that paging advances."""
     count, size = 0, ENVELOPE_MAX_BYTES
     for row in rows:

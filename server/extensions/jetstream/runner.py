@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError
+from server.extensions.jetstream.api import NOT_CONNECTED, POLL_INTERVAL_S, RETRY_DELAYS_S, JetStream, JetStreamError
 from server.extensions.jetstream.reading import ConsumerLostError
 from server.extensions.jetstream.states import Event, Stage, State, Table
 from server.extensions.port import BrokerPort
@@ -22,7 +22,6 @@ SLOTS: Final = 16
 """Number of mirrors that may have messages in flight at once, about 1 MiB each. As many may check their streams."""
 
 REFRESH_TIMEOUT_S: Final = 8.0
-POLL_INTERVAL_S: Final = 0.02
 
 
 @dataclass(slots=True)

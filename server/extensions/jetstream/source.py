@@ -27,8 +27,9 @@ from server.extensions.jetstream.reading import Consumer, ConsumerLostError, Str
 from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
 from server.extensions.jetstream.states import Event
-from server.extensions.jetstream.status import NOT_ATTACHED, CopyStatus
+from server.extensions.jetstream.status import NOT_ATTACHED
 from server.extensions.jetstream.streams import Info
+from server.protocol.copy_status import CopyStatus
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
 from store.machine.state import Channel
@@ -78,9 +79,9 @@ class Source(Runner):
         passed, lag = (self._stored_position() or Position(self.stream)).passed, None
         if self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
-        status = CopyStatus(self.name, self.stream, "from", passed, lag, self.trouble)
+        progress = {"direction": "from", "last_sequence": passed, "lag": lag, "trouble": self.trouble}
         binding = self._binding() if self._binding().stream == self.stream else Binding()
-        return binding.reported_in(status, values_of(self._port.store.state, self.name))
+        return binding.status(values_of(self._port.store.state, self.name), self.name, self.stream, **progress)
 
     def _binding(self) -> Binding:
         """Return the binding of the channel's former mirror. It names no stream if there was none."""

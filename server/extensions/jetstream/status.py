@@ -1,9 +1,9 @@
 """Data types for the status of copying between channels and JetStream streams, for the data API and the metrics."""
 
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
-Ranges: TypeAlias = tuple[tuple[int, int], ...]
+from server.protocol.copy_status import CopyStatus, Ranges
 
 SHOWN_RANGES_MAX: Final = 16
 """Number of ranges of lost sequences that a status lists. The log has all of them."""
@@ -39,41 +39,10 @@ def count_of(ranges: Ranges) -> int:
     return sum(last + 1 - first for first, last in ranges)
 
 
-@dataclass(frozen=True, slots=True)
-class CopyStatus:
-    """The progress of copying between one channel and its JetStream stream. The field names are JSON keys."""
-
-    channel: str
-    stream: str
-    direction: str
-    """`to` for a mirror, which copies to the stream, or `from` for a source, which copies from it."""
-    last_sequence: int
-    """The stream sequence of the last message that has been copied."""
-    lag: int | None
-    """The number of messages that have not been copied yet. None until a source has learnt its stream's state."""
-    trouble: str
-    """The error that currently prevents copying, or "" if copying works."""
-    offset: int = 0
-    """A mirrored message's sequence in the stream minus its sequence in the channel. It is 0 for a source."""
-    lost: int = 0
-    """The total of the following four kinds of losses, each of which lists only its most recent ranges."""
-    lost_sequences: Ranges = ()
-    """The stream sequences that were lost in this direction."""
-    unmirrored: Ranges = ()
-    """The ranges of channel sequences that had not been mirrored when the stream became the channel's source."""
-    opposite_sequences: Ranges = ()
-    """The stream sequences that were lost while messages were copied in the other direction."""
-    deleted_sequences: Ranges = ()
-    """The channel sequences that were lost or unconfirmed when a channel with this name was deleted."""
-
-
 class MirrorOrSource(Protocol):
-    """The status interface of a mirror (which copies a channel to a stream) or a source (a stream to a channel)."""
+    """What the data API and monitoring need of a mirror or source."""
 
-    def copy_status(self) -> CopyStatus:
-        """Return the progress and any current error of this copy between a channel and a JetStream stream."""
-        ...
+    def copy_status(self) -> CopyStatus: ...
 
     async def refresh(self) -> None:
         """Ask JetStream for the stream's state, and return once `copy_status` reflects it. It may be cancelled."""
-        ...

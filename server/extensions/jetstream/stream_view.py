@@ -13,6 +13,7 @@ from server.extensions.jetstream.reading import StreamMessage, probe, read_batch
 from server.extensions.jetstream.resume import StreamView
 from server.extensions.jetstream.runner import Shared
 from server.extensions.jetstream.streams import CLUSTER_KEY, Info, metadata_of
+from store.entries.ranges import Ranges
 from store.machine.state import Channel
 from store.store import Store
 
@@ -83,11 +84,7 @@ async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[i
     if count > jetstream.link.connection.max_payload // LISTED_SEQUENCE_BYTES:  # too many to list, so assume a tail
         return [(max(first, last - count + 1), last)] if last >= first else []
     state = (await jetstream.request(f"STREAM.INFO.{info['config']['name']}", deleted_details=True))["state"]
-    ranges: list[tuple[int, int]] = []
-    for seq in sorted(state.get("deleted") or ()):
-        if first <= seq <= last:
-            ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == seq - 1 else seq, seq))
-    return ranges
+    return list(Ranges((seq, seq) for seq in state.get("deleted") or () if first <= seq <= last).ranges())
 
 
 def state_of(info: Info) -> StreamState:

@@ -4,24 +4,22 @@ A comparison is a series of requests, each of which reads both sides for a limit
 between them, so a new leader can continue it.
 """
 
-import asyncio
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import aclosing, suppress
-from dataclasses import asdict, dataclass
+from collections.abc import Iterator
+from contextlib import aclosing
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
 from server.broker.loading import read_loaded, until_loaded
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream.api import JetStream, JetStreamError, stream_info
+from server.extensions.jetstream.api import JetStreamError, briefly, stream_info
 from server.extensions.jetstream.comparison import Copy, Range, compare, complete, limits_exclude, merged
 from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.reading import read_batches
-from server.extensions.port import BrokerPort
 from server.protocol.data_api import InvalidValueError, allowed_sequences, format_value
-from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart, CopyInfo
+from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel
 
@@ -44,13 +42,11 @@ READ_MAX_BYTES: Final = 256 * 1024
 _CHANGED: Final = "the channel or its stream was deleted or moved during the comparison: run the command again"
 
 
-@dataclass(frozen=True, slots=True)
 class Verification:
     """Compares channels with their streams. Its methods raise ServerError or CorruptionError."""
 
-    port: BrokerPort
-    jetstream: JetStream
-    mirror_of: Callable[[Channel], Mirror]
+    def __init__(self, mirrors: Mirrors) -> None:
+        self.mirrors, self.port, self.jetstream = mirrors, mirrors.port, mirrors.jetstream
 
     async def begin(self, request: BeginComparison) -> ComparisonStart:
         channel, mirror = self._find(request.channel)
@@ -59,7 +55,7 @@ class Verification:
             raise InvalidValueError("first", request.first, allowed_sequences(channel.name, 1, last))
         if not self.jetstream.link.connection.is_connected:
             raise JetStreamError("the server is not connected to JetStream")
-        await _briefly(mirror.refresh())
+        await briefly(mirror.refresh(), MIRROR_TIMEOUT_S)
         status = mirror.copy_status()
         try:
             stream, _ = await self._span(status.stream, status.offset)
@@ -67,7 +63,7 @@ class Verification:
             raise JetStreamError(status.trouble or str(error)) from error
         return ComparisonStart(
             id=channel.channel_id,
-            mirror=CopyInfo(**asdict(status)),
+            mirror=status,
             first=request.first or min(channel.first_seq, max(stream.start, mirror.start), last + 1),
             last=last,
             extra=(channel.last_seq + 1, stream.stop - 1) if stream.stop > channel.last_seq + 1 else None,
@@ -76,7 +72,7 @@ class Verification:
     async def step(self, request: CompareMessages) -> list[Range]:
         channel, mirror = self._find(request.channel)
         if mirror.offset != request.offset:
-            await _briefly(mirror.refresh())  # a new leader may not have found the mirror's position yet
+            await briefly(mirror.refresh(), MIRROR_TIMEOUT_S)  # a new leader may not have found the position yet
         self._check_unchanged(request, mirror)
         first, last, name = request.first, request.last, mirror.stream
         if not 1 <= last <= channel.last_seq:
@@ -85,7 +81,7 @@ class Verification:
             raise InvalidValueError("first", first, f"1 to {last}, the value of last")
         stream, info = await self._span(name, request.offset)
         if first >= stream.stop and not mirror.copy_status().trouble:
-            await _briefly(mirror.wait_for_sequence(first))
+            await briefly(mirror.wait_for_sequence(first), MIRROR_TIMEOUT_S)
             stream, info = await self._span(name, request.offset)
         if max(first, stream.start) < mirror.start:  # only the latest offset is known
             return [("shifted", first, min(last, mirror.start - 1))]
@@ -108,7 +104,7 @@ class Verification:
             text = f"channel {format_value(name)} has a source: only a mirrored channel can be compared with its stream"
             raise RequestError(text, field="channel", value=name)
         channel = self.port.admin.channel(name)
-        return channel, self.mirror_of(channel)
+        return channel, self.mirrors.mirror_of(channel)
 
     def _check_unchanged(self, request: CompareMessages, mirror: Mirror) -> None:
         channel = self.port.store.state.channels_by_id.get(request.id)
@@ -179,10 +175,3 @@ class Verification:
             raise
         except CorruptionError:
             return self.port.store.next_block(channel, seq), []
-
-
-async def _briefly(waiting: Awaitable[None]) -> None:
-    """Wait for the mirror, but continue if it fails or is slow. What the stream then lacks is a difference."""
-    with suppress(TimeoutError, JetStreamError):
-        async with asyncio.timeout(MIRROR_TIMEOUT_S):
-            await waiting

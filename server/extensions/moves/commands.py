@@ -14,6 +14,7 @@ from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.protocol import Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
+from server.extensions.moves.service import Moves
 from server.extensions.moves.side import RESTART_S, Side
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_api import InvalidValueError, format_value
@@ -119,3 +120,7 @@ def _cancel(donor: Donor | None, done: Respond[MoveStatus]) -> None:
         donor.post(
             Event.CANCEL, reason, lambda: done(here if donor.is_withdrawn else Refusal(donor.trouble or too_late))
         )
+
+
+def handlers(moves: Moves) -> Handlers:
+    return Commands(moves.port, moves.transfer, moves.group, moves.side, moves.donors, moves.failures).handlers()

@@ -13,7 +13,7 @@ from server.extensions.moves.cut import Incoming
 from server.extensions.moves.donor import MARKER, Donor
 from server.extensions.moves.protocol import VERSION, Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
-from server.extensions.port import BrokerPort, Extension, Handlers
+from server.extensions.port import BrokerPort, Extension
 from server.nats.message import Message
 
 FAILURE_TTL_S: Final = 1.0
@@ -46,11 +46,6 @@ class Moves(Extension):
         """The errors of the moves that have just failed, by channel name and recipient."""
         self._subject = moves_subject(port.options.cluster_id, self.group)
         self._markers = marker_subject(port.options.cluster_id)
-
-    def data_handlers(self) -> Handlers:
-        from server.extensions.moves.commands import Commands  # noqa: PLC0415  its models would slow every start
-
-        return Commands(self.port, self.transfer, self.group, self.side, self.donors, self.failures).handlers()
 
     def side(self, move: MoveId) -> Donor | Recipient:
         """Return this cluster group's side of `move`, and start it if it is not running."""

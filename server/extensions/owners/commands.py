@@ -8,7 +8,7 @@ from server.errors import NatsUnavailableError, RequestError
 from server.extensions.owners.census import STATUS_ATTEMPTS
 from server.extensions.owners.owners_pb2 import Claim, Report
 from server.extensions.owners.service import Owners
-from server.extensions.port import Extension, Handlers, Respond, replying
+from server.extensions.port import Handlers, Respond, replying
 from server.protocol.data_api import InvalidValueError
 from server.protocol.names import is_channel
 from server.protocol.owner_requests import (
@@ -23,20 +23,13 @@ from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.machine.state import Channel, Refusal
 
 
-class OwnerCommands(Extension):
-    """The data API's handlers for `owners`. They are separate because their models would slow every start."""
-
-    def __init__(self, owners: Owners) -> None:
-        self._owners = owners
-
-    def data_handlers(self) -> Handlers:
-        owners = self._owners
-        return {
-            PlanAssignment: partial(_begin_assignment, owners),
-            AssignChannel: partial(_begin_assignment, owners),
-            ReadStaleCopy: lambda request, done: done(_describe(_stale_copy(owners, request.channel))),
-            DiscardStaleCopy: partial(_discard, owners),
-        }
+def handlers(owners: Owners) -> Handlers:
+    return {
+        PlanAssignment: partial(_begin_assignment, owners),
+        AssignChannel: partial(_begin_assignment, owners),
+        ReadStaleCopy: lambda request, done: done(_describe(_stale_copy(owners, request.channel))),
+        DiscardStaleCopy: partial(_discard, owners),
+    }
 
 
 def _begin_assignment(owners: Owners, request: PlanAssignment | AssignChannel, done: Respond[Assignment]) -> None:

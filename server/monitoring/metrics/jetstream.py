@@ -3,8 +3,9 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from server.extensions.jetstream.status import CopyStatus, MirrorOrSource
+from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.chunks import Fragment, Fragments
+from server.protocol.copy_status import CopyStatus
 
 from .exposition import Metric, MetricType, sample
 

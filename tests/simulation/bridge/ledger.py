@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from server.admin.stream_comparison import Summary
-from server.protocol.data_requests import CopyInfo
+from server.protocol.copy_status import CopyStatus
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
 from store.machine.state import Result
@@ -30,7 +30,7 @@ RANGES_MAX: Final = 16
 CHECK_AGE_S: Final = {"command": 0.2, "inactivity": 10.0}
 """How old the check that permits a deletion can be: a round trip, or an idle mirror's interval and timeout."""
 
-NO_ROW: Final = CopyInfo(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
+NO_ROW: Final = CopyStatus(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
 """What a status implies by not listing the channel."""
 
 
@@ -211,7 +211,7 @@ class Ledger:
         elif any(one.is_copy for one in self.timeline.current()):
             self._source_works()
 
-    def check_status(self, row: CopyInfo, time: float) -> None:
+    def check_status(self, row: CopyStatus, time: float) -> None:
         """Check that a row without an error, requested at `time`, accounts for all earlier messages."""
         line, is_mirror = self.timeline, row.direction == "to"
         if not is_mirror:

@@ -4,8 +4,9 @@ import json
 
 import pytest
 
+from server.protocol.copy_status import CopyStatus
 from server.protocol.data_api import VALUE_MAX_CHARS, format_value
-from server.protocol.data_requests import CopyInfo, ReadJetStream
+from server.protocol.data_requests import ReadJetStream
 
 
 @pytest.mark.parametrize(
@@ -26,6 +27,8 @@ def test_text_in_errors_stays_text(value: object, text: str) -> None:
 def test_lost_sequences_survive_json() -> None:
     request = ReadJetStream()
     rows = [
-        CopyInfo(channel="a", stream="a", direction="to", last_sequence=9, lag=0, trouble="", lost_sequences=((2, 3),))
+        CopyStatus(
+            channel="a", stream="a", direction="to", last_sequence=9, lag=0, trouble="", lost_sequences=((2, 3),)
+        )
     ]
     assert request.parse_result(json.loads(json.dumps(request.dump_result(rows)))) == rows

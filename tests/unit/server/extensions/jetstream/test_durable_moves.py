@@ -61,9 +61,9 @@ def leader(jetstream: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     """A leader with the offline durable 1, which has acknowledged the first of three messages."""
 
     def build(port: Any) -> list[Extension]:
-        found = handlers(port, jetstream, jetstream.mirror.refresh, list, lambda _: jetstream.mirror)
-        moves: Any = SimpleNamespace(data_handlers=lambda: found)
-        return [DataApi(port, [moves])]
+        mirror = jetstream.mirror
+        mirrors = SimpleNamespace(port=port, jetstream=jetstream, complete=mirror.refresh, mirror_of=lambda _: mirror)
+        return [DataApi(port, handlers(mirrors))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
     with leading(allow_data_requests=True) as leader:

@@ -18,7 +18,7 @@ from server.extensions.jetstream.reports import (
     PAGE_MAX,
     TIMED_OUT,
 )
-from server.extensions.jetstream.status import CopyStatus
+from server.protocol.copy_status import CopyStatus
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, send
 from tests.support.leader_harness import leading
@@ -35,7 +35,9 @@ class FakeMirror:
     lag: int = 0
 
     def copy_status(self) -> CopyStatus:
-        return CopyStatus(self.name, self.name, "to", 0, self.lag, "")
+        return CopyStatus(
+            channel=self.name, stream=self.name, direction="to", last_sequence=0, lag=self.lag, trouble=""
+        )
 
     async def refresh(self) -> None:
         if self.hangs:
@@ -50,10 +52,9 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     bridge.started.set()
 
     def build(port: Any) -> list[DataApi]:
-        jetstream: Any = SimpleNamespace(link=bridge)
-        mirrors: Any = (bridge.started.wait, lambda: bridge.copies, None)
-        other: Any = SimpleNamespace(data_handlers=lambda: handlers(port, jetstream, *mirrors))
-        return [DataApi(port, [other])]
+        mirrors = SimpleNamespace(port=port, jetstream=SimpleNamespace(link=bridge), complete=bridge.started.wait)
+        mirrors.mirrors_and_sources = lambda: bridge.copies
+        return [DataApi(port, handlers(mirrors))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
     with leading(jetstream=JetStreamOptions(mirror=("m.*", "m.0001", "z.>"))) as bridge.leader:

@@ -11,7 +11,7 @@ from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream import verification
 from server.extensions.jetstream.commands import handlers
 from server.extensions.jetstream.reading import StreamMessage
-from server.extensions.jetstream.status import CopyStatus
+from server.protocol.copy_status import CopyStatus
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, refusal, send
 from tests.support.leader_harness import damage, leading
@@ -35,7 +35,9 @@ class Bridge:
         """What the stream's leader reports differently from the replica that is read."""
 
     def copy_status(self) -> CopyStatus:
-        return CopyStatus("foo", "foo", "to", self.copied, 10 - self.copied, "")
+        return CopyStatus(
+            channel="foo", stream="foo", direction="to", last_sequence=self.copied, lag=10 - self.copied, trouble=""
+        )
 
     async def wait_for_sequence(self, _seq: int) -> None:
         if self.is_stuck:
@@ -60,10 +62,8 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
     bridge: Any = Bridge()
 
     def build(port: Any) -> list[DataApi]:
-        other: Any = SimpleNamespace(
-            data_handlers=lambda: handlers(port, bridge, bridge.refresh, list, lambda _: bridge)
-        )
-        return [DataApi(port, [other])]
+        mirrors = SimpleNamespace(port=port, jetstream=bridge, complete=bridge.refresh, mirror_of=lambda _: bridge)
+        return [DataApi(port, handlers(mirrors))]
 
     monkeypatch.setattr(leader_harness, "build_extensions", build)
     monkeypatch.setattr(verification, "read_batches", Bridge.read_batches)

@@ -13,6 +13,7 @@ from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
+from server.extensions.moves.commands import handlers
 from server.extensions.moves.protocol import Event
 from server.extensions.moves.service import SILENT_NS, Moves
 from server.extensions.moves.side import RETRY_S
@@ -30,7 +31,7 @@ EARLIER = f"_STAN.raft.{CLUSTER_ID}.move"
 def ask(leader: Leader, request: Request[Any]) -> Any:
     (moves,) = (one for one in leader.leadership.components.extensions if isinstance(one, Moves))
     replies: list[object] = []
-    leader.loop.call_soon(moves.data_handlers()[type(request)], request, replies.append)
+    leader.loop.call_soon(handlers(moves)[type(request)], request, replies.append)
     leader.loop.run()
     return replies[0]
 

@@ -11,13 +11,13 @@ from raft.membership import Member
 from raft.node.statistics import NodeStatistics, PeerStatistics
 from server.broker.delivery.engine import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
-from server.extensions.jetstream.status import CopyStatus
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.process import ProcessStatistics
 from server.monitoring.metrics.prometheus import METRICS, metrics
 from server.monitoring.source import Internals, ServerState, StorageStatistics
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
+from server.protocol.copy_status import CopyStatus
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel
@@ -78,9 +78,19 @@ INTERNALS = Internals(
     loop_load=0.83,
     level=FeatureLevel(lambda: 0, lambda: {Member("b", ""): 0}),
     jetstream=lambda: (
-        SimpleNamespace(copy_status=lambda: CopyStatus("a", "A", "to", 7, 2, "")),
-        SimpleNamespace(copy_status=lambda: CopyStatus("b", "B", "from", 7, None, "it is away")),
-        SimpleNamespace(copy_status=lambda: CopyStatus("c", "C", "from", 7, 5, "", lost=3)),
+        SimpleNamespace(
+            copy_status=lambda: CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
+        ),
+        SimpleNamespace(
+            copy_status=lambda: CopyStatus(
+                channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="it is away"
+            )
+        ),
+        SimpleNamespace(
+            copy_status=lambda: CopyStatus(
+                channel="c", stream="C", direction="from", last_sequence=7, lag=5, trouble="", lost=3
+            )
+        ),
     ),
 )
 

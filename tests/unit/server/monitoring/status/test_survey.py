@@ -10,10 +10,10 @@ from server.broker.delivery.given_up import GivenUpCounts
 from server.broker.recent_counts import RECENT_NS
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.extensions.jetstream.status import CopyStatus
 from server.monitoring.chunks import CHUNK_US
 from server.monitoring.status.facts import FutureTimestamp, Loss
 from server.monitoring.status.survey import ROWS_MAX, Survey
+from server.protocol.copy_status import CopyStatus
 from store.machine.state import State
 from tests.support.leader_harness import Leader, leading
 from tests.support.monitoring_source import MonitoringSource
@@ -107,7 +107,7 @@ def test_losses_of_a_consumer_that_is_gone(group):
 
 def test_a_failed_survey_leaves_no_findings():
     """O350: the earlier ones would say that all is well. The next survey reports what was lost meanwhile."""
-    statuses = [CopyStatus("foo", "S", "to", 0, 0, "")]
+    statuses = [CopyStatus(channel="foo", stream="S", direction="to", last_sequence=0, lag=0, trouble="")]
     source = MonitoringSource(State())
     source.rest = replace(source.rest, jetstream=lambda: [SimpleNamespace(copy_status=statuses.pop)])
     survey, status = Survey(source, int), statuses[0]
@@ -115,7 +115,7 @@ def test_a_failed_survey_leaves_no_findings():
     with pytest.raises(IndexError):
         losses(survey)
     assert survey.latest is None
-    statuses.append(replace(status, lost=4))
+    statuses.append(status.model_copy(update={"lost": 4}))
     assert [one.count for one in losses(survey)] == [4]
 
 
@@ -129,13 +129,23 @@ def test_an_idle_leader_does_not_examine_its_consumers_again():
 
 def test_the_worst_mirrors_are_listed():
     """O350: stopped ones come first, and one that loses messages is named."""
-    statuses = [CopyStatus(str(number), "S", "to", 0, number, "" if number != 3 else "no") for number in range(300)]
+    statuses = [
+        CopyStatus(
+            channel=str(number),
+            stream="S",
+            direction="to",
+            last_sequence=0,
+            lag=number,
+            trouble="" if number != 3 else "no",
+        )
+        for number in range(300)
+    ]
     source = MonitoringSource(State())
     links = [SimpleNamespace(copy_status=lambda number=number: statuses[number]) for number in range(300)]
     source.rest = replace(source.rest, jetstream=lambda: links)
     survey = Survey(source, int)
     assert losses(survey) == []
-    statuses[5] = replace(statuses[5], lost=4)
+    statuses[5] = statuses[5].model_copy(update={"lost": 4})
     assert losses(survey) == [Loss("copy_lost", "5", 'mirror to stream "S"', 4)]
     assert [one.lag for one in survey.latest.copies] == [3, *range(299, 300 - ROWS_MAX, -1)]
     assert (survey.latest.copy_count, survey.latest.problem_count) == (300, 2)
