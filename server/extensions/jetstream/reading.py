@@ -23,8 +23,9 @@ from server.nats.reader import Received, header_value, status_of
 PULL_MAX: Final = 1024
 """Maximum number of messages that one pull request may deliver."""
 
+FIRST_PULL_BYTES: Final = 64 * 1024
 PULL_MAX_BYTES: Final = 2 * 1024 * 1024
-"""Maximum size of the messages that one pull request may deliver, in bytes. A larger message is requested alone."""
+"""Pull requests double between these sizes, so a short read does not clog a slow link. A larger message comes alone."""
 
 PULL_EXPIRY_NS: Final = 30_000_000_000
 HEARTBEAT_NS: Final = 1_000_000_000
@@ -86,6 +87,7 @@ class Deliveries:
     _left: int = 0
     """The number of messages that the open pull request may still deliver, or 0 if no request is open."""
     _left_bytes: int = 0
+    _pull_bytes: int = FIRST_PULL_BYTES // 2
     _is_next_large: bool = False
 
     @property
@@ -96,7 +98,8 @@ class Deliveries:
         """Return the pull request to send now, or None if one is still open."""
         if self._left or self.error is not None:
             return None
-        self._left, self._left_bytes = (1, 0) if self._is_next_large else (self.batch_max, PULL_MAX_BYTES)
+        self._pull_bytes = min(2 * self._pull_bytes, PULL_MAX_BYTES)
+        self._left, self._left_bytes = (1, 0) if self._is_next_large else (self.batch_max, self._pull_bytes)
         self._is_next_large = False
         limits = {"batch": self._left, "max_bytes": self._left_bytes}
         return json.dumps(limits | {"expires": PULL_EXPIRY_NS, "idle_heartbeat": HEARTBEAT_NS}).encode()
@@ -143,7 +146,7 @@ class Deliveries:
         elif status.startswith("408 Request Timeout"):
             self._left = 0
         elif status.startswith("409 Message Size Exceeds MaxBytes"):
-            self._left, self._is_next_large = 0, self._left_bytes == PULL_MAX_BYTES
+            self._left, self._is_next_large = 0, self._left_bytes == self._pull_bytes
         elif status.startswith(("408", "409 Consumer Deleted", "409 Leadership Change", "409 Server Shutdown")):
             self.lose(f"JetStream ended a pull request: {status}")
         elif not status.startswith("409 Batch Completed"):  # which follows a request that is already counted as ended

@@ -5,7 +5,13 @@ import json
 import pytest
 
 from server.extensions.jetstream.api import JetStreamError
-from server.extensions.jetstream.reading import PULL_MAX_BYTES, ConsumerLostError, Deliveries, StreamMessage
+from server.extensions.jetstream.reading import (
+    FIRST_PULL_BYTES,
+    PULL_MAX_BYTES,
+    ConsumerLostError,
+    Deliveries,
+    StreamMessage,
+)
 from server.nats.reader import Received
 
 
@@ -58,13 +64,21 @@ def test_nothing_is_accepted_or_requested_after_an_error(received: Received, kin
     [
         ([message(1), status("100 Idle Heartbeat\r\nNats-Last-Consumer: 1")], None),
         ([status("409 Batch Completed")], None),
-        ([message(1), message(2), message(3)], (3, PULL_MAX_BYTES)),
-        ([status("408 Request Timeout")], (3, PULL_MAX_BYTES)),
-        ([message(1, bytes(PULL_MAX_BYTES - 1 - len(message(1).replies[0])))], (3, PULL_MAX_BYTES)),
-        ([message(1), status("409 Message Size Exceeds MaxBytes")], (3, PULL_MAX_BYTES)),
+        ([message(1), message(2), message(3)], (3, 2 * FIRST_PULL_BYTES)),
+        ([status("408 Request Timeout")], (3, 2 * FIRST_PULL_BYTES)),
+        ([message(1, bytes(FIRST_PULL_BYTES - 1 - len(message(1).replies[0])))], (3, 2 * FIRST_PULL_BYTES)),
+        ([message(1), status("409 Message Size Exceeds MaxBytes")], (3, 2 * FIRST_PULL_BYTES)),
         ([status("409 Message Size Exceeds MaxBytes")], (1, 0)),
     ],
 )
 def test_next_request(reads: list[Received], wanted: tuple[int, int] | None) -> None:
     request = json.loads(after(*reads).next_request() or "null")
     assert (request and (request["batch"], request["max_bytes"])) == wanted
+
+
+def test_requests_grow_to_a_limit() -> None:
+    deliveries = after()
+    for _ in range(10):
+        deliveries.add(status("408 Request Timeout"))
+        request = json.loads(deliveries.next_request())
+    assert request["max_bytes"] == PULL_MAX_BYTES
