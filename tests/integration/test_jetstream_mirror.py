@@ -261,6 +261,8 @@ async def test_streams_reserve_space_only_when_they_need_it(tmp_path: Path) -> N
                 conf.read_text().replace("max_bytes: 20000", 'max_bytes: 30000, max_msgs: 9000, max_age: "1m"')
             )
             os.kill(server.pid, signal.SIGHUP)
+            await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == -1)
+            await scene.publish("small.a", *[b"x" * 500] * 20)
             config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == 30000)
             assert (config["description"], config["max_msgs"], config["max_age"]) == ("mine", 5000, 60_000_000_000)
             conf.write_text(conf.read_text().replace("30000", "1GB").replace('"1m"', '"30s"'))  # more than max_file

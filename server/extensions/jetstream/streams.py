@@ -8,7 +8,7 @@ to names the cluster that owns it.
 
 import logging
 import math
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -161,14 +161,9 @@ async def _create(jetstream: JetStream, destination: Destination, name: str, lim
         "allow_direct": True,
         "metadata": {CLUSTER_KEY: destination.cluster, CHANNEL_KEY: destination.channel},
     }
-    wanted, send = _wanted(limits), partial(jetstream.request, f"STREAM.CREATE.{name}")
+    send = partial(destination.replicas.place, partial(jetstream.request, f"STREAM.CREATE.{name}"))
     try:
-        try:
-            info: Info = await destination.replicas.place(send, _with_limits(config, wanted | {"max_bytes": -1}))
-        except JetStreamError as error:
-            if error.code != MAX_BYTES_REQUIRED or not limits.max_bytes:
-                raise
-            info = await destination.replicas.place(send, _with_limits(config, wanted))
+        info = await _put(send, _with_limits(config, _wanted(limits) | {"max_bytes": -1}), limits)
     except JetStreamError as error:
         if error.code == SUBJECTS_OVERLAP:
             others = (await jetstream.request("STREAM.NAMES", subject=destination.subject))["streams"] or ()
@@ -177,6 +172,16 @@ async def _create(jetstream: JetStream, destination: Destination, name: str, lim
         raise _explained(error, limits) from error
     logger.info('Created stream "%s" for channel "%s"', name, destination.channel)
     return info
+
+
+async def _put(send: Callable[[Info], Awaitable[Info]], config: Info, limits: EffectiveLimits) -> Info:
+    """Send a stream's configuration, and repeat that with the channel's size limit if the account requires one."""
+    try:
+        return await send(config)
+    except JetStreamError as error:
+        if error.code != MAX_BYTES_REQUIRED or not limits.max_bytes:
+            raise
+        return await send(_with_limits(config, {"max_bytes": limits.max_bytes}))
 
 
 def _explained(error: JetStreamError, limits: EffectiveLimits) -> JetStreamError:
@@ -218,8 +223,9 @@ def room_of(info: Info, limits: EffectiveLimits) -> float:
 def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> dict[str, int]:
     """Return the limits of a stream that must change, if `incoming_bytes` are about to be written to it."""
     config, wanted = info["config"], _wanted(limits)
-    if config["max_bytes"] <= 0 and info["state"]["bytes"] + incoming_bytes < NEARLY_FULL * limits.max_bytes:
-        del wanted["max_bytes"]
+    is_far_below = info["state"]["bytes"] + incoming_bytes < NEARLY_FULL * limits.max_bytes
+    if is_far_below and config["max_bytes"] < limits.max_bytes:
+        wanted["max_bytes"] = -1
     changes = {key: value for key, value in wanted.items() if value != config[key] and _is_managed(config, key)}
     # Earlier releases set `first_seq`, with which NATS 2.10 (no `_nats.ver`) purges the stream when it restarts.
     if info["state"]["first_seq"] <= config.get("first_seq", -1) and "_nats.ver" not in metadata_of(config):
@@ -231,11 +237,11 @@ async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits
     """Apply a channel's limits to a stream that this server created, and return it. Raises JetStreamError."""
     name, changes = info["config"]["name"], limit_changes(info, limits, incoming_bytes)
     for key in sorted(changes, key=lambda key: key == "max_bytes"):  # a full disk refuses it, but needs the others
-        value = changes[key]
+        config = _with_limits(info["config"], {key: changes[key]})
         try:
-            info = await jetstream.request(f"STREAM.UPDATE.{name}", **_with_limits(info["config"], {key: value}))
+            info = await _put(lambda fields: jetstream.request(f"STREAM.UPDATE.{name}", **fields), config, limits)
         except JetStreamError as error:
             raise JetStreamError(f"cannot set {key} of the stream: {_explained(error, limits)}", error.code) from error
-        shown = format_duration(value) if key == "max_age" else value
+        shown = format_duration(changes[key]) if key == "max_age" else info["config"].get(key, 0)
         logger.info('Set the limits of stream "%s": %s %s', name, key, shown)
     return info

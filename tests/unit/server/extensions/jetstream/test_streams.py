@@ -23,6 +23,8 @@ def info(size: int = 0, first: int = 1, **config: object) -> Info:
     [
         (info(500), 100, {}),
         (info(500), 400, {"max_bytes": 1000}),
+        (info(500, max_bytes=500, metadata=CREATED | {"stan.max_bytes": "500"}), 0, {"max_bytes": -1}),
+        (info(500, max_bytes=1000, metadata=CREATED | {"stan.max_bytes": "1000"}), 0, {}),
         (info(5000, metadata=None), 0, {}),
         (info(900, max_bytes=5000, max_msgs=7), 0, {}),
         (info(max_msgs=7, metadata=CREATED | {"stan.max_msgs": "7"}), 0, {"max_msgs": 10}),
