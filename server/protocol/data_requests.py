@@ -312,6 +312,8 @@ class DeadLetterSettings(Reply):
     max_age_ns: int = 0
     max_inactivity_ns: int = 0
     group: str = ""
+    has_stream: bool | None = None
+    """Whether the channel would have a mirror or source. A release that does not compare streams (O798) omits it."""
 
 
 class ReadDeadLetterSettings(Request[DeadLetterSettings]):

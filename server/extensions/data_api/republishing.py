@@ -88,6 +88,7 @@ def handlers(port: BrokerPort) -> Handlers:
             max_age_ns=limits.max_age_ns,
             max_inactivity_ns=limits.max_inactivity_ns,
             group=port.options.cluster_group,
+            has_stream=bool(port.copier.settings_of(request.name)),
         )
         done(found)
 

@@ -40,3 +40,11 @@ def test_dead_letter_channel_that_can_have_no_outbox(length: int, count: int) ->
     """O799: the outbox is called `_STAN.outbox.us.` and the name."""
     settings = DeadLetterSettings(max_deliveries=2, dead_letters="d" * length)
     assert sum("would exceed 255 bytes" in one for one in differences("a", "us", settings, settings)) == count
+
+
+@pytest.mark.parametrize(
+    ("sides", "count"), [((True, None), 1), ((None, True), 1), ((True, True), 0), ((False, None), 0)]
+)
+def test_a_release_that_does_not_compare_streams(sides: tuple[bool | None, ...], count: int) -> None:
+    before, after = (DeadLetterSettings(max_deliveries=0, dead_letters="", has_stream=one) for one in sides)
+    assert len(list(differences("a", "us", before, after))) == count
