@@ -27,7 +27,7 @@ class Copier:
         return False
 
     def drain(self, _channel: Channel, _last_seq: int, done: Callable[[], None], /) -> None:
-        """Call `done` once a frozen channel is copied up to a sequence, or once that has failed or timed out."""
+        """Call `done` once a fresh check finds a channel copied up to a sequence, or fails or times out."""
         done()
 
     def deleting(self, _channel: Channel, _last_seq: int, /) -> None:

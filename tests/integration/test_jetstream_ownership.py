@@ -81,6 +81,36 @@ def test_owners_and_limits(tmp_path):
         assert [payloads(streams, name) for name in ("taken", "released", "reversed")] == ["1 2", "2", "1 2 3 4"]
 
 
+def test_a_stream_that_was_a_source(tmp_path):
+    """O729: also if an earlier release changed the direction, and after the channel is recreated."""
+
+    def settings(*sources, max_msgs=0):
+        limits = f"store_limits {{ max_msgs: {max_msgs} }}"
+        return configure(tmp_path / "stan.conf", sources, jetstream='mirror: [">"]', streaming=limits)
+
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=settings()) as server:
+        app = Application(nats.url)
+        app.publish("a", "1")
+        app.settled("a", 1)
+        managed = app.api("STREAM.INFO.a")["config"]
+        app.write("a", "2", "3")
+        trouble(app, "a", "stream messages 2 to 3 do not match")
+        for sources in (["a"], []):
+            settings(*sources)
+            server.restart()
+            app.settled("a", 3)
+        server.stop()
+        app.api("STREAM.UPDATE.a", **managed)
+        set_owner(app, "a", "")
+        settings(max_msgs=1)
+        server.start()
+        for _ in range(2):
+            assert app.admin("channels", "delete", "a", "--yes").status == 0
+            app.publish("a", "4")
+        app.settled("a", 5)
+        assert payloads(app, "a") == "1 2 3 4 4"
+
+
 def test_a_channel_does_not_move_to_another_jetstream(tmp_path):
     """O798: even if that has a stream with the same name."""
     with ExitStack() as stack:

@@ -5,8 +5,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
-from typing import Final
+from typing import Final, Protocol
 
+from server.broker.copier import Copier
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.loading import after_load
@@ -37,6 +38,16 @@ RECOVERY_WAIT_NS: Final = 5_000_000_000
 """Maximum time for which a new leader delays serving until it has found the expired messages, in nanoseconds."""
 
 
+class Channels(Protocol):
+    """What retention uses of `server.broker.requests.channels.Channels`."""
+
+    copier: Copier
+
+    def get(self, name: str) -> LiveChannel | None: ...
+    def expiry_limits_of(self, name: str) -> EffectiveLimits: ...
+    def delete(self, name: str, done: Callable[[Result], None], /) -> None: ...
+
+
 @dataclass(slots=True)
 class Sweeper:
     """Enforces each channel's max_age and max_inactivity on the leader.
@@ -49,12 +60,7 @@ class Sweeper:
     limit_warnings: LimitWarnings
     batches: Batches
     shell: Shell
-    limits_of: Callable[[str], EffectiveLimits]
-    """Returns the limits of the named channel, which must exist."""
-    find: Callable[[str], LiveChannel | None]
-    """Returns the leader's in-memory record of the named channel, or None if the channel is being deleted."""
-    delete: Callable[[str, Callable[[Result], None]], None]
-    """Proposes the deletion of the named channel, and calls the callback when it is applied or refused."""
+    channels: Channels
     has_consumers: Callable[[Channel], bool]
     """Returns whether the channel has a subscription that is online or being created, or an unfinished copy."""
     arrivals: Arrivals = field(init=False)
@@ -104,7 +110,7 @@ class Sweeper:
         read_ns = self.batches.core.batch.timestamp_ns  # the time of the last socket read, which costs no call
         if channel.last_timestamp_ns - read_ns > AHEAD_MAX_NS and self.arrivals.note(channel):
             self._ages.forget(channel_id)  # the check may have been scheduled before the clock stepped back
-        limits = self.limits_of(channel.name)
+        limits = self.channels.expiry_limits_of(channel.name)
         if limits.max_age_ns:
             self._schedule_age(channel_id)
         if limits.max_inactivity_ns:
@@ -118,7 +124,7 @@ class Sweeper:
         channel = self.store.state.channels_by_id.get(channel_id)
         if channel is None or self.shell.is_stopping:
             return
-        inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+        inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns
         if inactivity_ns:
             now_ns = self._active_ns[channel_id] = self.shell.monotonic_ns()
             if channel_id not in self._inactive:
@@ -141,7 +147,7 @@ class Sweeper:
             self._inactive.forget(channel_id)
             self._schedule_age(channel_id)
             active_ns = self._active_ns.pop(channel_id, now_ns)
-            inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+            inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns
             if inactivity_ns:
                 self._active_ns[channel_id] = active_ns
                 self._inactive.schedule(channel_id, active_ns + inactivity_ns)
@@ -176,7 +182,7 @@ class Sweeper:
         channel = self.store.state.channels_by_id.get(channel_id)
         if channel is None or self.shell.is_stopping or channel_id in self._ages or channel_id in self._expiring:
             return
-        age_ns = self.limits_of(channel.name).max_age_ns
+        age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if age_ns and channel.first_seq <= channel.last_seq and channel_id not in self._loading:
             try:
                 oldest_ns = self.arrivals.oldest_ns(channel)
@@ -198,7 +204,7 @@ class Sweeper:
             yield
 
     def _expire(self, channel: Channel, now_ns: int) -> None:
-        age_ns = self.limits_of(channel.name).max_age_ns
+        age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if not age_ns:
             return  # the limit was removed after this check was scheduled
         oldest_kept_ns = now_ns - age_ns + 1
@@ -255,13 +261,13 @@ class Sweeper:
         now_ns = self.shell.monotonic_ns()
         for channel_id in self._inactive.take_due(now_ns):
             channel = self.store.state.channels_by_id.get(channel_id)
-            view = None if channel is None else self.find(channel.name)
+            view = None if channel is None else self.channels.get(channel.name)
             if channel is not None and view is not None:  # otherwise it is deleted or being deleted
                 self._delete_inactive(channel, view, now_ns)
             yield
 
     def _delete_inactive(self, channel: Channel, view: LiveChannel, now_ns: int) -> None:
-        inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+        inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns
         if not inactivity_ns:
             return  # the limit was removed after this check was scheduled
         due_ns = self._active_ns[channel.channel_id] + inactivity_ns
@@ -282,9 +288,25 @@ class Sweeper:
             self._inactive.schedule(channel.channel_id, now_ns + max(inactivity_ns, RETRY_NS))
             return
         if finding is Finding.NONE:
-            self.delete(channel.name, lambda _result: self.deletion_decided(channel.channel_id))
+            delete = partial(self._delete_if_unchanged, channel, self._activity_of(channel))
+            self.channels.copier.drain(channel, channel.last_seq, delete)
         else:  # an unfinished search is due again at once, so that every step repeats the checks above
             self._inactive.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
+
+    def _activity_of(self, channel: Channel) -> tuple[int | None, ...]:
+        """Return what must not change between the decision to delete a channel and its deletion."""
+        view = self.channels.get(channel.name)
+        if view is None or view.channel_id != channel.channel_id:
+            return ()
+        limits = self.channels.expiry_limits_of(channel.name)
+        return view.seq, self._active_ns.get(channel.channel_id), limits.max_inactivity_ns
+
+    def _delete_if_unchanged(self, channel: Channel, activity: tuple[int | None, ...]) -> None:
+        if activity == self._activity_of(channel) and not self.has_consumers(channel):
+            self.channels.delete(channel.name, lambda _result: self.deletion_decided(channel.channel_id))
+        else:
+            self._inactive.schedule(channel.channel_id, self.shell.monotonic_ns())
+            self._start_timer()
 
     def deletion_decided(self, channel_id: int) -> None:
         """Discard the state of a deleted channel, or reset its inactivity timer if the deletion was refused."""

@@ -219,9 +219,10 @@ class Mirror(Runner):
                 self.stream, first, last, "are" if self._sole_writer_ns and window.sent == window.acked else "may be",
             )  # fmt: skip
         remains = binding.added_to(remains_of(self.channel.extension_state), first, last)
-        remains.lost += position_in(self.channel.extension_state, self.stream).losses.count
+        position = position_in(self.channel.extension_state, self.stream)
+        remains.lost, remains.copied = remains.lost + position.losses.count, position.passed or remains.copied
         if binding.stream or not remains.stream:
-            remains.end = window.acked if self.trouble or self._waiters else 0
+            remains.end = window.acked if self.is_in_doubt else 0
             remains.stream, remains.offset, remains.time_ns = self.stream, self.offset, self._port.shell.wall_ns()
             remains.is_first = binding.is_first and not binding.stream
         return remains
@@ -287,7 +288,8 @@ class Mirror(Runner):
             origin = min(self.channel.first_seq, self.first_uncopied)
             before, self._window = Binding(origin=origin, is_first=before.is_first), Window(0, 0)
         before = await past_copies(jetstream, info, self.channel, before)
-        if before.copied_to > self._binding.copied_to and stream.last_seq:  # in case the source has not done so
+        released_to = self._binding.copied_to if streams.CLUSTER_KEY in streams.metadata_of(info["config"]) else 0
+        if before.copied_to > released_to and stream.last_seq:  # in case the source has not done so
             info = await streams.claim(jetstream, info, destination.cluster, releases_limits=True)
         await self._find_position(before, stream, info)
         if hole_count(info) not in (0, self._holes):
@@ -312,12 +314,12 @@ class Mirror(Runner):
         window, last, config = self._window, stream.last_seq, info["config"]
         written = max(self._written, window.written(last) - before.offset)
         times = self._sole_writer_ns, self._floors.items(), self._port.store.state.restored_ns
-        channel = ChannelView(self.channel.last_seq, self._timestamp_of, written, *times)
+        remains = remains_of(self.channel.extension_state)
+        channel = ChannelView(self.channel.last_seq, self._timestamp_of, written, *times, remains.copied)
         binding = await until_loaded(self._port.shell, partial(resume, before, stream, channel))
         is_unrelated = last and not before.stream and (binding.offset == last or binding.blocked_at == 1)
         if is_unrelated and streams.CLUSTER_KEY not in streams.metadata_of(config):
             await until_loaded(self._port.shell, partial(self._check_adoption, before, stream, config))
-        remains = remains_of(self.channel.extension_state)
         if before.is_new and last < remains.end and (await checked(self._jetstream, info, remains)).lost > remains.lost:
             # The stream has lost the deleted channel's last messages. Keeping their sequences reports them.
             binding = binding if binding.blocked_at else replace(binding, offset=remains.end)
@@ -339,7 +341,7 @@ class Mirror(Runner):
         self.detach()
         self._window, self._written = Window(position, position), max(written, position - binding.offset)
         if binding.blocked_at:
-            raise JetStreamError(foreign_message_error(self.channel, stream.name, last))
+            raise JetStreamError(foreign_message_error(self.channel, stream.name, max(end + 1, stream.first_seq), last))
         self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self.channel.last_timestamp_ns)
         self._floors.clear()
         _log_position(self.channel, stream, before, binding, window.acked)

@@ -51,7 +51,7 @@ class Checkpoint(_message.Message):
     def __init__(self, confirmed: _Optional[int] = ..., floors: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class Remains(_message.Message):
-    __slots__ = ("stream", "end", "lost", "lost_ranges", "is_first", "offset", "time_ns")
+    __slots__ = ("stream", "end", "lost", "lost_ranges", "is_first", "offset", "time_ns", "copied")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +59,7 @@ class Remains(_message.Message):
     IS_FIRST_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIME_NS_FIELD_NUMBER: _ClassVar[int]
+    COPIED_FIELD_NUMBER: _ClassVar[int]
     stream: str
     end: int
     lost: int
@@ -66,7 +67,8 @@ class Remains(_message.Message):
     is_first: bool
     offset: int
     time_ns: int
-    def __init__(self, stream: _Optional[str] = ..., end: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ..., offset: _Optional[int] = ..., time_ns: _Optional[int] = ...) -> None: ...
+    copied: int
+    def __init__(self, stream: _Optional[str] = ..., end: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ..., offset: _Optional[int] = ..., time_ns: _Optional[int] = ..., copied: _Optional[int] = ...) -> None: ...
 
 class StoredMessage(_message.Message):
     __slots__ = ("sequence", "subject", "reply", "data", "timestamp")

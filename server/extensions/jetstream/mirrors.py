@@ -39,8 +39,9 @@ CONNECT_RETRY_S: Final = 5.0
 """Delay between attempts to make the bridge's first NATS connection, in seconds."""
 
 WATCH_INTERVAL_S: Final = 5.0
-WATCH_STEP_S: Final = 0.02
-"""The pauses between two rounds of `Mirror.look`, and between two mirrors, in seconds. The latter bounds the load."""
+WATCH_BATCH: Final = 32
+WATCH_STEP_S: Final = 0.5
+"""The pause between rounds of `Mirror.look`, the mirrors that share a log entry, and the pause after them."""
 
 DRAIN_TIMEOUT_S: Final = 5.0
 """Time for which a deletion waits for a working mirror, in seconds. `stan-admin` repeats a request after 10 s."""
@@ -149,9 +150,10 @@ class Mirrors(Extension, Copier):
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(WATCH_INTERVAL_S)
-            for mirror in tuple(self._by_name.values()):
+            for count, mirror in enumerate(tuple(self._by_name.values()), 1):
                 self.port.shell.start(mirror.look, f"Checking {mirror.describe()}", retry_s=WATCH_INTERVAL_S)
-                await asyncio.sleep(WATCH_STEP_S)
+                if count % WATCH_BATCH == 0:
+                    await asyncio.sleep(WATCH_STEP_S)
 
     def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
@@ -253,7 +255,7 @@ class Mirrors(Extension, Copier):
 
     def is_behind(self, channel: Channel) -> bool:
         mirror = self._view(channel)
-        return bool(mirror and channel.last_seq and (mirror.trouble or mirror.first_uncopied <= channel.last_seq))
+        return bool(mirror and channel.last_seq and (mirror.is_in_doubt or mirror.first_uncopied <= channel.last_seq))
 
     def drain(self, channel: Channel, last_seq: int, done: Callable[[], None]) -> None:
         async def wait() -> None:
@@ -273,7 +275,7 @@ class Mirrors(Extension, Copier):
         self._deleted.pop(name, None)
         if mirror.is_served or state.stale.get(name):  # otherwise another cluster group has the messages and records
             remains = mirror.remains(last_seq)
-            record = remains.SerializeToString() if remains.lost or remains.end else b""
+            record = remains.SerializeToString() if remains.lost or remains.end or remains.copied else b""
             if record:
                 self._deleted[name] = _Deleted(name, remains, self.jetstream)
         if record != channel.extension_state.get(REMAINS_KEY, b""):

@@ -50,6 +50,8 @@ class ChannelView:
     """See `Checkpoint.floors`."""
     restored_ns: int = 0
     """The newest timestamp in the backup from which the store was last restored, or 0."""
+    copied: int = 0
+    """See `Remains.copied`."""
 
     def is_newer(self, seq: int, stored_ns: int) -> bool:
         """Return whether a removed message is known to be newer than one that JetStream stored at `stored_ns`."""
@@ -114,7 +116,7 @@ def _is_foreign(binding: Binding, channel: ChannelView, seq: int, mark: Mark) ->
     if 0 < binding.copied_to < binding.start and seq <= binding.copied_to:  # a source has copied it to the channel
         return False
     if mark.sequence is None:
-        return not mark.is_marker
+        return not mark.is_marker and seq + binding.offset != channel.copied
     if binding.blocked_at:
         return seq >= binding.blocked_at
     return 0 < channel.sole_writer_ns < mark.timestamp_ns - CLOCK_SLACK_NS

@@ -202,13 +202,14 @@ async def past_copies(jetstream: JetStream, info: Info, channel: Channel, bindin
     return replace(binding, stream=stream, offset=offset, start=start, origin=origin, is_new=False, blocked_at=0)
 
 
-def foreign_message_error(channel: Channel, stream: str, seq: int) -> str:
-    """Return the error of a mirror whose stream ends with another publisher's message, `seq`."""
-    remove = f"remove the message (nats stream rmm {stream} {seq}), and mirroring will continue after it"
+def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
+    """Return the error of a mirror whose stream ends with another publisher's messages, `first` to `seq`."""
+    remove = f"remove its last message (nats stream rmm {stream} {seq}), and mirroring will continue after it"
     remedy = f"Stop that publisher and {remove}"
     if position_in(channel.extension_state, stream) != Position(stream):
         remedy = (
             f'Stop that publisher, run the source "{channel.name}={stream}" until its lag is 0, and then mirror again. '
             f"Only if nobody needs it, {remove}"
         )
-    return f"stream message {seq} does not match the channel: another publisher wrote it. {remedy}"
+    which, them = (f"messages {first} to {seq} do", "them") if first < seq else (f"message {seq} does", "it")
+    return f"stream {which} not match the channel: another publisher wrote {them}. {remedy}"

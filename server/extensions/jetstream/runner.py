@@ -101,6 +101,10 @@ class Runner(ABC):
             return NOT_CONNECTED
         return self.state.error or ("" if self.is_checked else self.UNCHECKED)
 
+    @property
+    def is_in_doubt(self) -> bool:
+        return bool(self.trouble or self._waiters)
+
     def check_soon(self) -> None:
         """Check the stream as soon as the messages in flight are confirmed, without any backoff."""
         self._is_check_due = True

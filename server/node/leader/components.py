@@ -149,9 +149,7 @@ class Components:
             limit_warnings=ports.limit_warnings,
             batches=self.batches,
             shell=shell,
-            limits_of=self.channels.expiry_limits_of,
-            find=self.channels.get,
-            delete=self.channels.delete,
+            channels=self.channels,
             has_consumers=lambda channel: self.unapplied.has_online(channel) or self.channels.copier.is_behind(channel),
         )
         prefixes = [one.publish_prefix for one in self.served]

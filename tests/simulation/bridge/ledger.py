@@ -27,8 +27,8 @@ NAME: Final = "orders"
 RANGES_MAX: Final = 16
 """The number of ranges from which a list in a status may omit older ones."""
 
-CHECK_AGE_S: Final = {"command": 0.2, "inactivity": 10.0}
-"""How old the check that permits a deletion can be: a round trip, or an idle mirror's interval and timeout."""
+CHECK_AGE_S: Final = 0.2
+"""How old the check that permits a deletion can be: a round trip."""
 
 NO_ROW: Final = CopyStatus(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
 """What a status implies by not listing the channel."""
@@ -158,8 +158,7 @@ class Ledger:
             arrived = {one.packet.data for one in self.stream.history}
             uncopied = (one for one in line.held() if one.data not in arrived and self._has_latest_offset(one))
             _forbid("inactivity", "max_inactivity deleted messages that were not copied", uncopied)
-        blind_s = CHECK_AGE_S["command" if line.channel in self.doomed else "inactivity"]
-        self._excused |= {one.packet.data for one in self.stream.history if now - blind_s < one.dropped_at <= now}
+        self._excused |= {one.packet.data for one in self.stream.history if now - CHECK_AGE_S < one.dropped_at <= now}
         line.channel, line.deleted_at, line.is_linked = None, now, False
         line.messages = [replace(one, deleted_at=min(one.deleted_at, now)) for one in line.messages]
 

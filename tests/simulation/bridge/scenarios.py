@@ -48,6 +48,16 @@ def outage_beyond_max_inactivity(world: World) -> None:
 
 
 @scenario()
+def unnoticed_crash_before_max_inactivity(world: World) -> None:
+    world.reload(max_inactivity_s=2)
+    world.publish(3)
+    world.wait(0.5)
+    world.site.crash(2, with_leaf=False)
+    world.site.start()
+    world.wait(5.0)
+
+
+@scenario()
 def limits_and_purge_ahead_of_the_mirror(world: World) -> None:
     _fall_behind(world)
     world.reload(max_msgs=3)
