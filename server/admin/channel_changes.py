@@ -9,10 +9,10 @@ from server.admin.columns import Column, Columns
 from server.admin.confirmation import counted, counted_range
 from server.admin.data_requests import DataLink
 from server.admin.retries import UnknownOutcomeError
-from server.config.channel_limits import TAIL_WILDCARD
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ChannelInfo, DeleteChannel, PurgeChannel, ReadChannels
+from server.protocol.sublist import TAIL_WILDCARD
 
 Outcome = dict[str, Any]
 """The result of changing one channel, as `--json` prints it."""

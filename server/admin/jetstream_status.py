@@ -13,7 +13,6 @@ from server.admin.data_requests import DataLink
 from server.admin.numbers import short
 from server.admin.retries import REQUEST_TIMEOUT_S
 from server.admin.servers import ROUND_S, find_servers
-from server.cluster.partitioning.sublist import Sublist
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.copy_status import CopyStatus
@@ -26,6 +25,7 @@ from server.protocol.data_requests import (
     ReadServer,
     ServerInfo,
 )
+from server.protocol.sublist import Sublist
 
 ALARMING: Final = Style(color="red")
 

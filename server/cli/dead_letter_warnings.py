@@ -9,17 +9,15 @@ from collections.abc import Iterable, Iterator
 from itertools import zip_longest
 from typing import Final
 
-from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import (
     CHANNEL_MARK,
-    SINGLE_WILDCARD,
-    TAIL_WILDCARD,
     EffectiveLimits,
     LimitRules,
     is_literal,
 )
 from server.config.model import StoreLimits
 from server.config.units import quote
+from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD, Sublist
 
 NAMES_MAX: Final = 10
 """Maximum number of channel names in one warning. Further channels are only counted."""

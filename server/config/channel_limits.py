@@ -16,16 +16,11 @@ from typing import Final
 from pydantic import field_validator
 
 from server.protocol import names
+from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD
 
 from .checks import Frozen, is_utf8
 from .option_error import OptionError
 from .units import format_duration, quote
-
-SINGLE_WILDCARD: Final = "*"
-"""The wildcard that matches exactly one token of a channel name."""
-
-TAIL_WILDCARD: Final = ">"
-"""The wildcard that matches one or more tokens. It is valid only as the last token."""
 
 PATTERN_ALLOWED: Final = (
     "1 to 255 bytes without spaces, slashes or empty tokens between dots; "

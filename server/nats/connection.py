@@ -21,7 +21,7 @@ from typing import Any, Final, TypedDict
 from server.clock import monotonic_ns
 from server.config.nats_urls import QueueGroupMode
 from server.errors import NatsUnavailableError
-from server.runtime.logs.output import RateLimit
+from store.rate_limit import RateLimit
 
 from . import control
 from .address import Address, candidates, discovered, parse

@@ -11,7 +11,7 @@ import selectors
 import time
 from typing import Final
 
-from server.runtime.logs.output import RateLimit
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from server.errors import RequestError
 from server.protocol import names
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import PubMsg
-from server.runtime.logs.output import RateLimit
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from server.config.units import quote
 from server.nats.message import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import CloseRequest, ConnectRequest, PubMsg, SubscriptionRequest, UnsubscribeRequest
-from server.runtime.logs.output import RateLimit
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ has moved away. That is not a valid channel name, so servers that do not underst
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from .sublist import Sublist
+from server.protocol.sublist import Sublist
 
 WITHOUT: Final = "without "
 

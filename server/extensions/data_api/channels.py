@@ -10,7 +10,6 @@ from typing import Final
 
 from server.broker.loading import after_load
 from server.broker.retention.removal_steps import first_seq_steps
-from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.data_api import InvalidValueError, format_value
@@ -24,6 +23,7 @@ from server.protocol.data_requests import (
     ReadChannels,
 )
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from server.protocol.sublist import Sublist
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Refusal
 

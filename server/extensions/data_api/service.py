@@ -33,10 +33,10 @@ from server.protocol.data_requests import (
 from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
 from server.protocol.owner_requests import AssignChannel, CopyRequest, DiscardStaleCopy, PlanAssignment, ReadStaleCopy
 from server.protocol.tokens import new_token
-from server.runtime.logs.output import RateLimit
 from server.runtime.loop_load import IDLE, LoadMeter
 from store.errors import Load, NotLoadedError
 from store.machine.state import Refusal
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,6 @@ from typing import Final, Unpack
 
 from server.broker.copier import Copier, Uncopied
 from server.broker.requests.channels import Feed
-from server.cluster.partitioning.sublist import Sublist
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import POLL_INTERVAL_S, RETRY_DELAYS_S, JetStream, JetStreamError, briefly
 from server.extensions.jetstream.binding import BINDING_KEY, REMAINS_KEY, Binding, binding_of, remains_of
@@ -29,6 +28,7 @@ from server.nats.connection import ConnectOptions
 from server.nats.link import Link
 from server.protocol.copy_status import CopyStatus
 from server.protocol.subjects import OUTBOX_PREFIX
+from server.protocol.sublist import Sublist
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
 from store.machine.state import Channel

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Final
 
-from server.cluster.partitioning.sublist import Sublist
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.protocol.copy_status import CopyStatus
 from server.protocol.data_requests import CopyPage, ReadCopies, ReadJetStream
+from server.protocol.sublist import Sublist
 
 PAGE_MAX: Final = 250
 """Maximum number of mirrors, sources and unmatched `mirror` entries in one reply."""

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import format_duration, quote
 from server.extensions.jetstream import names
 from server.extensions.jetstream.api import STREAM_NOT_FOUND, JetStream, JetStreamError, if_found, stream_info
 from server.extensions.jetstream.replicas import Replicas
+from server.protocol.sublist import Sublist
 
 logger = logging.getLogger(__name__)
 

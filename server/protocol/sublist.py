@@ -7,8 +7,12 @@ the product of their sizes.
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import Final
 
-from server.config.channel_limits import SINGLE_WILDCARD, TAIL_WILDCARD
+SINGLE_WILDCARD: Final = "*"
+"""The wildcard that matches exactly one token of a channel name."""
+TAIL_WILDCARD: Final = ">"
+"""The wildcard that matches one or more tokens. It is valid only as the last token."""
 
 
 @dataclass(slots=True)

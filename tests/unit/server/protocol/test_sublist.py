@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.cluster.partitioning.sublist import Sublist
+from server.protocol.sublist import Sublist
 
 TOKENS = "ab"
 NAMES = [".".join(tokens) for length in range(1, 5) for tokens in product((*TOKENS, "x"), repeat=length)]
