@@ -21,7 +21,7 @@ class UnmatchedReplyHandler(Protocol):
 
 
 @dataclass(slots=True)
-class Requests:
+class OutgoingRequests:
     """The server's requests to clients that are waiting for a reply.
 
     Each instance has a new inbox, so it gets no replies to requests from this node's earlier terms as leader.
@@ -43,7 +43,7 @@ class Requests:
         self._count += 1
         reply = f"{self.inbox_prefix}.{self._count}".encode()
         self._pending[reply] = (on_reply, self.shell.set_timeout(timeout_s, partial(self._expired, reply)))
-        self.shell.outbox.send(subject, payload, reply)
+        self.shell.output.send(subject, payload, reply)
 
     def handle(self, message: Message) -> None:
         """Handle a message on the inbox. A "no responders" status from NATS counts as a missing reply (B51)."""

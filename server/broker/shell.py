@@ -5,18 +5,18 @@ implementation is in `server/node/leader/shell.py`. The shell gives these guaran
 task step that it runs:
 
 - It runs only while the leader's lease is valid. Otherwise it is held, and runs in order after the renewal (B401).
-- It is followed by the end-of-iteration work, which proposes the queued operations and flushes the outbox.
+- It is followed by the end-of-iteration work, which proposes the queued operations and flushes the output.
 - It never runs after the leadership has ended (B396). Timers and tasks already stop when a graceful shutdown begins.
 - If it raises an exception, the node stops, unless it is a task that was started with a retry interval.
 
-The outbox is written to NATS only after a lease check. Replies that are sent from an operation's result callback are
+The output is written to NATS only after a lease check. Replies that are sent from an operation's result callback are
 exempt, because they are true under any leader (B400, B402).
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, Protocol, TypeVar
 
-from server.nats.outbox import Outbox
+from server.nats.output_buffer import OutputBuffer
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ class Cancellable(Protocol):
 class Shell(Protocol):
     """Runs the work of one leadership."""
 
-    outbox: Outbox
+    output: OutputBuffer
     is_suspended: bool
     """Whether the lease has lapsed. Only the result callbacks of operations run in that state."""
     resumed_ns: int
@@ -98,5 +98,5 @@ class Shell(Protocol):
     def at_end(self, callback: Callable[[], object]) -> None:
         """Call `callback` when the leadership ends, after those that were registered earlier.
 
-        It may refuse outstanding requests (B400), and what it puts into the outbox is sent.
+        It may refuse outstanding requests (B400), and what it puts into the output is sent.
         """

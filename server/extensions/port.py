@@ -11,9 +11,9 @@ from typing import Any, TypeAlias, TypeVar
 
 from server.broker.copier import Copier
 from server.broker.ingest.batches import Batches, Done
-from server.broker.ingest.core import Core
 from server.broker.ingest.message_size import stored_bytes
-from server.broker.outgoing_requests import Requests
+from server.broker.ingest.parser import IngestParser
+from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.requests.administration import Administration
 from server.broker.requests.channels import Channels, Feed
 from server.broker.requests.destinations import Destinations
@@ -79,12 +79,12 @@ class BrokerPort:
     """The changes that involve more than a log entry, such as deleting a channel or closing a client."""
     transfer: ChannelTransfer | None
     """The broker's operations for giving up a channel and taking one over. None without partitioning."""
-    _core: Core
+    _parser: IngestParser
     _batches: Batches
     _channels: Channels
-    _gate: PublishGate
+    _publish_gate: PublishGate
     _partition: Partition | None
-    _requests: Requests
+    _requests: OutgoingRequests
     listen: Callable[[str, Callable[[Message], None]], object]
     """Passes the NATS messages on a subject to a handler until the leadership ends, but only under a valid lease."""
     barrier: Callable[[], Awaitable[None]]
@@ -99,7 +99,7 @@ class BrokerPort:
     @property
     def max_payload(self) -> int:
         """The size limit of a message or a reply, in bytes."""
-        return self._core.max_payload
+        return self._parser.max_payload
 
     @property
     def has_ended(self) -> bool:
@@ -172,7 +172,7 @@ class BrokerPort:
 
     def check_append(self, name: str, reply: str, data: bytes) -> int:
         """Raise RequestError if `append` would refuse the message. Create the channel if needed, and return its ID."""
-        return self._gate.storable(PubMsg(subject=name, reply=reply, data=data), name).channel_id
+        return self._publish_gate.storable(PubMsg(subject=name, reply=reply, data=data), name).channel_id
 
     def append(self, name: str, reply: str, *payloads: bytes) -> tuple[int, int]:
         """Publish messages to a channel, and return its ID and last sequence.
@@ -181,7 +181,7 @@ class BrokerPort:
         that the caller proposes before it yields to the event loop is in the same log entry as the messages, so its
         result tells whether they were stored.
         """
-        channel = self._gate.storable(PubMsg(subject=name, reply=reply, data=max(payloads, key=len)), name)
+        channel = self._publish_gate.storable(PubMsg(subject=name, reply=reply, data=max(payloads, key=len)), name)
         for data in payloads:
             self._batches.publish(channel, reply, data)
         return channel.channel_id, channel.seq
@@ -190,7 +190,7 @@ class BrokerPort:
 
     def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
         """Send a NATS message. Does nothing if `subject` is empty."""
-        self.shell.outbox.send(subject, payload, reply)
+        self.shell.output.send(subject, payload, reply)
 
     async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
         """Send a NATS request, and return the reply, or None if there is none in time."""

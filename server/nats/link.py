@@ -1,7 +1,7 @@
 """Adds message handlers and request-reply to a NATS connection.
 
 All long-lived connections use this, except the one for client requests, which has its own parser
-(server/broker/ingest/core.py).
+(server/broker/ingest/parser.py).
 """
 
 import asyncio

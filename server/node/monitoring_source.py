@@ -12,8 +12,8 @@ from typing import Final
 
 from raft.engine import Role
 from raft.node import RaftNode
-from server.broker.delivery.engine import DeliveryStatistics
 from server.broker.delivery.given_up import GivenUp
+from server.broker.delivery.router import DeliveryStatistics
 from server.broker.recent_counts import RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
@@ -107,10 +107,10 @@ class NodeMonitoringSource:
 
         There are none unless this node is the leader.
         """
-        return NO_DISPATCHERS if self._leadership is None else self._leadership.components.engine.dispatchers
+        return NO_DISPATCHERS if self._leadership is None else self._leadership.components.delivery.dispatchers
 
     def given_up(self) -> Mapping[int, GivenUp]:
-        return {} if self._leadership is None else self._leadership.components.delivery.given_up
+        return {} if self._leadership is None else self._leadership.components.delivery.context.given_up
 
     def traffic(self) -> Traffic:
         """Return the counts of messages and bytes received and sent since startup."""
@@ -162,7 +162,7 @@ class NodeMonitoringSource:
             snapshot_status="" if raft is None else raft.snapshot_status,
             store_error="" if self.data is None else self.data.store.write_error,
             space_shortage="" if self.router is None else self.router.shortage,
-            is_backlog_full=self._leadership is not None and self._leadership.components.gate.is_full,
+            is_backlog_full=self._leadership is not None and self._leadership.components.publish_gate.is_full,
         )
 
     @property
@@ -181,7 +181,10 @@ class NodeMonitoringSource:
         if self._leadership is None:
             return []
         components = self._leadership.components
-        return [*components.delivery.dead_letter_channels.refusals.items(), *components.refused.publishes.items()]
+        return [
+            *components.delivery.context.dead_letter_channels.refusals.items(),
+            *components.refusal_log.publishes.items(),
+        ]
 
     def _snapshot_space(self) -> SnapshotSpace | None:
         data, now_s = self.data, self.loop.time()
@@ -257,9 +260,9 @@ def _delivery(leadership: Leadership) -> DeliveryStatistics:
     The pending, stalled and waiting counts may lag. They come from the last complete pass of a background check for
     stuck delivery, which visits a bounded number of subscriptions and queue groups at a time.
     """
-    watchdog, context = leadership.components.watchdog, leadership.components.delivery
+    watchdog, context = leadership.components.watchdog, leadership.components.delivery.context
     return DeliveryStatistics(
-        subscriptions=leadership.components.engine.subscription_count,
+        subscriptions=leadership.components.delivery.subscription_count,
         pending=watchdog.pending,
         delivered=context.delivered,
         redelivered=context.redelivered,

@@ -193,7 +193,7 @@ class RaftRole:
             self._router.leadership = leadership = Leadership(
                 NodeServices(
                     options=self._options(),
-                    core=self._router.core,
+                    parser=self._router.parser,
                     store=store,
                     connection=self._router.connection,
                     loop=self._loop,

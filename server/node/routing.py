@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.core import Core
+from server.broker.ingest.parser import IngestParser
 from server.clock import clock_functions
 from server.config.nats_urls import QueueGroupMode
 from server.monitoring.source import Traffic
@@ -46,7 +46,7 @@ class ClientRouter:
         self._earlier_traffic = Traffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
         self._earlier_silent = 0
-        self.core = Core(admit_nothing, handle_nothing, DEFAULT_MAX_PAYLOAD)
+        self.parser = IngestParser(admit_nothing, handle_nothing, DEFAULT_MAX_PAYLOAD)
         self.connection = NatsConnection(
             name=f"_NSS-{cluster_id}-general",
             on_data=self._received,
@@ -85,10 +85,10 @@ class ClientRouter:
 
     def traffic(self) -> Traffic:
         """Return the client messages and bytes received and sent during all of this process's terms as leader."""
-        past = replace(self._earlier_traffic, in_msgs=self.core.received_count, in_bytes=self.core.received_bytes)
+        past = replace(self._earlier_traffic, in_msgs=self.parser.received_count, in_bytes=self.parser.received_bytes)
         if self.leadership is None:
             return past
-        sent = self.leadership.components.delivery
+        sent = self.leadership.components.delivery.context
         return replace(
             past,
             out_msgs=past.out_msgs + sent.delivered + sent.redelivered,
@@ -104,24 +104,24 @@ class ClientRouter:
 
         A ProtocolError propagates to the connection, which then reconnects.
         """
-        core = self.core
-        core.feed(data, self._wall_ns())
-        if core.control:
-            for line in core.take_control():
+        parser = self.parser
+        parser.feed(data, self._wall_ns())
+        if parser.control:
+            for line in parser.take_control():
                 self.connection.on_control(line)
         if self.leadership is None:
-            return core.work_left <= 0
+            return parser.work_left <= 0
         shell = self.leadership.shell
         try:
             shell.follow_ups.run(shell.finish_iteration)
         except Exception as error:
             logger.exception("failed to process client traffic")
             self._on_fatal(error)
-        return core.work_left <= 0 or shell.is_catching_up
+        return parser.work_left <= 0 or shell.is_catching_up
 
     def _connected(self) -> None:
         self.connects += 1
-        self.core.reset_connection()
+        self.parser.reset_connection()
         if self.leadership is not None:
             self.leadership.on_connected()
 

@@ -84,7 +84,7 @@ class SpaceGuard:
                 reusable=data.store.reusable_bytes,
                 waiting=self._waiting_bytes,
                 unstored=self._unstored_bytes,
-                message_max=lambda: router.core.max_payload,
+                message_max=lambda: router.parser.max_payload,
                 is_follower=lambda: raft.role is not Role.LEADER,
             ),
             loop=loop,

@@ -112,8 +112,8 @@ def test_the_clock_check_ignores(source: str) -> None:
     assert not list(wall_clock_reads(ast.parse(source)))
 
 
-def test_only_its_owner_writes_the_fields_of_core() -> None:
+def test_only_its_owner_writes_the_fields_of_the_parser() -> None:
     """The parser's methods keep its cache and the open batch consistent, so no other package assigns to its fields."""
-    assignment = re.compile(r"core\.[\w.]+(\[.*\])? [-+|]?= |del [\w.]*core\.")
+    assignment = re.compile(r"parser\.[\w.]+(\[.*\])? [-+|]?= |del [\w.]*parser\.")
     outside = (path for path in package_modules() if re.match("server/(?!broker/ingest/)", relative(path)))
     assert [relative(path) for path in outside if assignment.search(path.read_text(encoding="utf-8"))] == []

@@ -50,7 +50,7 @@ class _Connection(RecordingConnection):
 
     def data_received(self, data: bytes) -> None:
         self._leader.feed_once(data)
-        if self._leader.core.work_left <= 0:
+        if self._leader.parser.work_left <= 0:
             self.socket.receive(b"")  # the rest is parsed with the next read
 
 

@@ -22,14 +22,14 @@ from unittest.mock import patch
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from server.broker.ingest import core as core_module
+from server.broker.ingest import parser as parser_module
 from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.callbacks import Observer
 from server.broker.ingest.control_lines import Line
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
 from server.broker.ingest.message_size import stored_bytes
+from server.broker.ingest.parser import IngestParser
 from server.errors import ProtocolError, RequestError
 from server.nats import frames
 from server.nats.message import Message
@@ -56,28 +56,28 @@ def implementations(reference: ModuleType) -> list[ModuleType]:
     return [reference, import_module(f"{package}._{name}")] if IS_COMPILED else [reference]
 
 
-class Parser:
-    """A `Core` with channels, a subscription on each, and a gate that makes the same kinds of checks as the server."""
+class Harness:
+    """A parser with channels, a subscription on each, and a gate that makes the same kinds of checks as the server."""
 
     def __init__(self, first_seq: int, max_payload: int) -> None:
         self.requests: list[Message] = []
         self.checked_count = 0
-        self.core = Core(self._admit, self.requests.append, max_payload)
-        self.core.add_publish_sids([1])
-        self.core.add_ack_sids([2])
+        self.parser = IngestParser(self._admit, self.requests.append, max_payload)
+        self.parser.add_publish_sids([1])
+        self.parser.add_ack_sids([2])
         self.channels = {name: LiveChannel(name, 1, first_seq - 1) for name in CHANNELS}
         self.channels["a"].timestamp_ns = AHEAD_NS
         self.channels["a"].settled_guids = {SETTLED_GUID.encode()}
         self.windows = [AckWindow(channel, 1, SENT_COUNT, first_seq) for channel in self.channels.values()]
         for number, window in enumerate(self.windows):
             window.sent_to(first_seq + SENT_COUNT)
-            self.core.add_window(b"inbox.%d" % number, window)
+            self.parser.add_window(b"inbox.%d" % number, window)
         self.windows[1].counts[first_seq + 3] = 1
 
     def _admit(self, message: PubMsg, line: Line, _payload: bytes) -> LiveChannel:
         self.checked_count += 1
         if line.subject == b"pub.elsewhere":
-            self.core.ignore(line, "elsewhere")
+            self.parser.ignore(line, "elsewhere")
             return NO_CHANNEL
         channel = self.channels.get(message.subject)
         is_registered = any(
@@ -86,25 +86,25 @@ class Parser:
         )
         if channel is None or line.subject != b"pub." + channel.name.encode() or not (message.guid and is_registered):
             raise RequestError("invalid", field="subject", value=message.subject)
-        if stored_bytes(message, channel.seq + 1) > self.core.max_payload:
+        if stored_bytes(message, channel.seq + 1) > self.parser.max_payload:
             raise RequestError("too large", field="data", value=len(message.data))
         return NO_CHANNEL if message.guid.encode() in channel.settled_guids else channel
 
     def feed(self, reads: list[bytes]) -> tuple[object, object]:
         """Return what clients and the store would see, and the details in which only the two loops must agree."""
-        core, error = self.core, ""
+        parser, error = self.parser, ""
         steps: list[object] = []
         try:
             for read in reads:
-                core.feed(read, NOW_NS)
-                while core.work_left <= 0:
-                    steps.append((core.work_left, core.received_count))
-                    core.feed(b"", NOW_NS)
-                touched = [self.windows.index(one) for one in core.take_touched()]
-                steps.append((core.work_left, self.checked_count, core.batch.size, touched))
+                parser.feed(read, NOW_NS)
+                while parser.work_left <= 0:
+                    steps.append((parser.work_left, parser.received_count))
+                    parser.feed(b"", NOW_NS)
+                touched = [self.windows.index(one) for one in parser.take_touched()]
+                steps.append((parser.work_left, self.checked_count, parser.batch.size, touched))
         except ProtocolError as raised:
             error = str(raised)
-        messages, pub_acks = core.batch.take()
+        messages, pub_acks = parser.batch.take()
         for channel, first_seq, encoded, timestamp_ns in messages:
             assert timestamp_ns == (AHEAD_NS if channel.name == "a" else NOW_NS)
             for seq, one in enumerate(encoded, first_seq):
@@ -114,10 +114,10 @@ class Parser:
         visible = (
             error,
             [(channel.name, first_seq, encoded) for channel, first_seq, encoded, _ in messages],
-            (b"".join(pub_acks), core.take_replies(), core.take_control()),
+            (b"".join(pub_acks), parser.take_replies(), parser.take_control()),
             [(one.subject, one.sid, one.reply, one.headers, one.payload) for one in self.requests],
             [(one.floor, one.ahead, one.acked_ahead, one.counts) for one in self.windows],
-            (core.received_count, core.received_bytes),
+            (parser.received_count, parser.received_bytes),
         )
         return visible, steps
 
@@ -191,17 +191,17 @@ def check_scan(chance: Random) -> None:
     data = traffic(chance, first_seq)
     cuts = sorted(chance.randint(0, len(data)) for _ in range(chance.choice([0, 3, 100])))
     reads = [data[begin:end] for begin, end in pairwise([0, *cuts, len(data)])]
-    general = Parser(first_seq, max_payload)
-    general.core.observe(Observer(), is_traced=True)
+    general = Harness(first_seq, max_payload)
+    general.parser.observe(Observer(), is_traced=True)
     # Whether an overlong control line is noticed depends on where a read ends.
-    expected, _ = general.feed(reads if len(data) > core_module.CONTROL_LINE_MAX_BYTES else [data])
-    budget = chance.choice([1, 26, core_module.WORK_BUDGET])
+    expected, _ = general.feed(reads if len(data) > parser_module.CONTROL_LINE_MAX_BYTES else [data])
+    budget = chance.choice([1, 26, parser_module.WORK_BUDGET])
     details = []
     for module in implementations(scan):
-        parser = Parser(first_seq, max_payload)
-        parser.core.work_budget = budget
-        with patch.object(core_module, "scan", module.scan):
-            visible, steps = parser.feed(reads)
+        harness = Harness(first_seq, max_payload)
+        harness.parser.work_budget = budget
+        with patch.object(parser_module, "scan", module.scan):
+            visible, steps = harness.feed(reads)
         assert visible == expected, f"{module.__name__} differs from the general path"
         details.append(steps)
     assert details[0] == details[-1], "the loops stop at different frames"
@@ -314,11 +314,11 @@ def check_round(seed: int) -> None:
 
 def main() -> int:
     """Run rounds until a limit is reached. A difference ends the program with a traceback."""
-    parser = argparse.ArgumentParser(prog="python -m tests.fuzz.inner_loops", description=__doc__)
-    parser.add_argument("--seed", type=int, default=0, help="the seed of the first round; later rounds count up")
-    parser.add_argument("--rounds", type=int, default=0, help="the number of rounds; overrides --seconds")
-    parser.add_argument("--seconds", type=float, default=60.0)
-    arguments = parser.parse_args()
+    harness = argparse.ArgumentParser(prog="python -m tests.fuzz.inner_loops", description=__doc__)
+    harness.add_argument("--seed", type=int, default=0, help="the seed of the first round; later rounds count up")
+    harness.add_argument("--rounds", type=int, default=0, help="the number of rounds; overrides --seconds")
+    harness.add_argument("--seconds", type=float, default=60.0)
+    arguments = harness.parse_args()
     if not IS_COMPILED:
         print("The compiled modules are not in use: run tools/compile, and unset STAN_PURE_PYTHON.", file=sys.stderr)
         return 1

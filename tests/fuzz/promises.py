@@ -64,7 +64,7 @@ class Promises:
 
     def effective_acks(self, read: Iterable[Sent]) -> list[Sent]:
         """Return the acks that must count. Those after a request may belong to a subscription that it ends (B252)."""
-        online = {one.inbox for one in self.online() if one.ack_inbox.encode() in self._leader.core.ack_subjects}
+        online = {one.inbox for one in self.online() if one.ack_inbox.encode() in self._leader.parser.ack_subjects}
         acks = []
         for sent in read:
             if sent.verb not in ("ack", "publish"):
@@ -138,15 +138,15 @@ class Promises:
         state, parts, statistics = leader.store.state, leader.leadership.components, leader.delivery()
         assert (leader.loop.errors, leader.fatal, parts.watchdog.found) == ([], [], 0)
         assert (statistics.subscriptions, statistics.waiting, statistics.stalled) == (len(online), 0, 0)
-        assert set(leader.core.ack_subjects) == {one.ack_inbox.encode() for one in online}
-        assert set(parts.engine.dispatchers) == {_key(one)[1] for one in online}
+        assert set(leader.parser.ack_subjects) == {one.ack_inbox.encode() for one in online}
+        assert set(parts.delivery.dispatchers) == {_key(one)[1] for one in online}
         assert {name: one.channel_id for name, one in parts.channels.by_name.items()} == {
             name: one.channel_id for name, one in state.channels.items()
         }
         assert parts.channels.frozen == set()
         unapplied = parts.unapplied
         assert (unapplied._registering, unapplied._by_key, unapplied._ending, unapplied._closing) == ({}, {}, {}, set())
-        assert sorted(state.clients) == sorted(parts.departures.heartbeats.sessions)
+        assert sorted(state.clients) == sorted(parts.disconnects.heartbeats.sessions)
 
 
 def _key(subscription: Subscription) -> Key:

@@ -135,11 +135,11 @@ def _feed_one_turn(served: World, pieces: Iterable[bytes]) -> list[bytes]:
     """Feed all chunks, run the resulting callbacks, and return the control lines."""
     leader = served.leader
     for piece in pieces:
-        leader.core.feed(piece, leader.wall_ns())
+        leader.parser.feed(piece, leader.wall_ns())
     leader.leadership.finish_iteration()
     leader.loop.run()
-    assert (leader.core._rest, leader.core._chunks, leader.core._missing_bytes) == (b"", [], 0)
-    return leader.core.take_control()
+    assert (leader.parser._rest, leader.parser._chunks, leader.parser._missing_bytes) == (b"", [], 0)
+    return leader.parser.take_control()
 
 
 def _comparable(frames: list[Frame]) -> dict[str, list[bytes]]:
@@ -199,13 +199,13 @@ def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> 
             data = _damaged(data, one)
         try:
             for piece in _pieces(data, places):
-                leader.core.feed(piece, leader.wall_ns())
+                leader.parser.feed(piece, leader.wall_ns())
                 _take_control(served)
                 leader.leadership.finish_iteration()
                 leader.loop.run()
         except ProtocolError:
             pass
-        leader.core.reset_connection()
+        leader.parser.reset_connection()
         leader.leadership.on_connected()
         leader.leadership.finish_iteration()
         leader.loop.run()
@@ -218,7 +218,7 @@ def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> 
 
 def _take_control(served: World) -> None:
     """Pass control lines to their parser."""
-    lines = served.leader.core.take_control()
+    lines = served.leader.parser.take_control()
     for line in lines:
         match control.verb(line):
             case control.Verb.INFO:

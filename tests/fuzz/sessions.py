@@ -53,7 +53,7 @@ SMALL_BATCHES: Final = {
     "server.broker.ingest.batches.REQUESTS_MAX": 3,
     "server.broker.ingest.proposer.PROGRESS_MAX": 2,
     "server.broker.ingest.proposer.LARGE_ENTRY_CHANNELS": 2,
-    "server.broker.ingest.core.WORK_BUDGET": 30,
+    "server.broker.ingest.parser.WORK_BUDGET": 30,
     "server.node.leader.applied.BEHIND_MAX": 1,
 }
 """Bounds on log entries and their backlog that a few requests reach."""

@@ -83,7 +83,7 @@ class World:
 
     def pending(self, ack_inbox: str) -> list[int]:
         """The sequences that a plain subscription has yet to ack."""
-        subscription = self.leader.core.ack_subjects[ack_inbox.encode()]
+        subscription = self.leader.parser.ack_subjects[ack_inbox.encode()]
         return subscription.pending(1, subscription.next_seq)
 
     def contents(self, channel: str) -> list[tuple[bytes, str]]:

@@ -10,7 +10,7 @@ from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.nats.dial import Security
 from server.nats.lines import ARGUMENTS_MAX_BYTES, hpub_head
 from server.nats.link import Link
-from server.nats.outbox import Outbox
+from server.nats.output_buffer import OutputBuffer
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import REPOSITORY
 
@@ -26,12 +26,12 @@ def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogC
         link = Link(name="test", servers=(url,), security=Security(), on_disconnected=lost.append)
         await link.connect()
         link.listen(">", lambda payload, _reply: received.append(payload))
-        outbox = Outbox(lambda: None, lambda: None)
+        output = OutputBuffer(lambda: None, lambda: None)
         for subject in INVALID:
             assert not link.publish(subject, b"subject")
             assert not link.publish("a", b"reply", subject)
-            outbox.send(subject, b"subject")
-            outbox.send("a", b"reply", subject.encode())
+            output.send(subject, b"subject")
+            output.send("a", b"reply", subject.encode())
             with pytest.raises(SubjectError, match=r"invalid NATS subject 'a.*: it must be 1 to \d+ bytes without"):
                 link.listen(subject, lambda _payload, _reply: None)
             with pytest.raises(SubjectError):
@@ -40,7 +40,7 @@ def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogC
                 hpub_head("a", subject)
             with pytest.raises(JetStreamError, match="invalid NATS subject"):
                 await JetStream(link).request(f"CONSUMER.INFO.s.{subject}")
-        assert outbox.take() == []
+        assert output.take() == []
         assert link.publish("a" * 2042, b"longest", "b" * 2042)
         assert not link.publish("a" * 2042, b"too long", "b" * 2043)
         await link.connection.barrier()

@@ -25,7 +25,7 @@ from raft.peers.session import LinkSession
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.ingest.ack_windows import AckWindow, MemberWindow
-from server.broker.ingest.core import Core
+from server.broker.ingest.parser import IngestParser
 from server.broker.requests.partition import Partition
 from server.extensions.moves.cut import Incoming, Outgoing
 from server.extensions.moves.donor import Donor
@@ -425,7 +425,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     "ignored_acks": Defect(
         "acks have no effect",
         lambda: [
-            (Core, "general_ack", lambda *_: None),
+            (IngestParser, "general_ack", lambda *_: None),
             *[(kind, "ack_all", lambda *_: None) for kind in (AckWindow, MemberWindow)],
         ],
         "move_with_a_subscriber",

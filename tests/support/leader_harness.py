@@ -19,9 +19,9 @@ from google.protobuf.message import Message
 from raft.errors import NotLeaderError
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
-from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.delivery.router import DeliveryStatistics
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.core import Core
+from server.broker.ingest.parser import IngestParser
 from server.config.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
 from server.node.extensions import build_extensions
@@ -356,7 +356,7 @@ class Leader:
                 on_fatal=self.fatal.append,
             ),
         )
-        self.core = Core(admit_nothing, handle_nothing, MAX_PAYLOAD)
+        self.parser = IngestParser(admit_nothing, handle_nothing, MAX_PAYLOAD)
         self.log = FakeLog(self.loop, self.store, self.events, self._deliver)
         self.frames_read: list[Frame] = []
         self.leadership: Leadership
@@ -375,7 +375,7 @@ class Leader:
         self.leadership = Leadership(
             NodeServices(
                 options=self.options,
-                core=self.core,
+                parser=self.parser,
                 store=self.store,
                 connection=self.nats,  # type: ignore[arg-type]
                 loop=self.loop,
@@ -427,18 +427,18 @@ class Leader:
         """Begin the next leadership from the applied state."""
         self.log.term += 1
         self.nats.subjects.clear()
-        self.core = Core(admit_nothing, handle_nothing, self.nats.max_payload)
+        self.parser = IngestParser(admit_nothing, handle_nothing, self.nats.max_payload)
         self.begin()
 
-    def other_node(self) -> tuple[Core, RecordingConnection]:
+    def other_node(self) -> tuple[IngestParser, RecordingConnection]:
         """Create the private state of another cluster node. Its store and log are the same as this node's."""
         nats = RecordingConnection(self.events)
-        return Core(admit_nothing, handle_nothing, MAX_PAYLOAD), nats
+        return IngestParser(admit_nothing, handle_nothing, MAX_PAYLOAD), nats
 
-    def swap(self, other: tuple[Core, RecordingConnection]) -> tuple[Core, RecordingConnection]:
+    def swap(self, other: tuple[IngestParser, RecordingConnection]) -> tuple[IngestParser, RecordingConnection]:
         """Make `other` the leader, and return the private state of the previous leader."""
-        mine = (self.core, self.nats)
-        self.core, self.nats = other
+        mine = (self.parser, self.nats)
+        self.parser, self.nats = other
         return mine
 
     def stop(self) -> None:
@@ -452,7 +452,7 @@ class Leader:
         self.loop.run()
 
     def _deliver(self) -> None:
-        self.leadership.shell.run(self.leadership.components.delivery.scheduler.run)
+        self.leadership.shell.run(self.leadership.components.delivery.context.scheduler.run)
 
     def _fail(self, error: BaseException) -> None:
         self.fatal.append(error)
@@ -483,12 +483,12 @@ class Leader:
         self.feed_once(data)
         if runs:
             self.loop.run()
-        if self.core.work_left <= 0:
+        if self.parser.work_left <= 0:
             self.feed(b"", runs=runs)
 
     def feed_once(self, data: bytes) -> None:
         """Feed as much of one socket read as fits into one loop iteration."""
-        self.core.feed(data, self.wall_ns())
+        self.parser.feed(data, self.wall_ns())
         self.leadership.finish_iteration()
 
     def answer_request(self, frame: Frame, payload: bytes = b"", *, status: str = "") -> None:
@@ -546,7 +546,7 @@ class Leader:
         return self.store.state.channels[name]
 
     def delivery(self) -> DeliveryStatistics:
-        return exact_statistics(self.leadership.components.engine)
+        return exact_statistics(self.leadership.components.delivery)
 
 
 def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tuple[list[int], Callable[[], None]]:
@@ -567,15 +567,17 @@ def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tup
 
 def assert_ended(leader: Leader) -> None:
     """B395, B396: no subscription, timer or waiter is left, and the connection is reading."""
-    core = leader.core
+    parser = leader.parser
     assert leader.nats.subjects == {}
     assert leader.loop.timers() == []
     assert leader.loop.errors == []
     assert leader.nats.is_reading
-    assert not any((core._publish_sids, core._ack_sids, core.ack_subjects, core._publishers, *core._routes[:3]))
-    assert (core.batch.channels, core.batch.acks, core.batch.size) == ([], [], 0)
-    assert (core.replies, core.touched, core._is_traced) == ([], {}, False)
-    assert leader.leadership.shell.outbox.parts == []
+    assert not any(
+        (parser._publish_sids, parser._ack_sids, parser.ack_subjects, parser._publishers, *parser._routes[:3])
+    )
+    assert (parser.batch.channels, parser.batch.acks, parser.batch.size) == ([], [], 0)
+    assert (parser.replies, parser.touched, parser._is_traced) == ([], {}, False)
+    assert leader.leadership.shell.output.parts == []
 
 
 @contextmanager

@@ -47,7 +47,7 @@ Unlike xdist's workers, these processes collect only their own tests.
 
 PYTHON_LOOP: Final = (
     *(f"tests/conformance/test_{name}.py" for name in ("publish", "acks", "wire_format", "inner_loop")),
-    "tests/unit/server/broker/ingest/test_core.py",
+    "tests/unit/server/broker/ingest/test_parser.py",
     "tests/unit/store/entries/test_block.py",
 )
 """The tests that run again without the C modules. tests/fuzz/test_inner_loops.py compares the two loops directly."""

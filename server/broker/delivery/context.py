@@ -11,7 +11,7 @@ from server.broker.delivery.scheduler import Scheduler
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace
 from server.config.channel_limits import EffectiveLimits
-from server.nats.outbox import Outbox
+from server.nats.output_buffer import OutputBuffer
 from store.errors import CorruptionError
 from store.machine.state import Channel
 from store.store import Store
@@ -22,11 +22,11 @@ can apply backpressure."""
 
 
 @dataclass(slots=True)
-class Context:
+class DeliveryContext:
     """The components and counters that all message dispatchers share while this node is the leader."""
 
     store: Store
-    outbox: Outbox
+    output: OutputBuffer
     batches: Batches
     scheduler: Scheduler[Any]
     probes: Probes
@@ -69,4 +69,4 @@ class Context:
         self.unflushed_bytes += size
         if self.unflushed_bytes >= FLUSH_BYTES:
             self.unflushed_bytes = 0
-            self.outbox.flush()
+            self.output.flush()

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from server.broker.delivery.attempts import Attempts
-from server.broker.delivery.context import Context
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.given_up import GivenUp
 from server.config.channel_limits import EffectiveLimits
 from server.protocol.dead_letter import DeadLetter
@@ -34,7 +34,7 @@ class DeadLetterOrigin(Protocol):
 
     key: int
     record: Subscription | Group
-    context: Context
+    context: DeliveryContext
     channel: Channel
     limits: EffectiveLimits
 

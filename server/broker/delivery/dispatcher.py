@@ -15,7 +15,7 @@ from typing import Final
 
 from server.broker.delivery.alarms import NEVER_NS, Alarm
 from server.broker.delivery.attempts import Attempts
-from server.broker.delivery.context import Context
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.delivery.queue_group_schedule import Deadline
 from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, backoff_ns, next_periodic_deadline
@@ -63,7 +63,7 @@ class Dispatcher(ABC):
     record: Subscription | Group
     window: AckWindow | GroupWindow
 
-    def __init__(self, key: int, channel: Channel, context: Context, lost: int, last_sent: int) -> None:
+    def __init__(self, key: int, channel: Channel, context: DeliveryContext, lost: int, last_sent: int) -> None:
         self.key = key
         """The ID of the subscription or queue group."""
         self.channel = channel

@@ -6,13 +6,13 @@ from itertools import groupby
 from typing import Final
 
 from server.broker.delivery.attempts import SUSPECT_AT
-from server.broker.delivery.context import Context
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.queue_group_schedule import Deadline
 from server.broker.delivery.schedule import RANGE_MAX, Schedule
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
-from server.nats.outbox import delivery_frames
+from server.nats.output_buffer import delivery_frames
 from store.entries.operations import Progress
 from store.machine.state import Channel, Subscription
 
@@ -29,7 +29,7 @@ class PlainDispatcher(Dispatcher):
     record: Subscription
     window: AckWindow
 
-    def __init__(self, subscriber: Subscriber, channel: Channel, window: AckWindow, context: Context) -> None:
+    def __init__(self, subscriber: Subscriber, channel: Channel, window: AckWindow, context: DeliveryContext) -> None:
         record = subscriber.record
         super().__init__(record.subscription_id, channel, context, record.lost, record.last_sent)
         self.record = record
@@ -109,7 +109,7 @@ class PlainDispatcher(Dispatcher):
     def send_new(self, first: int, messages: list[bytes]) -> None:
         context, window = self.context, self.window
         last = first + len(messages) - 1
-        delivery_frames(self.subscriber.frame_head, messages, context.outbox.parts)
+        delivery_frames(self.subscriber.frame_head, messages, context.output.parts)
         assert first == window.next_seq
         window.sent_to(last + 1)
         self.schedule.forget_below(window.floor)
@@ -161,7 +161,7 @@ class PlainDispatcher(Dispatcher):
         pending, due_ns = [seq for seq, _, _ in due], due[0][2]
         done, seqs, frames = self.redelivery_frames(pending, now_ns)
         if frames:
-            delivery_frames(self.subscriber.frame_head, frames, context.outbox.parts)
+            delivery_frames(self.subscriber.frame_head, frames, context.output.parts)
             context.probes.note_sent(self.subscriber, self.next_seq, now_ns)
             if context.trace is not None:
                 context.trace.delivered(self.record, self.channel.name, seqs, is_redelivery=True)

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from server.broker.delivery.alarms import Alarm, Alarms
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Subscriber
-from server.broker.ingest.core import REQUEST_WORK, Core
+from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Shell
 from server.nats.lines import pub_head, pub_head_or_log
 from server.protocol.tokens import new_token
@@ -48,7 +48,7 @@ PROBE, RECEIPT = b"p", b"d"
 
 
 class Dispatchers(Protocol):
-    """The interface through which liveness probing queries and notifies dispatchers. `Engine` implements it."""
+    """The interface through which liveness probing queries and notifies dispatchers. `DeliveryRouter` implements it."""
 
     def is_holding(self, subscriber: Subscriber) -> bool:
         """Return whether the subscriber has pending messages."""
@@ -71,7 +71,7 @@ class Probes:
     """Tracks whether online subscribers are reachable, by sending liveness probes (extra heartbeats) to clients."""
 
     shell: Shell
-    core: Core
+    parser: IngestParser
     alarms: Alarms
     inbox_prefix: str
     timeout_ns: int
@@ -221,7 +221,7 @@ class Probes:
 
         Ignore other tokens.
         """
-        self.core.charge(ANSWER_COST - REQUEST_WORK)
+        self.parser.charge(ANSWER_COST - REQUEST_WORK)
         first, _, second = token[1:].partition(b"-")
         if not first.isdigit() or len(token) > 64:
             return
@@ -331,7 +331,7 @@ class Probes:
         now_ns = self.shell.monotonic_ns()
         if self.shell.is_connected():
             contact.probes += 1
-            self.shell.outbox.send(
+            self.shell.output.send(
                 contact.heartbeat_inbox, b"", self._reply(PROBE, contact.number) + b"-%d" % contact.probes
             )
         else:

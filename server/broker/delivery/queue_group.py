@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import compress, count, cycle, islice
 from typing import Final
 
-from server.broker.delivery.context import Context
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_MESSAGES, Dispatcher
 from server.broker.delivery.member_choice import Candidate, MemberChoice
 from server.broker.delivery.queue_group_schedule import FIRST_EPOCH, Deadline, QueueGroupSchedule
@@ -21,7 +21,7 @@ from server.broker.delivery.schedule import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
 from server.broker.ingest.live_channel import LiveChannel
-from server.nats.outbox import delivery_frames_to
+from server.nats.output_buffer import delivery_frames_to
 from store.entries.holders import PAGE, Holders
 from store.entries.operations import GroupProgress
 from store.machine.state import Channel, Group
@@ -65,7 +65,7 @@ class QueueGroupDispatcher(Dispatcher):
     record: Group
     window: GroupWindow
 
-    def __init__(self, record: Group, channel: Channel, live_channel: LiveChannel, context: Context) -> None:
+    def __init__(self, record: Group, channel: Channel, live_channel: LiveChannel, context: DeliveryContext) -> None:
         super().__init__(record.group_id, channel, context, record.lost, record.holders.last)
         self.record = record
         self.window = GroupWindow(live_channel, record.holders.copy())
@@ -377,11 +377,11 @@ class QueueGroupDispatcher(Dispatcher):
         return self.window.gone(seq)
 
     def send_new(self, first: int, messages: list[bytes]) -> None:
-        """Choose a member for each new message (B305), and add the messages to the outbox in sequence order (B319)."""
+        """Choose a member for each new message (B305), and add the messages to the output in sequence order (B319)."""
         context, schedule, holders = self.context, self._schedule, self.window.holders
         assert first == holders.last + 1
         chosen = self._choice.distribute(len(messages))
-        delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.outbox.parts)
+        delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.output.parts)
         seqs, slots = range(first, first + len(messages)), array("H", [one.slot for one in chosen])
         holders.append(slots)
         now_ns = context.monotonic_ns()
@@ -507,7 +507,7 @@ class QueueGroupDispatcher(Dispatcher):
                 if seq <= window.reported_last:
                     window.moved.add(seq)
                     self.unreported += 1
-        delivery_frames_to([one.subscriber.frame_head for one in chosen], frames, self.context.outbox.parts)
+        delivery_frames_to([one.subscriber.frame_head for one in chosen], frames, self.context.output.parts)
         self.context.scheduler.note_change(self)
         self._trace(chosen, seqs, is_redelivery=True)
         self.note_redelivered(frames)

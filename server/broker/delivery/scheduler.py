@@ -161,15 +161,15 @@ class Scheduler(Generic[S]):
 
         Once the shared time slice is over, the dispatcher waits for its place in the queue instead.
         """
-        clock, outbox = self.shell.monotonic_ns, self.shell.outbox
+        clock, output = self.shell.monotonic_ns, self.shell.output
         if self._serve_now_until_ns is None:
             self._serve_now_until_ns = clock() + TIME_SLICE_NS
             self._run_soon()
-        size = len(outbox.parts)
+        size = len(output.parts)
         try:
             while dispatcher.key in self._backlog and self.can_send() and clock() < self._serve_now_until_ns:
                 self._backlog.pop(dispatcher.key).serve()
-                if len(outbox.parts) != size:
+                if len(output.parts) != size:
                     return
         except Exception as error:  # noqa: BLE001  as in `run`
             self.shell.report(error)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.shell import Shell
 
 logger = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ CHECK_MAX: Final = 2000
 class Watchdog:
     """Periodically checks for subscriptions whose delivery is stuck, wakes them, and collects delivery statistics."""
 
-    engine: Engine
+    delivery: DeliveryRouter
     shell: Shell
     is_behind: Callable[[], bool]
     """Returns whether delivery is still catching up with newly applied Raft entries.
@@ -71,7 +71,7 @@ class Watchdog:
         One that was also stuck in the previous check, and has sent nothing since, is logged as an error and woken.
         """
         self.start()
-        dispatchers = self.engine.dispatchers
+        dispatchers = self.delivery.dispatchers
         suspects, self._suspects = self._suspects, {}
         is_behind = self.is_behind()
         if not self._keys:
@@ -91,7 +91,7 @@ class Watchdog:
                     "%s: channel=%s id=%d seq=%d last=%d", STUCK_TEXT,
                     dispatcher.channel.name, key, dispatcher.next_seq, dispatcher.channel.last_seq,
                 )  # fmt: skip
-                self.engine.context.scheduler.wake(dispatcher)
+                self.delivery.context.scheduler.wake(dispatcher)
             else:
                 self._suspects[key] = position
 

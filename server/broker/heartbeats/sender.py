@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from server.broker.heartbeats.schedule import ClientHeartbeats, Heartbeats
-from server.broker.outgoing_requests import Requests
+from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.shell import Cancellable, Shell
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.machine.state import Client, State
@@ -22,7 +22,7 @@ class HeartbeatSender:
 
     heartbeats: Heartbeats
     state: State
-    requests: Requests
+    requests: OutgoingRequests
     shell: Shell
     timeout_s: float
     on_timed_out: Callable[[str], None]

@@ -1,6 +1,6 @@
 """The leader's in-memory record of which messages are sent and acked, ahead of the replicated state. Pure.
 
-The hot path (`server.broker.ingest.core`) updates these objects for every message, so their fields hold sentinels
+The hot path (`server.broker.ingest.parser`) updates these objects for every message, so their fields hold sentinels
 instead of None.
 """
 

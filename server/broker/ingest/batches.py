@@ -1,7 +1,7 @@
 """Collects messages and operations into batches, each of which becomes one log entry.
 
 New input goes into the open batch, the one being filled. Full batches wait ahead of it in a queue. The messages and
-PubAcks of the open batch are in `Core.batch`, where the parser can reach them, until that batch is full or is taken to
+PubAcks of the open batch are in `IngestParser.batch`, within reach of `scan`, until that batch is full or is taken to
 be proposed to Raft.
 """
 
@@ -13,9 +13,9 @@ from itertools import chain
 from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
-from server.broker.ingest.core import REQUEST_WORK, Core
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.ingest.open_batch import ChannelMessages
+from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Cancellable, Shell
 from server.protocol import responses
 from store.entries.message import timestamp_ns
@@ -91,7 +91,7 @@ class EntryBatch:
 class Batches:
     """Collects the leader's messages and operations into batches, each of which is proposed as one Raft log entry."""
 
-    core: Core
+    parser: IngestParser
     shell: Shell
     claim_level: Callable[[int], str]
     """Returns "" if operations of the given feature level may be proposed from now on, and otherwise the refusal."""
@@ -120,15 +120,15 @@ class Batches:
         """
         if not self.is_stopped:
             head, body = channel.fields(reply, data)
-            self.core.batch.set_clock(self.shell.wall_ns())
-            self.core.batch.publish(channel, head, body, len(head) + len(body))
+            self.parser.batch.set_clock(self.shell.wall_ns())
+            self.parser.batch.publish(channel, head, body, len(head) + len(body))
             self.shell.finish_soon()
 
     def append(self, channel: LiveChannel, messages: list[bytes]) -> None:
         """Like `publish`, but for encoded messages that already have timestamps and the channel's next sequences."""
         if not self.is_stopped:
             channel.timestamp_ns = max(channel.timestamp_ns, timestamp_ns(messages[-1]))
-            self.core.batch.append(channel, messages, sum(map(len, messages)))
+            self.parser.batch.append(channel, messages, sum(map(len, messages)))
             self.shell.finish_soon()
 
     def add(
@@ -158,8 +158,8 @@ class Batches:
             done(Refusal(responses.WAITED_TOO_LONG))
             return
         self._cost += cost
-        self.core.batch.size += _bytes_of(operation)
-        self.core.charge((cost - 1) * REQUEST_WORK)
+        self.parser.batch.size += _bytes_of(operation)
+        self.parser.charge((cost - 1) * REQUEST_WORK)
         self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s))
         self.shell.finish_soon()
 
@@ -211,7 +211,7 @@ class Batches:
     @property
     def waiting_bytes(self) -> int:
         """The approximate size of the backlog: client input that is not yet in a log entry."""
-        return self.core.batch.size + (sum(batch.size for batch in self.full) if self.full else 0)
+        return self.parser.batch.size + (sum(batch.size for batch in self.full) if self.full else 0)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
         """Yield (first sequence, messages) for each unproposed batch with messages of `channel`, newest first."""
@@ -227,8 +227,8 @@ class Batches:
     def close_if_full(self) -> bool:
         """If the batch being filled is full, queue it for proposal to Raft, start a new one, and return True."""
         is_full = (
-            self.core.batch.size >= BATCH_MAX_BYTES
-            or len(self.core.batch.channels) >= CHANNELS_MAX
+            self.parser.batch.size >= BATCH_MAX_BYTES
+            or len(self.parser.batch.channels) >= CHANNELS_MAX
             or self._cost >= REQUESTS_MAX
         )
         if is_full:
@@ -238,7 +238,7 @@ class Batches:
     @property
     def is_due(self) -> bool:
         return bool(
-            self.full or self.core.batch.channels or self._operations or self._creations or self._progress_wanted
+            self.full or self.parser.batch.channels or self._operations or self._creations or self._progress_wanted
         )
 
     def take(self) -> EntryBatch:
@@ -267,7 +267,7 @@ class Batches:
 
         No other leader can have received them, so they get a PubAck or an error even if leadership is lost.
         """
-        self._confirmed_acks = len(self.core.batch.acks)
+        self._confirmed_acks = len(self.parser.batch.acks)
 
     def stop(self, *, is_failed: bool = False) -> list[EntryBatch]:
         """Stop accepting operations when leadership ends, and remove and return all batches not yet proposed.
@@ -287,8 +287,8 @@ class Batches:
 
     def _close(self) -> EntryBatch:
         """Return the messages and operations collected so far as the batch for one log entry, and start a new batch."""
-        size = self.core.batch.size
-        messages, acks = self.core.batch.take()
+        size = self.parser.batch.size
+        messages, acks = self.parser.batch.take()
         batch = EntryBatch(size, self._creations, messages, self._operations, acks)
         self._creations = []
         self._operations = []

@@ -1,4 +1,4 @@
-"""Callbacks of `Core`, the parser that handles incoming publishes and acks. Pure.
+"""Callbacks of `IngestParser`, the parser that handles incoming publishes and acks. Pure.
 
 This module has the interface for tracing those messages, and the handlers that refuse or ignore them while this node is
 not the leader.

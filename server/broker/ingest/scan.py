@@ -7,7 +7,7 @@ client libraries produce:
     Ack       1: channel  2: sequence
 
 The client ID and the guid must be ASCII and shorter than 128 bytes, and the data must be shorter than 2 MiB. The guid
-and the data must not be empty. The loop stops at any other frame and leaves it to `Core`, so it never has to refuse
+and the data must not be empty. The loop stops at any other frame and leaves it to `parser`, so it never has to refuse
 anything. tests/fuzz/inner_loops.py compares both implementations with each other and with the protobuf runtime.
 """
 

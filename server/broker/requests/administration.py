@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import Batches, Done
 from server.broker.requests.channels import Channels
 from server.broker.requests.clients import Clients
@@ -52,7 +52,7 @@ class Administration:
     _channels: Channels
     _clients: Clients
     _disconnects: Disconnects
-    _engine: Engine
+    _delivery: DeliveryRouter
     _subscriptions: Subscriptions
     _sweeper: Sweeper
     _unapplied: Unapplied
@@ -109,7 +109,7 @@ class Administration:
         ending, queue_groups = self._unapplied.known_in(channel.channel_id), dict[GroupKey, None]()
 
         def applied(result: Result) -> None:
-            self._engine.members_ended(queue_groups)
+            self._delivery.members_ended(queue_groups)
             self._sweeper.deletion_decided(channel.channel_id)
             done(result)
 
@@ -271,7 +271,7 @@ class Administration:
             for ack_inbox in endings:
                 unapplied.ended(ack_inbox)
             if not isinstance(result, Refusal):
-                self._engine.forget(one.group_id if isinstance(one, Group) else one.subscription_id)
+                self._delivery.forget(one.group_id if isinstance(one, Group) else one.subscription_id)
             done(result)
 
         # These operations share one entry, because a batch is not closed until the next loop iteration.

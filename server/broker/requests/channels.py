@@ -6,9 +6,9 @@ from dataclasses import dataclass, field, replace
 
 from server.broker.copier import Copier
 from server.broker.ingest.batches import Batches, Creation
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
-from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.ingest.parser import IngestParser
+from server.broker.requests.refusal_log import RefusalLog
 from server.broker.retention import removal_steps
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.errors import RequestError
@@ -44,7 +44,7 @@ class Channels:
     """
 
     state: State
-    core: Core
+    parser: IngestParser
     batches: Batches
     rules: LimitRules
     max_channels: int
@@ -52,7 +52,7 @@ class Channels:
     """Bytes that count towards max_bytes for each message, in addition to its encoded size (O511)."""
     on_removed: Callable[[int], None]
     """Called with the ID of each subscription and queue group that was deleted together with its channel."""
-    refused: RefusedRequests
+    refusal_log: RefusalLog
     group: str = ""
     """Name of this node's cluster group, one of several Raft clusters that divide the channels among themselves.
 
@@ -213,7 +213,7 @@ class Channels:
     def close(self, name: str) -> None:
         """Freeze the channel: refuse its requests until its deletion is applied or refused (B339)."""
         self.frozen.add(name)
-        self.core.channel_changed(name)
+        self.parser.channel_changed(name)
 
     def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
         """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result.
@@ -241,14 +241,14 @@ class Channels:
     def _forget(self, name: str) -> None:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):
             known.pop(key, None)
-        self.core.channel_changed(name)
+        self.parser.channel_changed(name)
 
     def created(self, creations: list[Creation], results: list[Result]) -> None:
         """Handle the results of channel creations: log the new channels and unregister the refused ones."""
         names: list[str] = []
         for operation, result in zip(creations, results, strict=True):
             if isinstance(result, Refusal):
-                self.refused.channel(operation.name, result.text)
+                self.refusal_log.channel(operation.name, result.text)
                 self.frozen.discard(operation.name)
                 self._forget(operation.name)
             elif not isinstance(operation, ReceiveChannel):
@@ -257,7 +257,7 @@ class Channels:
             logger.info(RepeatedLine('Channel "%s" has been created', names))
 
     def _refused(self, name: str, text: str) -> RequestError:
-        self.refused.channel(name, text)
+        self.refusal_log.channel(name, text)
         return RequestError(text, field="channel", value=name)
 
     def _deleted(self, channel: LiveChannel, keys: list[int], result: Result) -> None:

@@ -61,7 +61,7 @@ class ClientMerge:
     def _close_recorded(self, live: Iterator[Client], done: Done) -> Iterator[None]:
         for client in tuple(self._state.clients.values()):
             if client.digest in self._state.closed and self._clients.unapplied.client(client.client_id) is client:
-                self._clients.departures.begin(client.client_id, lambda _result: None)
+                self._clients.disconnects.begin(client.client_id, lambda _result: None)
             yield
         self._register_next(live, done)
 

@@ -10,14 +10,14 @@ from google.protobuf.message import DecodeError
 
 from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches, Done
-from server.broker.outgoing_requests import Requests
+from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.marks import Marks, suspect, unproven
-from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.refusal_log import RefusalLog
 from server.broker.requests.unapplied import Unapplied
 from server.nats.message import Message
-from server.nats.outbox import Outbox
+from server.nats.output_buffer import OutputBuffer
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import (
     CloseRequest,
@@ -75,14 +75,14 @@ class Clients:
     """
 
     batches: Batches
-    outbox: Outbox
-    requests: Requests
-    prober: HeartbeatSender
-    departures: Disconnects
+    output: OutputBuffer
+    requests: OutgoingRequests
+    heartbeat_sender: HeartbeatSender
+    disconnects: Disconnects
     subjects: Subjects
-    refused: RefusedRequests
+    refusal_log: RefusalLog
     unapplied: Unapplied
-    early: EarlyRequests | None = None
+    early_requests: EarlyRequests | None = None
     """With channel partitioning, the buffer for requests that arrive before their client is registered here (B143)."""
     missed: MissedConnectSource | None = None
     """Recorded connect requests that this leader may have missed, so that it can still register those clients.
@@ -144,7 +144,7 @@ class Clients:
 
     @property
     def _is_grouped(self) -> bool:
-        return self.departures.is_recording
+        return self.disconnects.is_recording
 
     def is_closed(self, connection: bytes, client_id: str) -> bool:
         """Return whether this cluster group has closed the connection with this digest, or is closing it (O790)."""
@@ -169,11 +169,13 @@ class Clients:
             else:
                 self.connect(message)
 
-        if self.early is None or not self._is_grouped:
+        if self.early_requests is None or not self._is_grouped:
             refuse()
         else:
             retry = partial(self.connect, message)
-            self.early.hold(request.clientID, len(message.payload), retry=retry, refuse=timed_out, is_close=True)
+            self.early_requests.hold(
+                request.clientID, len(message.payload), retry=retry, refuse=timed_out, is_close=True
+            )
 
     def register_known(self, client: Client, done: Done, *, may_predate_restore: bool) -> None:
         """Register a connection that another cluster group has accepted, in place of any with the same client ID.
@@ -192,18 +194,18 @@ class Clients:
             if not isinstance(result, Refusal) and self.unapplied.client(client_id) is not None:
                 self.unapplied.unconfirmed.add(client_id)
                 self.note_heard(client_id)
-                self.prober.start(client_id)
-                if self.early is not None:
-                    self.early.registered(client_id, client.conn_id)
+                self.heartbeat_sender.start(client_id)
+                if self.early_requests is not None:
+                    self.early_requests.registered(client_id, client.conn_id)
             done(result)
 
         if self.unapplied.client(client_id) is not None:
-            self.departures.begin(client_id, lambda _result: None)
+            self.disconnects.begin(client_id, lambda _result: None)
         operation = ConnectClient(
             client_id, client.conn_id, client.heartbeat_inbox, client.protocol, client.ping_interval_s,
             client.ping_max_out,
         )  # fmt: skip
-        self.departures.connect_after_close(client_id, lambda: self.batches.add(operation, registered))
+        self.disconnects.connect_after_close(client_id, lambda: self.batches.add(operation, registered))
 
     def connect_missed(self) -> Iterator[None]:
         """Register the clients whose connect requests this leader may have missed (O475), yielding after each.
@@ -254,12 +256,12 @@ class Clients:
         client = self.unapplied.client(client_id)
         if client is None:
             refuse = partial(self._refuse_close, message, responses.UNKNOWN_CLIENT_ID)
-            if self.early is None:
+            if self.early_requests is None:
                 refuse()
                 return
             # This close applies only to a connect that was read before it. A later connect starts a new connection.
             is_connecting = client_id in self.connecting
-            self.early.hold(
+            self.early_requests.hold(
                 client_id,
                 len(message.payload),
                 retry=(lambda: self.close(message)) if is_connecting else refuse,
@@ -270,9 +272,11 @@ class Clients:
             self._answer_close(reply, "")
             self.requests.shell.call_later(LATE_CONNECT_S, partial(self._close_unless_alive, client))
         else:
-            if self.early is not None and client_id not in self.connecting:
-                self.early.refuse(client_id)  # or the client's next connection would inherit its waiting subscriptions
-            self.departures.begin(
+            if self.early_requests is not None and client_id not in self.connecting:
+                self.early_requests.refuse(
+                    client_id
+                )  # or the client's next connection would inherit its waiting subscriptions
+            self.disconnects.begin(
                 client_id, lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else "")
             )
 
@@ -280,9 +284,9 @@ class Clients:
         def replied(answer: bytes | None) -> None:
             is_unconfirmed = client.client_id in self.unapplied.unconfirmed
             if answer is None and is_unconfirmed and self.unapplied.client(client.client_id) is client:
-                self.departures.begin(client.client_id, lambda _result: None)
+                self.disconnects.begin(client.client_id, lambda _result: None)
 
-        self.requests.send(client.heartbeat_inbox, b"", self.prober.timeout_s, replied)
+        self.requests.send(client.heartbeat_inbox, b"", self.heartbeat_sender.timeout_s, replied)
 
     def ping(self, message: Message) -> None:
         """Reply to a client's ping immediately, without a Raft log entry (B70 to B76).
@@ -298,21 +302,21 @@ class Clients:
             return
         client = self.unapplied.client_of_connection(conn_id)
         if client is not None and self._may_lack_subscriptions(client):
-            self.departures.begin(client.client_id, lambda _result: None)
+            self.disconnects.begin(client.client_id, lambda _result: None)
             client = None
         if client is None:
 
             def refuse() -> None:
                 error = PingResponse(error=responses.CLIENT_REPLACED)
-                self.outbox.send(message.reply, error.SerializeToString())
+                self.output.send(message.reply, error.SerializeToString())
 
-            if self.early is None:
+            if self.early_requests is None:
                 refuse()
             else:
-                self.early.hold(conn_id, len(message.payload), retry=lambda: self.ping(message), refuse=refuse)
+                self.early_requests.hold(conn_id, len(message.payload), retry=lambda: self.ping(message), refuse=refuse)
             return
-        self.outbox.send(message.reply, b"")
-        self.prober.expedite(client.client_id)
+        self.output.send(message.reply, b"")
+        self.heartbeat_sender.expedite(client.client_id)
 
     def _may_lack_subscriptions(self, client: Client) -> bool:
         is_from_backup = client.number < self.unapplied.state.restored_clients
@@ -335,11 +339,11 @@ class Clients:
             self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
             if is_answered and self.unapplied.client(old.client_id) is old:
                 self.note_heard(old.client_id)
-            if self.early is not None:
-                self.early.registered(old.client_id, old.conn_id)
+            if self.early_requests is not None:
+                self.early_requests.registered(old.client_id, old.conn_id)
             return
         if self.unapplied.client(old.client_id) is old:
-            self.departures.begin(old.client_id, lambda _result: None)
+            self.disconnects.begin(old.client_id, lambda _result: None)
         self._register(request, reply, read_ns, "Replaced old client")
 
     def _register(
@@ -366,7 +370,7 @@ class Clients:
             else:
                 self.batches.add(operation, lambda result: self._registered(request, reply, result, read_ns, log_text))
 
-        self.departures.connect_after_close(request.clientID, propose)
+        self.disconnects.connect_after_close(request.clientID, propose)
 
     def _registered(
         self, request: ConnectRequest, reply: bytes, result: Result, read_ns: int | None, log_text: str
@@ -378,17 +382,17 @@ class Clients:
             self.connect(Message(0, b"", reply, b"", request.SerializeToString()))
             return
         if isinstance(result, Refusal):
-            self.refused.registration(request.clientID, result.text)
+            self.refusal_log.registration(request.clientID, result.text)
             self._refuse_connect(reply, result.text, request)
             return
         if self.unapplied.client(request.clientID) is not None:  # otherwise it is already closing or closed
-            self.prober.start(request.clientID)
+            self.heartbeat_sender.start(request.clientID)
             if read_ns is not None:
                 self.unapplied.accepted_ns[request.clientID] = read_ns
         logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
         self._accept(request, reply)
-        if self.early is not None:
-            self.early.registered(request.clientID, request.connID)
+        if self.early_requests is not None:
+            self.early_requests.registered(request.clientID, request.connID)
 
     def _accept(self, request: ConnectRequest, reply: bytes) -> None:
         self._note_answered(request.clientID, reply)
@@ -408,11 +412,11 @@ class Clients:
             response.pingRequests = subjects.ping
             response.pingInterval = request.pingInterval
             response.pingMaxOut = request.pingMaxOut
-        self.outbox.send(reply, response.SerializeToString())
+        self.output.send(reply, response.SerializeToString())
 
     def note_heard(self, client_id: str, *, is_assumed: bool = False) -> None:
         """Note that the registered connection with this client ID is alive now, or only that it is assumed to be."""
-        if self.early is not None and self.unapplied.client(client_id) is not None:
+        if self.early_requests is not None and self.unapplied.client(client_id) is not None:
             self.unapplied.heard_ns[client_id] = self.requests.shell.monotonic_ns()
             if self._is_grouped:
                 (self.marks.add if is_assumed else self.marks.discard)(unproven(client_id))
@@ -426,17 +430,17 @@ class Clients:
             self.missed.answered(client_id, reply)
 
     def _refuse_connect(self, reply: bytes, text: str, request: ConnectRequest) -> None:
-        self.refused.connect(request, text)
+        self.refusal_log.connect(request, text)
         if text == responses.DUPLICATE_CLIENT_ID:
             self._note_answered(request.clientID, reply)
-        self.outbox.send(reply, ConnectResponse(error=text).SerializeToString())
+        self.output.send(reply, ConnectResponse(error=text).SerializeToString())
 
     def _refuse_close(self, message: Message, text: str) -> None:
-        self.refused.close(message, text)
+        self.refusal_log.close(message, text)
         self._answer_close(message.reply, text)
 
     def _answer_close(self, reply: bytes, text: str) -> None:
-        self.outbox.send(reply, CloseResponse(error=text).SerializeToString())
+        self.output.send(reply, CloseResponse(error=text).SerializeToString())
 
 
 def _digest(request: ConnectRequest) -> bytes:

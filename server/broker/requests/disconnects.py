@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.heartbeats.schedule import Heartbeats
 from server.broker.ingest.batches import Batches
 from server.broker.requests import subscription_log
@@ -41,7 +41,7 @@ class Disconnects:
     batches: Batches
     heartbeats: Heartbeats
     subscriptions: Subscriptions
-    engine: Engine
+    delivery: DeliveryRouter
     unapplied: Unapplied
     shell: Shell
     is_recording: bool = False
@@ -113,7 +113,7 @@ class Disconnects:
         while self._queue:
             client_id = self._queue[0]
             client = self.state.clients[client_id]
-            overloaded = self.engine.overloaded_by(client.subscription_ids)
+            overloaded = self.delivery.overloaded_by(client.subscription_ids)
             if overloaded and self._postponed is not None:
                 self._postponed.append(self._queue.popleft())
                 if self._queue:
@@ -129,7 +129,7 @@ class Disconnects:
             self._queue.popleft()
             if overloaded:
                 self._postponed = []
-                reports = self.engine.reassign_early(overloaded, self._waiting)
+                reports = self.delivery.reassign_early(overloaded, self._waiting)
                 self.batches.add_sequentially(reports, partial(self._reassigned, client_id, ending, cost))
                 continue
             self._propose(client_id, ending, cost=cost)
@@ -153,7 +153,7 @@ class Disconnects:
 
         def applied(result: Result) -> None:
             self.unapplied.finish_client_close(client_id)
-            self.engine.members_ended(dict.fromkeys(group_key(one) for one in ending if one.queue_group))
+            self.delivery.members_ended(dict.fromkeys(group_key(one) for one in ending if one.queue_group))
             if not isinstance(result, Refusal):
                 subscription_log.ended(self.state, ending, is_unsubscribe=False)
             done(result)

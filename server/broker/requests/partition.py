@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.broker.ingest.control_lines import KIND_PUBLISH, Line
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
+from server.broker.ingest.parser import IngestParser
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.publish import PublishGate, UnknownClientError
 from server.config.units import quote
@@ -80,9 +80,9 @@ class Partition:
     """
 
     channels: ChannelList
-    gate: PublishGate
-    early: EarlyRequests
-    core: Core
+    publish_gate: PublishGate
+    early_requests: EarlyRequests
+    parser: IngestParser
     _diversions: dict[str, Diversion] = field(default_factory=dict)
     connect_if_missed: Callable[[str], None] = lambda _client_id: None
     """Called with a subscribing client's ID, to register the client if this leader missed its connect request."""
@@ -100,7 +100,9 @@ class Partition:
 
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
-        self._sids = {entry: subscribe(f"{self.gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries}
+        self._sids = {
+            entry: subscribe(f"{self.publish_gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries
+        }
         for channel in self._diversions:
             if not self._sid_of(channel):
                 self.open_one(channel, subscribe)
@@ -116,22 +118,22 @@ class Partition:
             self._diversions.pop(channel, None)
         else:
             self._diversions[channel] = diversion
-        self.core.channel_changed(channel)
+        self.parser.channel_changed(channel)
 
     def acked(self, message: Message) -> None:
         """Pass a subscriber's ack to its channel's diversion, if there is one.
 
         An empty payload is not an ack. It is the "no responders" status that NATS returns for a forwarded ack.
         """
-        diversion = self._diversions.get(self.core.forwarded_acks.get(message.subject, ""))
+        diversion = self._diversions.get(self.parser.forwarded_acks.get(message.subject, ""))
         if diversion is not None and message.payload:
             diversion.take(ChannelRequest(ACK, message.subject, message.payload))
 
     def open_one(self, channel: str, subscribe: Callable[[str], int]) -> None:
         """Accept a channel's publishes only from a new NATS subscription, even if a wildcard covers the channel."""
-        self._sids[channel] = sid = subscribe(f"{self.gate.publish_prefixes[0]}.{channel}")
-        self.core.add_publish_sids([sid])
-        self.core.channel_changed(channel)
+        self._sids[channel] = sid = subscribe(f"{self.publish_gate.publish_prefixes[0]}.{channel}")
+        self.parser.add_publish_sids([sid])
+        self.parser.channel_changed(channel)
 
     def drop_settled(self, channel: str, guids: set[bytes]) -> None:
         """Drop each publish to an arriving channel whose guid is in `guids`, and remove that guid from the set."""
@@ -149,14 +151,14 @@ class Partition:
         self._settled.pop(channel, None)
         sid = self._sids.pop(channel, 0)
         if sid:
-            self.core.remove_publish_sid(sid, channel)
+            self.parser.remove_publish_sid(sid, channel)
             unsubscribe(sid)
 
     def publish(self, channel: str, channel_request: ChannelRequest, *, was_registered: bool) -> None:
         """Handle a publish that a diversion hands back. With `was_registered`, its client may have closed since."""
-        subject = f"{self.gate.publish_prefixes[0]}.{channel}".encode()
+        subject = f"{self.publish_gate.publish_prefixes[0]}.{channel}".encode()
         line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
-        self._as_handed_back(lambda: self.core.general_publish(line, channel_request.payload), was_registered)
+        self._as_handed_back(lambda: self.parser.general_publish(line, channel_request.payload), was_registered)
 
     def request(
         self, handle: Callable[[Message], None], channel_request: ChannelRequest, *, was_registered: bool
@@ -212,7 +214,7 @@ class Partition:
         The validation is that of `PublishGate.admit`. Returns NO_CHANNEL if the publish must not be appended now: it is
         a duplicate, is for another server, was diverted, or must wait until its client is registered.
         """
-        name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
+        name = line.subject[len(self.publish_gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
         is_own_copy = self._sid_of(name) == line.sid
         line.is_diverted = is_own_copy and name in self._diversions
         if is_own_copy and (
@@ -220,15 +222,17 @@ class Partition:
         ):
             return NO_CHANNEL
         if not (is_own_copy and self.has(name)):
-            self.core.ignore(line, name)
+            self.parser.ignore(line, name)
             return NO_CHANNEL
         try:
-            channel = self.gate.admit(message, line, payload, may_be_early=True, was_registered=self.was_registered)
+            channel = self.publish_gate.admit(
+                message, line, payload, may_be_early=True, was_registered=self.was_registered
+            )
         except UnknownClientError:
-            self.early.hold(
+            self.early_requests.hold(
                 message.connID or message.clientID,
                 len(payload),
-                retry=lambda: self.core.general_publish(line, payload),
+                retry=lambda: self.parser.general_publish(line, payload),
                 refuse=lambda: self._refuse(message, line, payload),
                 channel=name,
             )
@@ -238,6 +242,6 @@ class Partition:
         return channel
 
     def _refuse(self, message: PubMsg, line: Line, payload: bytes) -> None:
-        self.core.count_publish(payload)
-        self.gate.refused.publish(message)
-        self.core.reply_error(line.reply, message.guid, responses.INVALID_PUBLISH)
+        self.parser.count_publish(payload)
+        self.publish_gate.refusal_log.publish(message)
+        self.parser.reply_error(line.reply, message.guid, responses.INVALID_PUBLISH)

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from server.broker.ingest.control_lines import Line
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.ingest.message_size import stored_bytes
+from server.broker.ingest.parser import IngestParser
 from server.broker.requests.channels import Channels
-from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.refusal_log import RefusalLog
 from server.broker.requests.unapplied import Unapplied
 from server.errors import RequestError
 from server.protocol import names, responses
@@ -29,13 +29,13 @@ class PublishGate:
     """Checks that a publish is valid and its client registered (B90), and that it can be stored (B93, B97)."""
 
     state: State
-    core: Core
+    parser: IngestParser
     channels: Channels
     publish_prefixes: Sequence[str]
     """The accepted prefixes of publish subjects: this server's own, then that of the server from which the store was
     imported, which its clients still use."""
     unapplied: Unapplied
-    refused: RefusedRequests
+    refusal_log: RefusalLog
     refusal: str = ""
     """The error returned to every publisher while the disk or the store is nearly full. Otherwise empty."""
     is_full: bool = False
@@ -44,7 +44,7 @@ class PublishGate:
     def admit(
         self, message: PubMsg, line: Line, _payload: bytes, *, may_be_early: bool = False, was_registered: bool = False
     ) -> LiveChannel:
-        """Validate a publish and return the channel in which to store it. `Core`, the publish parser, calls this.
+        """Validate a publish and return the channel in which to store it. The parser calls this.
 
         Refusals are logged. If `may_be_early` is set, the publish may have arrived before its client is registered
         here, so an unknown client is not logged. With `was_registered`, the client is not checked.
@@ -56,13 +56,13 @@ class PublishGate:
             self._check(message, line.subject, was_registered=was_registered)
         except RequestError as error:
             if not (may_be_early and isinstance(error, UnknownClientError)):
-                self.refused.publish(message)
+                self.refusal_log.publish(message)
             raise
         try:
             self._check_writable(message)
             return self.storable(message, message.subject)
         except RequestError as error:
-            self.refused.store(message, line.subject, error.wire_text)
+            self.refusal_log.store(message, line.subject, error.wire_text)
             raise
 
     def _check(self, message: PubMsg, subject: bytes, *, was_registered: bool) -> None:
@@ -81,7 +81,7 @@ class PublishGate:
         if (feed := self.channels.feeds.get(name)) is not None:
             if feed.refuses_publishes:
                 raise RequestError(responses.read_only(feed.setting), field="subject", value=name)
-            self.refused.beside_feed(message, feed.setting)
+            self.refusal_log.beside_feed(message, feed.setting)
 
     def storable(self, message: PubMsg, name: str) -> LiveChannel:
         """Return the channel `name` if `message` can be stored in it (B93, B97). Raises RequestError otherwise.
@@ -94,20 +94,20 @@ class PublishGate:
             raise RequestError(self.refusal, field="subject", value=name)
         existing = self.channels.by_name.get(name)
         size = stored_bytes(message, existing.seq + 1 if existing is not None else 1)
-        if size > self.core.max_payload:
+        if size > self.parser.max_payload:
             raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
         return self.channels.find_or_create(name)
 
     def refuse(self, refusal: str) -> None:
         """Refuse all publishes with the error `refusal` from now on, or accept them again if it is empty."""
         if refusal and not self.refusal:
-            self.core.publishes_refused()
+            self.parser.publishes_refused()
         self.refusal = refusal
 
     def set_full(self, is_full: bool) -> None:
         """Start or stop refusing publishes because too many are waiting to be written to the Raft log."""
         if is_full and not self.is_full:
-            self.core.publishes_refused()
+            self.parser.publishes_refused()
         self.is_full = is_full
 
     def _is_registered(self, message: PubMsg) -> bool:

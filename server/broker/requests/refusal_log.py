@@ -27,7 +27,7 @@ FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
 """Minimum interval between two warnings about publishes to one channel that has a feed, in nanoseconds."""
 
 
-class RefusedRequests(Observer):
+class RefusalLog(Observer):
     """Logs the client requests that the leader refuses, with rate limiting.
 
     Refusals caused by the loss of leadership are not logged, because the next leader may accept the request.

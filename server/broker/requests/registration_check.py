@@ -52,7 +52,7 @@ class RegistrationCheck:
     """Checks registrations for subscribe requests, and exchanges them with other cluster groups."""
 
     _clients: Clients
-    _early: EarlyRequests
+    _early_requests: EarlyRequests
     _probes: Probes
     _merge: ClientMerge
     subject_prefix: str
@@ -70,14 +70,14 @@ class RegistrationCheck:
         The requests that wait for the client ID are retried when it replies. Silence, as opposed to "no responders",
         is accepted too, but only from a connection that has been heard since this leader last connected to NATS.
         """
-        clients, shell = self._clients, self._early.shell
+        clients, shell = self._clients, self._early_requests.shell
         heard_ns = clients.unapplied.heard_ns.get(client.client_id)
         is_doubted = heard_ns is None or heard_ns < self._probes.reconnected_ns
         if not is_doubted and shell.monotonic_ns() - (heard_ns or 0) < FRESH_NS:
             return True
         if client.number not in self._probing:
             self._probing.add(client.number)
-            is_doubted |= clients.prober.heartbeats.is_failing(client.client_id)
+            is_doubted |= clients.heartbeat_sender.heartbeats.is_failing(client.client_id)
             timer = (
                 None if is_doubted else shell.set_timeout(SILENCE_S, partial(self._confirmed, client, is_assumed=True))
             )
@@ -89,7 +89,7 @@ class RegistrationCheck:
                 if answer is not None:
                     self._confirmed(client)
 
-            clients.requests.send(client.heartbeat_inbox, b"", clients.prober.timeout_s, replied)
+            clients.requests.send(client.heartbeat_inbox, b"", clients.heartbeat_sender.timeout_s, replied)
         return False
 
     def _confirmed(self, client: Client, *, is_assumed: bool = False) -> None:
@@ -98,7 +98,7 @@ class RegistrationCheck:
         if clients.unapplied.client(client.client_id) is client:
             clients.note_heard(client.client_id, is_assumed=is_assumed)
             if client.client_id not in clients.connecting:
-                self._early.registered(client.client_id, client.conn_id)
+                self._early_requests.registered(client.client_id, client.conn_id)
 
     # ---- lookups
 
@@ -106,17 +106,17 @@ class RegistrationCheck:
         """Ask the other cluster groups for a client ID or connection ID, unless its requests are served soon."""
         if self.group and key not in self._wanted and len(key) <= REFUSED_KEY_MAX and len(self._wanted) < LOOKUPS_MAX:
             self._wanted.add(key)
-            self._early.shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
+            self._early_requests.shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
 
     def _look_up(self, key: Key) -> None:
         self._wanted.discard(key)
-        if self._early.is_wanted(key):
+        if self._early_requests.is_wanted(key):
             question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
             subject, state = self.subject_prefix + self.group, self._clients.unapplied.state
             if state.is_restored:
                 subject += ".0"
             elif state.reopened_ns:
-                subject += f".{max(self._early.shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
+                subject += f".{max(self._early_requests.shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
             self._clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found)
 
     def _found(self, answer: bytes | None) -> None:
@@ -144,7 +144,7 @@ class RegistrationCheck:
 
         def replied(answer: bytes | None) -> None:
             if answer is not None:
-                clients.outbox.send(message.reply, subscribers.encode_client(client))
+                clients.output.send(message.reply, subscribers.encode_client(client))
 
         clients.requests.send(client.heartbeat_inbox, b"", LOOKUP_TIMEOUT_S, replied)
 
@@ -152,4 +152,4 @@ class RegistrationCheck:
         accepted_ns = self._clients.unapplied.accepted_ns.get(client.client_id)
         if accepted_ns is None or not age_ms.isdigit() or len(age_ms) > AGE_MAX_DIGITS:
             return False
-        return self._early.shell.monotonic_ns() - accepted_ns < int(age_ms) * 1_000_000
+        return self._early_requests.shell.monotonic_ns() - accepted_ns < int(age_ms) * 1_000_000

@@ -8,23 +8,23 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.parser import IngestParser
 from server.broker.loading import after_load
 from server.broker.requests import subscription_log
 from server.broker.requests.abandoned import AbandonedInboxes
 from server.broker.requests.channels import Channels
 from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, ChannelRequest, Partition
-from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.refusal_log import RefusalLog
 from server.broker.requests.start_position import last_sent_for
 from server.broker.requests.unapplied import AnySubscription, Unapplied
 from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
 from server.errors import RequestError
 from server.nats.message import Message
-from server.nats.outbox import Outbox
+from server.nats.output_buffer import OutputBuffer
 from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
 from server.protocol.tokens import new_token
@@ -47,15 +47,15 @@ _START_POSITIONS = frozenset(stan_pb2.StartPosition.values())
 
 @dataclass(slots=True)
 class Subscriptions:
-    """Handles subscription requests. The store and the delivery engine hold the subscriptions themselves."""
+    """Handles subscription requests. The store and the delivery router hold the subscriptions themselves."""
 
     store: Store
-    core: Core
+    parser: IngestParser
     channels: Channels
     batches: Batches
-    engine: Engine
-    outbox: Outbox
-    refused: RefusedRequests
+    delivery: DeliveryRouter
+    output: OutputBuffer
+    refusal_log: RefusalLog
     unapplied: Unapplied
     sweeper: Sweeper
     wall_ns: Callable[[], int]
@@ -103,11 +103,11 @@ class Subscriptions:
         after_load(shell, load, lambda: end(is_loaded=True))
 
     def _refuse(self, message: Message, text: str) -> None:
-        self.refused.subscribe(message, text)
+        self.refusal_log.subscribe(message, text)
         self._answer(message.reply, text)
 
     def _refuse_early(self, message: Message, request: SubscriptionRequest) -> None:
-        self.refused.early_subscribe(request)
+        self.refusal_log.early_subscribe(request)
         self._answer(message.reply, responses.INVALID_SUBSCRIPTION_REQUEST)
 
     def _subscribe(self, message: Message, received_ns: int) -> None:
@@ -120,7 +120,7 @@ class Subscriptions:
         if is_contested or client is None or not (is_identified or self.is_current(client)):
             if self.partition is not None:
                 later = message if is_contested or client is None else self._with_fixed_start(message, request)
-                self.partition.early.hold(
+                self.partition.early_requests.hold(
                     request.clientID,
                     len(message.payload),
                     retry=lambda: self.subscribe(later),
@@ -232,7 +232,7 @@ class Subscriptions:
                 self._refuse(message, result.text)
                 return
             # The reply precedes the first delivery, and the server is already subscribed to the ack inbox (B80).
-            self.outbox.send(message.reply, SubscriptionResponse(ackInbox=operation.ack_inbox).SerializeToString())
+            self.output.send(message.reply, SubscriptionResponse(ackInbox=operation.ack_inbox).SerializeToString())
             record = self.store.state.subscriptions.get(subscription_id)
             if record is None or record.ack_inbox != operation.ack_inbox or not record.is_online:
                 return  # a later operation in the same entry ended the subscription
@@ -240,7 +240,7 @@ class Subscriptions:
                 self.store.state, record, channel.name, request, is_resumed=is_resumed, now_ns=self.wall_ns()
             )
             if not self.unapplied.is_ending(operation) and self.channels.get(channel.name) is not None:
-                self.engine.start(record, channel, is_resumed=is_resumed)
+                self.delivery.start(record, channel, is_resumed=is_resumed)
 
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
 
@@ -297,7 +297,7 @@ class Subscriptions:
         try:
             subscription = self._find(message, kind)
         except RequestError as error:
-            self.refused.ending(message, "unsub" if kind == UNSUBSCRIBE else "sub close", error.wire_text)
+            self.refusal_log.ending(message, "unsub" if kind == UNSUBSCRIBE else "sub close", error.wire_text)
             self._answer(reply, error.wire_text)
             return
         if subscription is None:
@@ -335,7 +335,7 @@ class Subscriptions:
         # Match by ack inbox, or else by delivery inbox. If several subscriptions match, use the latest (B89, B100).
         found = self._by_ack_inbox(channel.channel_id, request.inbox)
         if found is None:
-            self.core.charge(self.unapplied.count_in(channel.channel_id) // SEARCHED_PER_WORK)
+            self.parser.charge(self.unapplied.count_in(channel.channel_id) // SEARCHED_PER_WORK)
             found = self.unapplied.latest_with_inbox(channel.channel_id, request.inbox)
             if found is None:
                 raise RequestError(responses.INVALID_SUBSCRIPTION, field="inbox", value=request.inbox)
@@ -355,7 +355,7 @@ class Subscriptions:
         """Return the subscription with this ack inbox if it is online or being registered, and is not ending."""
         found: AnySubscription | None = self.unapplied.registering(channel_id, ack_inbox)
         if found is None:
-            window = self.core.ack_subjects.get(ack_inbox.encode())
+            window = self.parser.ack_subjects.get(ack_inbox.encode())
             if window is None or window.channel.channel_id != channel_id:
                 return None
             found = self.store.state.subscriptions[window.subscription_id]
@@ -374,7 +374,7 @@ class Subscriptions:
 
         def applied(result: Result) -> None:
             self.unapplied.ended(ack_inbox)
-            self.engine.ended(subscription, is_removed=is_removed)
+            self.delivery.ended(subscription, is_removed=is_removed)
             if not isinstance(result, Refusal):
                 subscription_log.ended(
                     self.store.state, [subscription], is_unsubscribe=isinstance(operation, Unsubscribe)
@@ -403,8 +403,8 @@ class Subscriptions:
         time that one ordinary request takes to apply.
         """
         self.sweeper.note_activity(subscription.channel_id)
-        cost = self.engine.cost_of_ending(subscription.subscription_id)
-        progress = self.engine.stop(subscription.subscription_id)
+        cost = self.delivery.cost_of_ending(subscription.subscription_id)
+        progress = self.delivery.stop(subscription.subscription_id)
         if progress is not None:
             self.batches.add(progress)
         return cost
@@ -412,7 +412,7 @@ class Subscriptions:
     # ---- replies
 
     def _answer(self, reply: bytes, text: str) -> None:
-        self.outbox.send(reply, SubscriptionResponse(error=text).SerializeToString())
+        self.output.send(reply, SubscriptionResponse(error=text).SerializeToString())
 
 
 def _exists(request: SubscriptionRequest, state: State) -> bool:

@@ -12,9 +12,9 @@ from typing import NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import Batches, Done
-from server.broker.ingest.core import Core
+from server.broker.ingest.parser import IngestParser
 from server.broker.requests.channels import Channels
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
@@ -77,11 +77,11 @@ class ChannelTransfer:
     """Releases and adopts channels on a server with partitioning."""
 
     _state: State
-    _core: Core
+    _parser: IngestParser
     _batches: Batches
     _channels: Channels
     _partition: Partition
-    _engine: Engine
+    _delivery: DeliveryRouter
     _subscriptions: Subscriptions
     _clients: Clients
     _listener: SubjectListener
@@ -108,7 +108,7 @@ class ChannelTransfer:
     @property
     def refusal(self) -> str:
         """The error with which publishes are refused because storage is nearly full, or ""."""
-        return self._partition.gate.refusal
+        return self._partition.publish_gate.refusal
 
     @property
     def message_overhead(self) -> int:
@@ -150,14 +150,14 @@ class ChannelTransfer:
 
     def refuse(self, publish: ChannelRequest) -> None:
         """Tell a publisher that its message was not stored, so that it can send it again."""
-        self._core.reply_error(publish.reply, PubMsg.FromString(publish.payload).guid, responses.NOT_LEADER)
+        self._parser.reply_error(publish.reply, PubMsg.FromString(publish.payload).guid, responses.NOT_LEADER)
         self._batches.shell.finish_soon()
 
     def _divert_acks(self, channel: Channel) -> None:
         """Divert the acks of the channel's online subscriptions too, once this broker no longer delivers to them."""
         known = [self._state.subscriptions[number] for number in channel.subscription_ids]
         self._diverted_acks[channel.name] = inboxes = [one.ack_inbox.encode() for one in known if one.is_online]
-        self._core.forward_acks(inboxes, channel.name)
+        self._parser.forward_acks(inboxes, channel.name)
 
     def listen_for_publishes(self, name: str) -> None:
         """Receive the channel's publishes that are sent from now on, and no earlier ones."""
@@ -175,11 +175,11 @@ class ChannelTransfer:
             inbox = one.ack_inbox
             if inbox not in known and not inbox.startswith(own):
                 known[inbox] = sid = self._listener.listen(inbox, self._partition.acked)
-                self._core.add_ack_sids([sid])
+                self._parser.add_ack_sids([sid])
 
     def stop_listening(self, name: str) -> None:
         """Stop receiving and diverting the client requests for a channel that is not served here."""
-        self._core.stop_forwarding_acks(self._diverted_acks.pop(name, ()))
+        self._parser.stop_forwarding_acks(self._diverted_acks.pop(name, ()))
         self._partition.close_one(name, self._listener.unsubscribe)
         for sid in self._ack_sids.pop(name, {}).values():
             self._listener.unsubscribe(sid)
@@ -190,9 +190,9 @@ class ChannelTransfer:
         if request.kind == PUBLISH:
             self._partition.publish(name, request, was_registered=was_registered)
         elif request.kind == ACK:
-            if (window := self._core.ack_subjects.get(request.reply)) is None:
+            if (window := self._parser.ack_subjects.get(request.reply)) is None:
                 return False
-            self._core.general_ack(window, request.payload)
+            self._parser.general_ack(window, request.payload)
         else:
             served = self._subscriptions
             handlers = {SUBSCRIBE: served.subscribe, UNSUBSCRIBE: served.unsubscribe, CLOSE: served.close}
@@ -205,9 +205,9 @@ class ChannelTransfer:
             return
         # The dispatcher's own report would be lost if the removal of the last member is already proposed.
         self._batches.add(GroupProgress(group.group_id, 0, 0, acked=(seq,), moved=(), first=0, sent=b""))
-        dispatcher = self._engine.dispatchers.get(group.group_id)
+        dispatcher = self._delivery.dispatchers.get(group.group_id)
         if dispatcher is not None and dispatcher.mark_acked(seq):
-            self._engine.context.scheduler.wake(dispatcher)
+            self._delivery.context.scheduler.wake(dispatcher)
 
     # ---- giving a channel up
 
@@ -219,22 +219,22 @@ class ChannelTransfer:
             done(result)
 
         self._channels.close(channel.name)
-        for progress in self._engine.detach_channel(channel):
+        for progress in self._delivery.detach_channel(channel):
             self._batches.add(progress)
         self._divert_acks(channel)
         self._batches.add(ReleaseChannel(channel.channel_id, home, epoch), released)
-        self._partition.early.retry_channel(channel.name)  # they must precede their clients' later requests
+        self._partition.early_requests.retry_channel(channel.name)  # they must precede their clients' later requests
 
     def encode(self, channel: Channel) -> tuple[int, bytes]:
         """Call `channel_moves.encode`, and include the redelivery counts once the channel is released."""
-        return channel_moves.encode(self._state, channel, self._engine.offline_counts)
+        return channel_moves.encode(self._state, channel, self._delivery.offline_counts)
 
     def disown(self, name: str) -> None:
         """Freeze the channel, if it exists, and stop its deliveries, because it turned out to have another owner."""
         if self.exists(name):
             self._channels.close(name)
         if name in self._state.channels:
-            for progress in self._engine.detach_channel(self._state.channels[name]):
+            for progress in self._delivery.detach_channel(self._state.channels[name]):
                 self._batches.add(progress)
 
     def discard(self, channel: Channel, done: Done) -> None:
@@ -272,7 +272,7 @@ class ChannelTransfer:
 
         def adopted(result: Result) -> None:
             if not isinstance(result, Refusal):
-                self._engine.offline_counts.update(channel_moves.redelivery_counts_of(subscriptions, first_id))
+                self._delivery.offline_counts.update(channel_moves.redelivery_counts_of(subscriptions, first_id))
             done(result)
 
         operation = AdoptChannel(channel.channel_id, self._channels.group, first_id, subscriptions, epoch)
@@ -282,6 +282,6 @@ class ChannelTransfer:
         """Start serving an adopted channel, and resume its deliveries, one subscription per step."""
         live = self._channels.open(channel.name)
         self._ack_sids.pop(channel.name, None)
-        yield from self._engine.attach_channel(channel, live, self._subscriptions.unapplied.is_ending)
+        yield from self._delivery.attach_channel(channel, live, self._subscriptions.unapplied.is_ending)
         yield from self._subscriptions.close_abandoned(channel.channel_id)
         self._note_messages(channel.channel_id)

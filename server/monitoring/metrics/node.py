@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from raft.node.statistics import NodeStatistics
-from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.delivery.router import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
 from server.monitoring.endpoints.health import ready

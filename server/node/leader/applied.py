@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.proposer import AppliedBatch
 from server.broker.retention.sweeper import Sweeper
 from server.node.leader.shell import LeaderShell
@@ -37,7 +37,7 @@ class AppliedEntries:
     """The queue of applied log entries whose deliveries and PubAcks are still outstanding, in log order."""
 
     store: Store
-    engine: Engine
+    delivery: DeliveryRouter
     sweeper: Sweeper
     shell: LeaderShell
     observers: list[Callable[[int], None]] = field(default_factory=list)
@@ -50,7 +50,7 @@ class AppliedEntries:
     def add(self, batch: AppliedBatch) -> None:
         """Queue a newly applied log entry, so that its messages are delivered and then acknowledged to publishers."""
         self._entries.append(batch)
-        self.engine.context.scheduler.submit(self._deliver_and_answer(batch))
+        self.delivery.context.scheduler.submit(self._deliver_and_answer(batch))
         if self.shell.is_suspended or self.shell.is_ended:
             self.acknowledge_all()
 
@@ -68,7 +68,7 @@ class AppliedEntries:
 
         These publishes were either never proposed (B400), or it is unknown whether they are in the log (B402).
         """
-        self.shell.answer(responses.refused_pub_acks(acks, text, self.engine.context.max_payload))
+        self.shell.answer(responses.refused_pub_acks(acks, text, self.delivery.context.max_payload))
 
     def acknowledge_all(self) -> None:
         """Send the outstanding PubAcks without waiting for the deliveries, which are suspended or have ended.
@@ -92,12 +92,12 @@ class AppliedEntries:
                 channel = channels.get(live.channel_id)
                 has_subscriptions = channel is not None and channel.subscription_ids
                 if has_subscriptions:
-                    yield from self.engine.deliver_channel(live.channel_id)
+                    yield from self.delivery.deliver_channel(live.channel_id)
                 self._note_appended(live.channel_id)
                 if has_subscriptions or not number % CHANNELS_PER_STEP:
                     yield
             if batch.progress:
-                self.engine.progress_applied(batch.progress)
+                self.delivery.progress_applied(batch.progress)
             if self.shell.confirm():  # otherwise the deliveries are held, and the PubAcks were sent without them
                 self._acknowledge(batch)
                 self.shell.answer()
@@ -134,7 +134,7 @@ class AppliedEntries:
 
     def _acknowledge(self, batch: AppliedBatch) -> None:
         acks, batch.acks = batch.acks, []
-        trace = self.engine.context.trace
+        trace = self.delivery.context.trace
         if trace is not None:
             trace.acknowledged(acks)
-        self.shell.outbox.parts += acks
+        self.shell.output.parts += acks

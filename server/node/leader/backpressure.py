@@ -26,8 +26,8 @@ class FlowControl:
 
     shell: LeaderShell
     batches: Batches
-    gate: PublishGate
-    _patience: BackpressurePolicy = field(default_factory=BackpressurePolicy)
+    publish_gate: PublishGate
+    _policy: BackpressurePolicy = field(default_factory=BackpressurePolicy)
     _is_paused: bool = False
     _timer: asyncio.TimerHandle | None = None
     """The timer for the next recheck. It is set only while reading is paused, even during a graceful shutdown."""
@@ -43,8 +43,8 @@ class FlowControl:
         """
         if self.shell.is_ended:
             return
-        intake = self._patience.intake(self.batches.waiting_bytes, self.shell.monotonic_ns())
-        self.gate.set_full(intake is Intake.NO_PUBLISHES)
+        intake = self._policy.intake(self.batches.waiting_bytes, self.shell.monotonic_ns())
+        self.publish_gate.set_full(intake is Intake.NO_PUBLISHES)
         if not self.shell.is_suspended and intake is not Intake.NOTHING:
             self._resume()
         elif not self._is_paused:

@@ -6,19 +6,19 @@ from dataclasses import dataclass, field
 
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
-from server.broker.delivery.context import Context
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.engine import Engine
 from server.broker.delivery.probes import Probes
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.watchdog import Watchdog
 from server.broker.heartbeats.schedule import Heartbeats
 from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
+from server.broker.ingest.parser import IngestParser
 from server.broker.ingest.proposer import Proposer
-from server.broker.outgoing_requests import Requests
+from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.requests.administration import Administration
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.channels import Channels
@@ -28,7 +28,7 @@ from server.broker.requests.destinations import Destinations
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
-from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.refusal_log import RefusalLog
 from server.broker.requests.registration_check import RegistrationCheck
 from server.broker.requests.subscriptions import Subscriptions
 from server.broker.requests.transfer import ChannelTransfer, SubjectListener
@@ -57,7 +57,7 @@ class NodeServices:
     """The long-lived resources and callbacks that the broker uses whenever this node is the leader."""
 
     options: Options
-    core: Core
+    parser: IngestParser
     store: Store
     connection: NatsConnection
     loop: asyncio.AbstractEventLoop
@@ -91,9 +91,9 @@ class NodeServices:
 class Components:
     """Constructs and wires together the broker objects that exist while this node is the leader. It has no logic."""
 
-    def __init__(self, ports: NodeServices, shell: LeaderShell, listener: SubjectListener) -> None:
-        options, store, core, outbox = ports.options, ports.store, ports.core, shell.outbox
-        state, wall_ns, monotonic_ns = store.state, ports.wall_ns, ports.monotonic_ns
+    def __init__(self, services: NodeServices, shell: LeaderShell, listener: SubjectListener) -> None:
+        options, store, parser, output = services.options, services.store, services.parser, shell.output
+        state, wall_ns, monotonic_ns = store.state, services.wall_ns, services.monotonic_ns
         self.shell = shell
         self.subjects = Subjects(options.cluster_id, options.discover_prefix)
         former = state.former_subjects
@@ -103,15 +103,15 @@ class Components:
         The first is its own. After a data import, the second is that of the previous server, whose clients still use it
         (B12).
         """
-        self.refused = RefusedRequests(state.channels, monotonic_ns)
-        self.unapplied = Unapplied(state, core.client_closed)
-        self.batches = Batches(core, shell, ports.claim_level)
+        self.refusal_log = RefusalLog(state.channels, monotonic_ns)
+        self.unapplied = Unapplied(state, parser.client_closed)
+        self.batches = Batches(parser, shell, services.claim_level)
         heartbeats = Heartbeats(options.hb_interval_ns, options.hb_fail_count)
         scheduler: Scheduler[Dispatcher] = Scheduler(shell)
-        self.requests = Requests(shell)
+        self.requests = OutgoingRequests(shell)
         probes = Probes(
             shell=shell,
-            core=core,
+            parser=parser,
             alarms=scheduler.alarms,
             inbox_prefix=self.requests.inbox_prefix,
             timeout_ns=options.hb_timeout_ns,
@@ -119,114 +119,177 @@ class Components:
             on_answer=heartbeats.probe_answered,
         )
         self.requests.on_unmatched = probes.handle
-        self.delivery = Context(
+        self.context = DeliveryContext(
             store=store,
-            outbox=outbox,
+            output=output,
             batches=self.batches,
             scheduler=scheduler,
             probes=probes,
             monotonic_ns=monotonic_ns,
             wall_ns=wall_ns,
-            max_payload=ports.connection.max_payload,
-            on_unreadable=ports.on_unreadable,
+            max_payload=services.connection.max_payload,
+            on_unreadable=services.on_unreadable,
             read_max_bytes=options.file.read_buffer_size,
         )
-        self.engine = probes.dispatchers = Engine(self.delivery, core)
+        self.delivery = probes.dispatchers = DeliveryRouter(self.context, parser)
         self.channels = Channels(
             state=state,
-            core=core,
+            parser=parser,
             batches=self.batches,
             rules=options.limits.rules(),
             max_channels=options.limits.max_channels,
             message_overhead=FILE_MESSAGE_OVERHEAD if options.store == "FILE" else 0,
-            on_removed=self.engine.forget,
-            refused=self.refused,
+            on_removed=self.delivery.forget,
+            refusal_log=self.refusal_log,
             group=options.cluster_group,
         )
-        self.delivery.limits_of = self.channels.limits_of
+        self.context.limits_of = self.channels.limits_of
         self.sweeper = Sweeper(
             store=store,
-            limit_warnings=ports.limit_warnings,
+            limit_warnings=services.limit_warnings,
             batches=self.batches,
             shell=shell,
             channels=self.channels,
             has_consumers=lambda channel: self.unapplied.has_online(channel) or self.channels.copier.is_behind(channel),
         )
         prefixes = [one.publish_prefix for one in self.served]
-        self.gate = PublishGate(state, core, self.channels, prefixes, self.unapplied, self.refused, ports.refusal)
-        self.flow = FlowControl(shell, self.batches, self.gate)
+        self.publish_gate = PublishGate(
+            state, parser, self.channels, prefixes, self.unapplied, self.refusal_log, services.refusal
+        )
+        self.flow_control = FlowControl(shell, self.batches, self.publish_gate)
         self.partition: Partition | None = None
-        self.early: EarlyRequests | None = None
+        self.early_requests: EarlyRequests | None = None
         if options.partitioning:
-            self.early = EarlyRequests(shell)
+            self.early_requests = EarlyRequests(shell)
             channels = Ownership(options.limits.channels, options.cluster_group, lambda: state.homes)
-            self.partition = Partition(channels, self.gate, self.early, core)
+            self.partition = Partition(channels, self.publish_gate, self.early_requests, parser)
         destinations = Destinations(self.partition)
-        self.delivery.dead_letter_channels = DeadLetterChannels(
-            self.batches, self.gate.storable, destinations.resolve, monotonic_ns
+        self.context.dead_letter_channels = DeadLetterChannels(
+            self.batches, self.publish_gate.storable, destinations.resolve, monotonic_ns
         )
         self.subscriptions = Subscriptions(
-            store, core, self.channels, self.batches, self.engine, outbox, self.refused, self.unapplied, self.sweeper,
-            wall_ns, options.replace_durable, self.partition,
-        )  # fmt: skip
-        self.departures = Disconnects(
-            state, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, shell,
+            store,
+            parser,
+            self.channels,
+            self.batches,
+            self.delivery,
+            output,
+            self.refusal_log,
+            self.unapplied,
+            self.sweeper,
+            wall_ns,
+            options.replace_durable,
+            self.partition,
+        )
+        self.disconnects = Disconnects(
+            state,
+            self.batches,
+            heartbeats,
+            self.subscriptions,
+            self.delivery,
+            self.unapplied,
+            shell,
             is_recording=bool(options.cluster_group),
-        )  # fmt: skip
-        self.prober = HeartbeatSender(
+        )
+        self.heartbeat_sender = HeartbeatSender(
             heartbeats=heartbeats,
             state=state,
             requests=self.requests,
             shell=shell,
             timeout_s=options.hb_timeout_ns / 1e9,
-            on_timed_out=self.departures.time_out,
+            on_timed_out=self.disconnects.time_out,
             on_ended=self._heartbeat_ended,
         )
         self.clients = Clients(
-            self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
-            self.refused, self.unapplied, self.early, ports.missed,
-        )  # fmt: skip
-        self.registrations: RegistrationCheck | None = None
+            self.batches,
+            output,
+            self.requests,
+            self.heartbeat_sender,
+            self.disconnects,
+            self.subjects,
+            self.refusal_log,
+            self.unapplied,
+            self.early_requests,
+            services.missed,
+        )
+        self.registration_check: RegistrationCheck | None = None
         if self.partition is not None:
             self.partition.connect_if_missed = self.clients.connect_if_missed
             merge = ClientMerge(state, shell, self.clients, is_move=False)
-            self.registrations = RegistrationCheck(
-                self.clients, self.partition.early, probes, merge,
-                f"{PREFIX}.{options.cluster_id}.clients.", options.cluster_group,
-            )  # fmt: skip
-            self.subscriptions.is_current = self.registrations.is_current
-            self.partition.early.on_unknown = self.registrations.look_up_soon
-        self.applied = AppliedEntries(store, self.engine, self.sweeper, shell)
-        self.watchdog = Watchdog(self.engine, shell, is_behind=lambda: self.applied.is_busy)
+            self.registration_check = RegistrationCheck(
+                self.clients,
+                self.partition.early_requests,
+                probes,
+                merge,
+                f"{PREFIX}.{options.cluster_id}.clients.",
+                options.cluster_group,
+            )
+            self.subscriptions.is_current = self.registration_check.is_current
+            self.partition.early_requests.on_unknown = self.registration_check.look_up_soon
+        self.applied_entries = AppliedEntries(store, self.delivery, self.sweeper, shell)
+        self.watchdog = Watchdog(self.delivery, shell, is_behind=lambda: self.applied_entries.is_busy)
         self.proposer = Proposer(
             shell=shell,
             batches=self.batches,
             propose=shell.propose,
-            must_wait=self.applied.is_behind,
-            take_progress=self.engine.take_progress,
+            must_wait=self.applied_entries.is_behind,
+            take_progress=self.delivery.take_progress,
             on_created=self.channels.created,
-            on_applied=self.applied.add,
-            on_refused=self.applied.refuse,
+            on_applied=self.applied_entries.add,
+            on_refused=self.applied_entries.refuse,
             on_lost=shell.end,
-            on_fatal=ports.on_fatal,
-            on_backlog_changed=self.flow.update,
+            on_fatal=services.on_fatal,
+            on_backlog_changed=self.flow_control.update,
         )
         admin = Administration(
-            state, shell, self.batches, self.channels, self.clients, self.departures, self.engine, self.subscriptions,
-            self.sweeper, self.unapplied,
-        )  # fmt: skip
-        transfer = None if self.partition is None else ChannelTransfer(
-            state, core, self.batches, self.channels, self.partition, self.engine, self.subscriptions, self.clients,
-            listener, self.applied.note_messages, ports.limit_warnings.note_first_seq,
-        )  # fmt: skip
+            state,
+            shell,
+            self.batches,
+            self.channels,
+            self.clients,
+            self.disconnects,
+            self.delivery,
+            self.subscriptions,
+            self.sweeper,
+            self.unapplied,
+        )
+        transfer = (
+            None
+            if self.partition is None
+            else ChannelTransfer(
+                state,
+                parser,
+                self.batches,
+                self.channels,
+                self.partition,
+                self.delivery,
+                self.subscriptions,
+                self.clients,
+                listener,
+                self.applied_entries.note_messages,
+                services.limit_warnings.note_first_seq,
+            )
+        )
         port = BrokerPort(
-            options, store, shell, admin, transfer, core, self.batches, self.channels, self.gate, self.partition,
-            self.requests, listener.listen, ports.connection.barrier, self.applied.observers.append,
+            options,
+            store,
+            shell,
+            admin,
+            transfer,
+            parser,
+            self.batches,
+            self.channels,
+            self.publish_gate,
+            self.partition,
+            self.requests,
+            listener.listen,
+            services.connection.barrier,
+            self.applied_entries.observers.append,
             destinations=destinations,
-        )  # fmt: skip
-        self.extensions = ports.extensions(port)
+        )
+        self.extensions = services.extensions(port)
 
     def _heartbeat_ended(self, client_id: str, is_answered: bool) -> None:
-        self.delivery.probes.heartbeat_ended(client_id, is_answered=is_answered)
+        self.context.probes.heartbeat_ended(client_id, is_answered=is_answered)
         if is_answered:
             self.clients.note_heard(client_id)

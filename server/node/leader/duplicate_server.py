@@ -5,7 +5,7 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
-from server.broker.outgoing_requests import Requests
+from server.broker.outgoing_requests import OutgoingRequests
 from server.errors import AnotherServerError
 from server.nats.lobby import Lobby
 from server.protocol import names
@@ -15,7 +15,7 @@ logger = logging.getLogger(__name__)
 
 
 async def refuse_second_server(
-    requests: Requests, *, cluster_id: str, connect_subject: str, timeout_s: float, lobby: Lobby | None
+    requests: OutgoingRequests, *, cluster_id: str, connect_subject: str, timeout_s: float, lobby: Lobby | None
 ) -> None:
     """Send a connect request for `cluster_id`, and return if no server replies within `timeout_s`.
 
@@ -41,6 +41,6 @@ async def refuse_second_server(
     except DecodeError:
         return
     if names.is_inbox(response.closeRequests):  # publishing to an invalid subject would break the connection
-        shell.outbox.send(response.closeRequests, CloseRequest(clientID=cluster_id).SerializeToString())
-        shell.outbox.flush()
+        shell.output.send(response.closeRequests, CloseRequest(clientID=cluster_id).SerializeToString())
+        shell.output.flush()
     raise AnotherServerError(cluster_id=cluster_id)

@@ -43,17 +43,24 @@ gives requests that are still in transit time to arrive on that connection.
 class Leadership:
     """Starts, suspends and stops the broker components together, for one period in which this node is the leader."""
 
-    def __init__(self, ports: NodeServices) -> None:
-        self._ports = ports
-        core = ports.core
+    def __init__(self, services: NodeServices) -> None:
+        self._services = services
+        parser = services.parser
         self.shell = LeaderShell(
-            ports.loop, ports.connection, ports.propose, ports.is_confirmed, ports.monotonic_ns, ports.wall_ns,
-            ports.on_fatal, on_finish=self._on_finish, on_lease_changed=self._on_lease_changed,
-            follow_ups=ports.follow_ups,
-        )  # fmt: skip
+            services.loop,
+            services.connection,
+            services.propose,
+            services.is_confirmed,
+            services.monotonic_ns,
+            services.wall_ns,
+            services.on_fatal,
+            on_finish=self._on_finish,
+            on_lease_changed=self._on_lease_changed,
+            follow_ups=services.follow_ups,
+        )
         self.shell.at_end(self._stop_serving)
-        self.listener = Listener(self.shell, QueueGroupCheck(ports.monotonic_ns))
-        self.components = Components(ports, self.shell, self.listener)
+        self.listener = Listener(self.shell, QueueGroupCheck(services.monotonic_ns))
+        self.components = Components(services, self.shell, self.listener)
         self.shell.at_end(self._discard_state)
         self.is_serving = False
         """Whether this leader serves clients: NATS has confirmed its subscriptions, and it has not begun to stop."""
@@ -66,8 +73,8 @@ class Leadership:
         They are applied once the entries that a new leader writes first have been applied.
         """
         self._connected = asyncio.Event()
-        admit = (self.components.partition or self.components.gate).admit
-        core.begin_leadership(admit, self.listener.handle, self.components.refused)
+        admit = (self.components.partition or self.components.publish_gate).admit
+        parser.begin_leadership(admit, self.listener.handle, self.components.refusal_log)
         self.adopt_trace()
         self._adopt_max_payload()
 
@@ -83,12 +90,14 @@ class Leadership:
         await self.shell.guard(self._begin)
 
     async def _begin(self) -> None:
-        ports, components, channels = self._ports, self.components, self.components.channels
-        state, options = ports.store.state, ports.options
+        services, components, channels = self._services, self.components, self.components.channels
+        state, options = services.store.state, services.options
         await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
             components.partition.warn_of_others(channels.by_name.keys() - channels.frozen)
-        await preamble.write(state, channels, components.batches, options.cluster_id, is_clustered=ports.is_clustered)
+        await preamble.write(
+            state, channels, components.batches, options.cluster_id, is_clustered=services.is_clustered
+        )
         components.subscriptions.ack_inbox_prefix = f"_INBOX.{state.ack_inbox_token}"
         self._is_preamble_applied = True
         if self._new_limits is not None:
@@ -97,31 +106,33 @@ class Leadership:
         await components.sweeper.wait_for_reads()
         await components.proposer.drain()  # messages that expired during downtime must not be delivered (B328)
         self.listener.listen(components.requests.subject, components.requests.handle)
-        if not (ports.is_clustered or options.partitioning or options.ft_group):
+        if not (services.is_clustered or options.partitioning or options.ft_group):
             await refuse_second_server(
                 components.requests,
                 cluster_id=options.cluster_id,
                 connect_subject=components.subjects.connect,
                 timeout_s=SECOND_SERVER_PROBE_S,
-                lobby=ports.lobby,
+                lobby=services.lobby,
             )
         for extension in components.extensions:
             await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
-        held = [] if ports.lobby is None else await ports.lobby.take_publishes()
-        self.listener.open_publishes(ports.core, components)
-        ports.core.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
-        await self.shell.run_in_slices(components.engine.recover(channels.get))  # slow, so publishes are accepted first
+        held = [] if services.lobby is None else await services.lobby.take_publishes()
+        self.listener.open_publishes(services.parser, components)
+        services.parser.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
+        await self.shell.run_in_slices(
+            components.delivery.recover(channels.get)
+        )  # slow, so publishes are accepted first
         for extension in components.extensions:  # only now, or a request could remove a channel during its recovery
             extension.listen()
-        self.listener.open(ports.core, components)
+        self.listener.open(services.parser, components)
         self._is_delivering = True
-        if ports.lobby is not None:
-            held_requests.serve_connects(ports.lobby, self.listener, components.clients.connect)
-        components.engine.resume_all()  # do not wait for the PONG, which is slow with many publishers
+        if services.lobby is not None:
+            held_requests.serve_connects(services.lobby, self.listener, components.clients.connect)
+        components.delivery.resume_all()  # do not wait for the PONG, which is slow with many publishers
         await self._until_listening()
         await self.shell.run_in_slices(components.clients.connect_missed())
-        await self.shell.run_in_slices(components.prober.recover(components.unapplied.client))
+        await self.shell.run_in_slices(components.heartbeat_sender.recover(components.unapplied.client))
         await self.shell.run_in_slices(chain.from_iterable(one.start() for one in components.extensions))
         self.is_serving = True
         self._connect_missed_soon()
@@ -132,7 +143,7 @@ class Leadership:
         while True:
             self._connected.clear()
             try:
-                await self._ports.connection.barrier()
+                await self._services.connection.barrier()
             except NatsUnavailableError:
                 await self._connected.wait()
             else:
@@ -150,9 +161,9 @@ class Leadership:
         self.is_serving = self._is_delivering = False
 
     def _discard_state(self) -> None:
-        components, core = self.components, self._ports.core
-        core.end_leadership()
-        self.shell.clean_up(chain(components.engine.discard_state(), components.channels.clear_in_steps()))
+        components, parser = self.components, self._services.parser
+        parser.end_leadership()
+        self.shell.clean_up(chain(components.delivery.discard_state(), components.channels.clear_in_steps()))
 
     async def stop(self) -> None:
         """End the leadership gracefully, committing all queued operations and the final deliveries and acks (O234).
@@ -163,16 +174,16 @@ class Leadership:
         self.is_serving = False
         self.listener.stop()
         with suppress(NatsUnavailableError):  # without a connection, no more requests can arrive anyway
-            await self._ports.connection.barrier()
+            await self._services.connection.barrier()
         shell.stop()
-        await shell.run_in_slices(components.departures.steps)
+        await shell.run_in_slices(components.disconnects.steps)
         await components.proposer.drain()
-        shell.run(components.delivery.scheduler.run)  # a last time slice, for the entry that was just applied
-        components.engine.stop_all()
+        shell.run(components.delivery.context.scheduler.run)  # a last time slice, for the entry that was just applied
+        components.delivery.stop_all()
         await components.proposer.drain()  # commit the progress of the final deliveries
         components.batches.add(CleanStop())
         await components.proposer.drain()
-        shell.outbox.flush()
+        shell.output.flush()
         shell.end()
 
     # ---- suspension while the lease has lapsed
@@ -185,10 +196,10 @@ class Leadership:
         self.shell.resume()
 
     def _on_lease_changed(self) -> None:
-        self.components.flow.update()
+        self.components.flow_control.update()
         if self.shell.is_suspended:
-            self.components.delivery.scheduler.pause()
-            self.components.applied.acknowledge_all()
+            self.components.delivery.context.scheduler.pause()
+            self.components.applied_entries.acknowledge_all()
         else:
             self.shell.call_soon(self.on_writable)  # after the work that was held
 
@@ -200,21 +211,21 @@ class Leadership:
 
     def _on_finish(self) -> None:
         """Queue the parser's replies, resume delivery to subscribers that sent acks, and propose the open batch."""
-        core, components = self._ports.core, self.components
-        if core.replies:
-            self.shell.outbox.parts += core.take_replies()
-        if core.touched:
-            components.engine.take_acks(core.take_touched())
+        parser, components = self._services.parser, self.components
+        if parser.replies:
+            self.shell.output.parts += parser.take_replies()
+        if parser.touched:
+            components.delivery.take_acks(parser.take_touched())
         components.proposer.kick()
-        if components.engine.has_progress:
+        if components.delivery.has_progress:
             components.batches.want_progress()
-        if core.batch.acks:
+        if parser.batch.acks:
             components.batches.confirm_received()
 
     def on_connected(self) -> None:
         """Resume delivery after the connection to NATS was restored."""
         self._connected.set()
-        self.components.delivery.probes.reconnected_ns = self._ports.monotonic_ns()
+        self.components.delivery.context.probes.reconnected_ns = self._services.monotonic_ns()
         self._adopt_max_payload()
         self.on_writable()
         self._connect_missed_soon()
@@ -233,29 +244,29 @@ class Leadership:
 
     def _adopt_max_payload(self) -> None:
         """Limit the size of a publish to the smallest of NATS's max_payload and the log's and store's size limits."""
-        allowed = self._ports.connection.max_payload
-        self.components.delivery.max_payload = allowed
-        self._ports.core.set_max_payload(min(allowed, MESSAGE_MAX_BYTES, self._ports.store.message_max_bytes))
+        allowed = self._services.connection.max_payload
+        self.components.delivery.context.max_payload = allowed
+        self._services.parser.set_max_payload(min(allowed, MESSAGE_MAX_BYTES, self._services.store.message_max_bytes))
 
     def on_writable(self) -> None:
         """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""
         if self._is_delivering and not self.shell.is_suspended:
-            self.components.engine.resume_all()
+            self.components.delivery.resume_all()
 
     def refuse_publishes(self, refusal: str) -> None:
         """Refuse publishes with the error `refusal` while storage is nearly full, or accept them again if it is "".
 
         Acks, deletes and closes are still processed.
         """
-        self.components.gate.refuse(refusal)
+        self.components.publish_gate.refuse(refusal)
 
     def adopt_trace(self) -> None:
         """Turn protocol tracing on or off to match the current log configuration (O218)."""
-        delivery, refused = self.components.delivery, self.components.refused
-        if self.shell.is_ended or trace.is_enabled() == (delivery.trace is not None):
+        context, refusal_log = self.components.delivery.context, self.components.refusal_log
+        if self.shell.is_ended or trace.is_enabled() == (context.trace is not None):
             return
-        delivery.trace = Trace(self._ports.store.state.subscriptions, refused) if delivery.trace is None else None
-        self._ports.core.observe(delivery.trace or refused, is_traced=delivery.trace is not None)
+        context.trace = Trace(self._services.store.state.subscriptions, refusal_log) if context.trace is None else None
+        self._services.parser.observe(context.trace or refusal_log, is_traced=context.trace is not None)
 
     def adopt_limits(self, limits: StoreLimits) -> None:
         """Apply reloaded channel limits (O227), or save them until the new leader's initial log entries are applied."""
@@ -265,6 +276,6 @@ class Leadership:
             channels = self.components.channels
             channels.rules, channels.max_channels = limits.rules(), limits.max_channels
             steps = chain(
-                channels.adopt_limits(), self.components.engine.adopt_limits(), self.components.sweeper.adopt_limits()
+                channels.adopt_limits(), self.components.delivery.adopt_limits(), self.components.sweeper.adopt_limits()
             )
             self.shell.schedule_in_slices(steps)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from server.broker.ingest.core import Core
+from server.broker.ingest.parser import IngestParser
 from server.errors import SubjectError
 from server.nats.message import Message
 from server.node.leader.components import Components
@@ -43,25 +43,25 @@ class Listener:
     def assign(self, sid: int, handler: Callable[[Message], None]) -> None:
         self._handlers[sid] = handler
 
-    def open_publishes(self, core: Core, components: Components) -> None:
+    def open_publishes(self, parser: IngestParser, components: Components) -> None:
         subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:
             publishes = {f"{one.publish_prefix}.>" for one in components.served}
-            core.add_publish_sids(map(subscribe, publishes))
+            parser.add_publish_sids(map(subscribe, publishes))
         else:
-            core.add_publish_sids(components.partition.open(subscribe))
+            parser.add_publish_sids(components.partition.open(subscribe))
 
-    def open(self, core: Core, components: Components) -> None:
+    def open(self, parser: IngestParser, components: Components) -> None:
         """Subscribe to the NATS subjects on which clients send acks and requests.
 
         Acks come first and connect requests last (B80, B134). Each subject is served from one NATS subscription.
         """
         subjects, subscriptions, clients = components.subjects, components.subscriptions, components.clients
         prefix = f"{subscriptions.ack_inbox_prefix}."
-        known = (*core.ack_subjects, *core.forwarded_acks)
+        known = (*parser.ack_subjects, *parser.forwarded_acks)
         imported = [one.decode() for one in known if not one.startswith(prefix.encode())]
         ack_sids = [self.subscribe(one) for one in (f"{prefix}*", *imported)]
-        core.add_ack_sids(ack_sids)
+        parser.add_ack_sids(ack_sids)
         if components.partition is not None:
             self._handlers |= dict.fromkeys(ack_sids, components.partition.acked)
         handlers: dict[str, Callable[[Message], None]] = {}
@@ -74,8 +74,8 @@ class Listener:
         only_new = set(handlers)
         for one in components.served:
             handlers |= {one.close: clients.close, f"{one.connect}.pings": clients.ping}
-        if (registrations := components.registrations) is not None and registrations.group:
-            handlers[f"{registrations.subject_prefix}>"] = registrations.answer
+        if (registration_check := components.registration_check) is not None and registration_check.group:
+            handlers[f"{registration_check.subject_prefix}>"] = registration_check.answer
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
         sids = {one: self.listen(one, handler, only_new=one in only_new) for one, handler in handlers.items()}
         self.connect_sid = sids[subjects.connect]

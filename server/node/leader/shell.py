@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar, cast
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
 from server.nats.connection import NatsConnection
-from server.nats.outbox import Outbox
+from server.nats.output_buffer import OutputBuffer
 from server.runtime.time_slices import TIME_SLICE_MAX_NS, run_slice
 
 logger = logging.getLogger(__name__)
@@ -61,7 +61,7 @@ class LeaderShell:
     """The end-of-iteration work, apart from the flush. It is called only while the lease is valid."""
     on_lease_changed: Callable[[], None]
     follow_ups: FollowUps
-    outbox: Outbox = field(init=False)
+    output: OutputBuffer = field(init=False)
     is_suspended: bool = False
     resumed_ns: int = 0
     is_stopping: bool = False
@@ -77,7 +77,7 @@ class LeaderShell:
     _is_finish_scheduled: bool = False
 
     def __post_init__(self) -> None:
-        self.outbox = Outbox(self._flush, self.finish_soon)
+        self.output = OutputBuffer(self._flush, self.finish_soon)
 
     # ---- the lease
 
@@ -96,7 +96,7 @@ class LeaderShell:
         self._stop_polling()
         if not (self.is_suspended or self.is_ended):
             self.is_suspended = True
-            self._unsent += self.outbox.take()
+            self._unsent += self.output.take()
             self.on_lease_changed()
 
     def resume(self) -> None:
@@ -105,7 +105,7 @@ class LeaderShell:
         if self.is_suspended and not self.is_ended:
             self.is_suspended = False
             self.resumed_ns = self.monotonic_ns()
-            self.outbox.parts[:0], self._unsent = self._unsent, []
+            self.output.parts[:0], self._unsent = self._unsent, []
             self.on_lease_changed()
             self._catch_up()
 
@@ -172,7 +172,7 @@ class LeaderShell:
     def _finish(self) -> None:
         if not (self.is_suspended or self.is_ended):
             self.on_finish()
-            if self.outbox.parts:
+            if self.output.parts:
                 self._flush()
 
     def finish_soon(self) -> None:
@@ -327,14 +327,14 @@ class LeaderShell:
         return connection.is_connected and connection.is_writable and not (self.is_suspended or self.is_ended)
 
     def _flush(self) -> None:
-        if self.outbox.parts and self.confirm():
-            self.connection.write(self.outbox.take())
+        if self.output.parts and self.confirm():
+            self.connection.write(self.output.take())
 
     def answer(self, frames: Sequence[bytes] = ()) -> None:
-        """Write the outbox and `frames` without a lease check. They must only report the results of operations."""
-        self.outbox.parts += frames
-        if self.outbox.parts:
-            self.connection.write(self.outbox.take())
+        """Write the output and `frames` without a lease check. They must only report the results of operations."""
+        self.output.parts += frames
+        if self.output.parts:
+            self.connection.write(self.output.take())
 
     def propose(self, parts: Sequence[bytes], done: Callable[[Outcome], None], operations: object) -> None:
         """Propose a log entry. `done` is called even if the lease has lapsed or the leadership has ended by then."""
@@ -343,7 +343,7 @@ class LeaderShell:
 
     def _report(self, done: Callable[[Outcome], None], outcome: Outcome) -> None:
         if not self.confirm():
-            self._unsent += self.outbox.take()  # so that `answer` writes only what `done` adds
+            self._unsent += self.output.take()  # so that `answer` writes only what `done` adds
         done(outcome)
 
     # ---- the end
@@ -371,7 +371,7 @@ class LeaderShell:
         self._stop_polling()
         self._held.clear()
         self._unsent.clear()
-        self.outbox.take()
+        self.output.take()
         for callback in self._at_end:
             callback()
         self.answer()

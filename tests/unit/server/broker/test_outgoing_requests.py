@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.outgoing_requests import Requests
+from server.broker.outgoing_requests import OutgoingRequests
 from server.nats.message import Message
 from tests.support.bare_shell import BareShell
 from tests.support.leader_harness import parse_frames
@@ -11,7 +11,7 @@ from tests.support.leader_harness import parse_frames
 class Asked(BareShell):
     def __init__(self):
         super().__init__()
-        self.requests = Requests(self.shell)
+        self.requests = OutgoingRequests(self.shell)
         self.answers = []
 
     def ask(self, timeout_s=1.0):

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics, PeerStatistics
-from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.delivery.router import DeliveryStatistics
 from server.config.model import Options
 from server.monitoring.console.overview import Overview
 from server.monitoring.source import StorageStatistics

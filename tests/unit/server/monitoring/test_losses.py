@@ -28,7 +28,7 @@ def lost(leader: Leader) -> tuple[int, int]:
     state = leader.store.state
     (record,) = (one for one in (*state.subscriptions.values(), *state.groups.values()) if not getattr(one, "slot", 0))
     channel = state.channels_by_id[record.channel_id]
-    return lost_count(record, channel, leader.leadership.components.engine.dispatchers), lost_count(
+    return lost_count(record, channel, leader.leadership.components.delivery.dispatchers), lost_count(
         record, channel, NO_DISPATCHERS
     )
 

@@ -31,7 +31,7 @@ def router_of(leader: Leader) -> ClientRouter:
         on_fatal=pytest.fail,
         queue_groups="auto",
     )
-    router.core, router.leadership = leader.core, leader.leadership
+    router.parser, router.leadership = leader.parser, leader.leadership
     return router
 
 

@@ -42,7 +42,7 @@ async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_s
         node.propose([bytes(SEGMENT_BYTES // 4)], done.set_result)
         await asyncio.wait_for(done, 30)
     node.trim(data.log[-1].index)
-    router = SimpleNamespace(leadership=None, core=SimpleNamespace(max_payload=1), refuse_publishes=lambda *_: None)
+    router = SimpleNamespace(leadership=None, parser=SimpleNamespace(max_payload=1), refuse_publishes=lambda *_: None)
     guard = SpaceGuard(data, node, router, loop, options)
     guard.start()
     loop.move(rounds * MEASURE_INTERVAL_S)

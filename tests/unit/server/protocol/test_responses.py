@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.parser import IngestParser
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.message import varint
@@ -26,8 +26,8 @@ publishes = st.lists(st.tuples(replies, guids, st.integers(1, 5)), max_size=20)
 def acks_of(received):
     """Build a batch's PubAck frames, repeating each publish as specified with new GUIDs of the same length."""
     channel = LiveChannel("foo", 1, 0)
-    core = Core(lambda _message, _line, _payload: channel, lambda _message: None, MAX_PAYLOAD)
-    core.add_publish_sids([1])
+    parser = IngestParser(lambda _message, _line, _payload: channel, lambda _message: None, MAX_PAYLOAD)
+    parser.add_publish_sids([1])
     expected, data = [], b""
     for number, (reply, guid, count) in enumerate(received):
         for copy in range(count):
@@ -35,8 +35,8 @@ def acks_of(received):
             payload = pb.PubMsg(clientID="me", guid=unique, subject="foo", data=b"x").SerializeToString()
             data += b"MSG p 1 %b %d\r\n%b\r\n" % (reply.encode(), len(payload), payload)
             expected.append((reply, unique))
-    core.feed(data, 1)
-    return core.batch.acks, expected
+    parser.feed(data, 1)
+    return parser.batch.acks, expected
 
 
 @pytest.mark.slow

@@ -52,7 +52,7 @@ def test_it_comes_as_often_as_allowed_and_then_moves(group, durable):
         assert timeline.sent("in") == [(0, 1, 2), (1000, "2r1"), (2000, "2r2")]
         assert leader.delivery().pending == 0
         assert letters(leader) == [(DeadLetter("foo", 2, durable, group, 3), b"bad")]
-        delivery = leader.leadership.components.delivery
+        delivery = leader.leadership.components.delivery.context
         assert (delivery.dead_letters, delivery.dropped, delivery.lost) == (1, 0, 0)
 
 
@@ -149,7 +149,7 @@ def test_without_a_channel_for_it_a_message_is_dropped():
         leader.loop.move(10)
         assert leader.seqs("in") == [1, "1r1", 2, "2r1"]
         assert (sub.floor, leader.delivery().pending) == (2, 0)
-        assert leader.leadership.components.delivery.dropped == 2
+        assert leader.leadership.components.delivery.context.dropped == 2
         assert set(leader.store.state.channels) == {"foo"}
 
 
@@ -301,7 +301,7 @@ def test_new_leader_sends_before_it_gives_up(group, is_clean):
         leader.restart()
         leader.loop.move(10)
         assert leader.seqs("in") == ["1r1", "2r1"]
-        assert leader.leadership.components.delivery.dropped == 2
+        assert leader.leadership.components.delivery.context.dropped == 2
 
 
 @pytest.mark.parametrize("group", ["", "g"])
@@ -313,8 +313,8 @@ def test_detached_channel_reports_all_attempts(group, monkeypatch):
         me.subscribe("foo", "in", ack_wait_s=1, group=group)
         me.publish("foo", 5)
         leader.loop.move(0.5)
-        engine = leader.leadership.components.engine
+        delivery = leader.leadership.components.delivery
         leader.leadership.components.proposer.take_progress = lambda _max_count: []
         leader.loop.move(1.0)
-        reported = [pair for one in engine.detach_channel(leader.channel("foo")) for pair in one.tallies]
+        reported = [pair for one in delivery.detach_channel(leader.channel("foo")) for pair in one.tallies]
         assert sorted(reported) == [(seq, 4) for seq in range(1, 6)]

@@ -149,9 +149,9 @@ def test_idle_subscriptions_cost_nothing_when_the_buffer_drains(leader):
 
 
 def count_looks(leader):
-    """Every question of the engine to its shell from here on."""
+    """Every question of the router to its shell from here on."""
     looks = []
-    scheduler = leader.leadership.components.delivery.scheduler
+    scheduler = leader.leadership.components.delivery.context.scheduler
     shell = scheduler.shell
 
     class Shell:

@@ -270,7 +270,7 @@ def test_slots_are_reused_while_they_are_being_vacated(leader, monkeypatch, seed
             case "join":
                 inboxes.append(f"m{number}")
                 leader.feed(me.subscribe_bytes("foo", inboxes[-1], **options), runs=False)
-            case "ack" if online and (one := chance.choice(online)).ack_inbox.encode() in leader.core.ack_subjects:
+            case "ack" if online and (one := chance.choice(online)).ack_inbox.encode() in leader.parser.ack_subjects:
                 seq = chance.choice(sorted(pending))
                 pending.remove(seq)
                 leader.feed(me.ack_bytes(one, seq), runs=False)
@@ -286,7 +286,7 @@ def test_slots_are_reused_while_they_are_being_vacated(leader, monkeypatch, seed
         pb.MsgProto.FromString(frame.payload).sequence for frame in leader.take() if frame.subject != "hb.me"
     ) == sorted(pending)
     leader.loop.move(0.05)
-    view = leader.leadership.components.engine.dispatchers[first.group_id].window
+    view = leader.leadership.components.delivery.dispatchers[first.group_id].window
     assert view.holders.held() == state.groups[first.group_id].holders.held() == sorted(pending)
     assert {slot: count for slot, count in view.held.items() if count} == view.holders.counts()
     assert leader.delivery().pending == len(pending)
@@ -532,9 +532,9 @@ def test_member_that_ends_behind_the_stop_makes_nobody_go_on(leader):
     leaving, _ = join(me, "a b")
     leader.nats.is_writable = False
     me.publish("foo", 3)
-    leader.leadership.components.engine.stop_all()
+    leader.leadership.components.delivery.stop_all()
     leader.nats.is_writable = True
-    leader.leadership.components.engine.stop(leaving.subscription_id)
+    leader.leadership.components.delivery.stop(leaving.subscription_id)
     leader.loop.run()
     assert got(leader, "a b") == [[], []]
 

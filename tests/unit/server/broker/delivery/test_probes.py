@@ -149,7 +149,7 @@ def test_suspension_does_not_count_towards_the_heartbeat_timeout(leader):
     leader.leadership.suspend()
     leader.loop.move(15)
     leader.leadership.resume()
-    contact = leader.leadership.components.delivery.probes.subscribers[sub.subscription_id].contact
+    contact = leader.leadership.components.delivery.context.probes.subscribers[sub.subscription_id].contact
     leader.loop.move(9)
     assert contact.is_reachable
     leader.loop.move(2)
@@ -167,7 +167,7 @@ def test_timeout_starts_with_the_first_probe_that_is_sent():
         leader.loop.move(2)
         leader.nats.is_connected = True
         leader.leadership.on_connected()
-        contact = leader.leadership.components.delivery.probes.subscribers[sub.subscription_id].contact
+        contact = leader.leadership.components.delivery.context.probes.subscribers[sub.subscription_id].contact
         leader.loop.move(0.5)
         assert (contact.probes, contact.is_reachable) == (1, True)
         leader.loop.move(0.5)
@@ -195,4 +195,4 @@ def test_many_answers_fit_into_one_loop_iteration(leader):
     """B450: a publish must not be delayed for long by the probe replies for clients that died together."""
     subject = f"{leader.leadership.components.requests.inbox_prefix}.p1-1"
     leader.feed_once(leader.message(subject, b"", "") * 500)
-    assert leader.core._rest == b""
+    assert leader.parser._rest == b""

@@ -227,7 +227,7 @@ def test_resumed_durable_comes_again_after_a_whole_ack_wait(leader):
     leader.take()
     me.subscribe("foo", "in", durable="d", ack_wait_s=3000)
     assert leader.seqs("in") == ["1r1"]
-    leader.leadership.components.prober.heartbeats.stop("me")
+    leader.leadership.components.heartbeat_sender.heartbeats.stop("me")
     leader.loop.move(2999)
     assert leader.seqs("in") == []
     leader.loop.move(1)
@@ -319,6 +319,6 @@ def test_acks_out_of_order_do_not_multiply_the_recovered_deadlines(leader):
     leader.stop()
     leader.take()
     leader.restart()
-    assert len(leader.leadership.components.engine.dispatchers[record.subscription_id].schedule) <= 4
+    assert len(leader.leadership.components.delivery.dispatchers[record.subscription_id].schedule) <= 4
     leader.loop.move(2.1)
     assert leader.seqs("in") == [f"{seq}r1" for seq in range(1, 1001, 2)]

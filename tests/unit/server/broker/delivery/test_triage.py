@@ -259,7 +259,7 @@ def test_lost_count_survives_a_departure_and_a_restart(group):
         leader.crash()
         leader.restart()
         me.subscribe("foo", "in", group=group, durable="d")
-        assert [stream.lost for stream in leader.leadership.components.engine.dispatchers.values()] == [7]
+        assert [stream.lost for stream in leader.leadership.components.delivery.dispatchers.values()] == [7]
 
 
 @pytest.mark.parametrize(

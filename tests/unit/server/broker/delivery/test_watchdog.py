@@ -9,10 +9,10 @@ from tests.support.leader_harness import leading
 
 @pytest.fixture
 def deaf():
-    """A leader whose engine does not hear of new messages; the subscription is plain or a member."""
+    """A leader whose router does not hear of new messages; the subscription is plain or a member."""
     with leading() as leader:
         watchdog = leader.leadership.components.watchdog
-        type_ = type(leader.leadership.components.engine)
+        type_ = type(leader.leadership.components.delivery)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type_, "deliver_channel", lambda self, channel_id: ())
             yield leader, watchdog

@@ -28,12 +28,12 @@ def test_only_the_affected_publishers_are_checked_again() -> None:
             seen: list[PubMsg] = []
             observer = Observer()
             observer.published = seen.append  # type: ignore[assignment,method-assign]
-            leader.core.observe(observer)
+            leader.parser.observe(observer)
             leader.feed(b"".join(one.publish_bytes(name, reply=one.client_id) for one in clients for name in "ab"))
             return [f"{one.clientID} {one.subject}" for one in seen]
 
         assert checked() == ["one a", "one b", "two a"]
-        publishers = set(leader.core._publishers)
+        publishers = set(leader.parser._publishers)
         other = leader.client("other")
         assert checked() == []
         subscription = other.subscribe("a", "in")
@@ -43,7 +43,11 @@ def test_only_the_affected_publishers_are_checked_again() -> None:
         other.close()
         other.ack(subscription, 2)
         assert checked() == []
-        assert (leader.core._publishers, leader.core._routes.windows, leader.core._inbox_keys) == (publishers, {}, {})
+        assert (leader.parser._publishers, leader.parser._routes.windows, leader.parser._inbox_keys) == (
+            publishers,
+            {},
+            {},
+        )
         leader.leadership.components.channels.delete("b", lambda _result: None)
         leader.loop.run()
         assert checked() == ["one b"]
@@ -84,9 +88,9 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
                 if not parts.unapplied.has_online(state.channels[name]):
                     parts.channels.delete(name, lambda _result: None)
             case "refuse":
-                parts.gate.refuse(chance.choice(["", "", "no space"]))
-                parts.gate.set_full(chance.random() < 0.3)
-                leader.core.set_max_payload(chance.choice([100, 1000, 1000]))
+                parts.publish_gate.refuse(chance.choice(["", "", "no space"]))
+                parts.publish_gate.set_full(chance.random() < 0.3)
+                leader.parser.set_max_payload(chance.choice([100, 1000, 1000]))
             case "log":
                 leader.log.is_applying_at_once = chance.random() < 0.7
             case "move" if parts.partition is not None and name in parts.partition.diversions:
@@ -113,7 +117,7 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
                 frames.append(line.encode() + message.SerializeToString() + b"\r\n")
         leader.feed(b"".join(frames))
         yield [one for one in leader.take() if not one.subject.startswith("r.")]  # responses have random inboxes
-        yield taken, leader.core.received_count, leader.core.received_bytes, leader.delivery()
+        yield taken, leader.parser.received_count, leader.parser.received_bytes, leader.delivery()
         yield {name: one.last_seq for name, one in state.channels.items()}
 
 
@@ -123,9 +127,9 @@ def test_the_cache_never_changes_a_result(seed: int, monkeypatch: pytest.MonkeyP
     limits = StoreLimits(channels=dict.fromkeys(("a", "b.*"), ChannelLimits()))
     options = {"limits": limits, "partitioning": seed % 2 == 1}
     with leading(**options) as cached, leading(**options) as plain:  # type: ignore[arg-type]
-        monkeypatch.setattr(plain.core, "_register_key", lambda *_: False)
-        monkeypatch.setattr(plain.core, "_is_traced", True)  # disables the fast path
-        cached.core.work_budget = plain.core.work_budget = 2**62  # so that both form the same batches
+        monkeypatch.setattr(plain.parser, "_register_key", lambda *_: False)
+        monkeypatch.setattr(plain.parser, "_is_traced", True)  # disables the fast path
+        cached.parser.work_budget = plain.parser.work_budget = 2**62  # so that both form the same batches
         for found, expected in zip(*(history(one, random.Random(seed)) for one in (cached, plain)), strict=True):
             assert found == expected
         assert any(one.last_seq for one in cached.store.state.channels.values())

@@ -16,7 +16,7 @@ def test_it_is_numbered_and_delivered_like_a_published_one() -> None:
         channel = leader.leadership.components.channels.find_or_create("foo")
         leader.leadership.components.batches.publish(channel, "answers", b"mine")
         leader.leadership.components.batches.publish(channel, "", b"")
-        assert leader.core.batch.size > 0
+        assert leader.parser.batch.size > 0
         leader.loop.run()
         me.publish("foo")
         first, second, third = leader.received("in")

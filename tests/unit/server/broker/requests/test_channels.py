@@ -96,7 +96,7 @@ def test_ids_are_never_used_again():
 
 
 def test_counts_of_durables_go_with_their_channel():
-    """B271, B336: the engine is notified of the subscriptions and queue groups that were deleted with a channel."""
+    """B271, B336: the router is notified of the subscriptions and queue groups that were deleted with a channel."""
     with leading(limits=StoreLimits(max_inactivity_ns=10**9)) as leader:
         me = leader.client()
         forgotten = []

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseClient, ConnectClient, Subscribe
@@ -157,7 +157,7 @@ def test_leadership_that_ends_in_between(busy):
     assert closed(leader) == responses.NOT_LEADER
     assert leader.answer("r.connect.me", pb.ConnectResponse).error == responses.NOT_LEADER
     leader.loop.run()
-    assert leader.core.ack_subjects == {}
+    assert leader.parser.ack_subjects == {}
     leader.regain()
     assert leader.delivery().subscriptions == len(INBOXES)
     me.publish("foo")
@@ -192,14 +192,14 @@ def test_fault_in_one_departure(busy, monkeypatch, caplog):
     """A bug during one close is logged; that client is still closed, and so are those queued after it."""
     leader, me, you = busy
     (broken, *_) = leader.store.state.subscriptions
-    stop = Engine.stop
+    stop = DeliveryRouter.stop
 
-    def failing(engine, subscription_id):
+    def failing(delivery, subscription_id):
         if subscription_id == broken:
             raise KeyError(subscription_id)
-        return stop(engine, subscription_id)
+        return stop(delivery, subscription_id)
 
-    monkeypatch.setattr(Engine, "stop", failing)
+    monkeypatch.setattr(DeliveryRouter, "stop", failing)
     leader.feed(me.close_bytes() + you.close_bytes())
     assert (closed(leader), closed(leader, "you")) == ("", "")
     assert leader.store.state.clients == {}

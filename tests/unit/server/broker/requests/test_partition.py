@@ -93,7 +93,7 @@ def test_publish_that_comes_twice_is_stored_once(leader):
     client = leader.client()
     prefix = f"_STAN.pub.{CLUSTER_ID}."
     sids = {subject: sid for sid, subject in leader.nats.subjects.items()}
-    before = leader.core.received_count
+    before = leader.parser.received_count
     for number in range(3):
         payload = pb.PubMsg(
             clientID="me", guid=f"g{number}", subject="bar.baz", data=b"x", connID=client.conn_id
@@ -101,10 +101,10 @@ def test_publish_that_comes_twice_is_stored_once(leader):
         for entry in ("bar.*", "*.baz"):
             line = f"MSG {prefix}bar.baz {sids[prefix + entry]} acks {len(payload)}\r\n"
             leader.feed(line.encode() + payload + b"\r\n")
-            leader.core.channel_changed("bar.baz")  # as it may happen between both
+            leader.parser.channel_changed("bar.baz")  # as it may happen between both
     assert [ack.guid for ack in leader.pub_acks()] == ["g0", "g1", "g2"]
     assert leader.channel("bar.baz").last_seq == 3
-    assert leader.core.received_count - before == 3
+    assert leader.parser.received_count - before == 3
 
 
 def test_publishes_wait_for_the_connect(leader):
@@ -113,7 +113,7 @@ def test_publishes_wait_for_the_connect(leader):
     for guid in ("g1", "g2"):
         leader.feed(client.publish_bytes("foo", guid=guid))
     assert leader.take() == []
-    assert leader.core.received_count == 0
+    assert leader.parser.received_count == 0
     leader.log.is_applying_at_once = False
     leader.feed(client.connect_bytes())
     leader.feed(client.publish_bytes("foo", guid="g3"))
@@ -122,7 +122,7 @@ def test_publishes_wait_for_the_connect(leader):
     leader.feed(client.publish_bytes("foo", guid="g4"))
     assert leader.answer("r.connect.me", pb.ConnectResponse).error == ""
     assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g1", ""), ("g2", ""), ("g3", ""), ("g4", "")]
-    assert leader.core.received_count == 4
+    assert leader.parser.received_count == 4
 
 
 def test_publish_without_connect(leader):
@@ -135,7 +135,7 @@ def test_publish_without_connect(leader):
     assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g1", responses.INVALID_PUBLISH)]
     leader.feed(client.publish_bytes("foo", guid="g2"))
     assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g2", responses.INVALID_PUBLISH)]
-    assert leader.core.received_count == 2
+    assert leader.parser.received_count == 2
     assert client.connect().error == ""
     leader.feed(client.publish_bytes("foo", guid="g3"))
     assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g3", "")]
@@ -267,7 +267,7 @@ def test_requests_that_wait_for_a_connect_reach_a_new_diversion(leader):
     partition, taken, client = leader.leadership.components.partition, [], Client(leader, "new")
     leader.feed(client.publish_bytes("foo") + client.publish_bytes("bar.a") + client.subscribe_bytes("foo", "in"))
     partition.divert("foo", SimpleNamespace(take=lambda request: taken.append(request.kind) or True))
-    partition.early.retry_channel("foo")
+    partition.early_requests.retry_channel("foo")
     assert taken == [PUBLISH, SUBSCRIBE]
     client.connect()
     assert [ack.error for ack in leader.pub_acks()] == [""]

@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.ingest.core import REQUEST_WORK, WORK_BUDGET
+from server.broker.ingest.parser import REQUEST_WORK, WORK_BUDGET
 from server.broker.ingest.proposer import BATCH_MAX_BYTES
 from server.config.model import StoreLimits
 from server.protocol import responses
@@ -169,7 +169,7 @@ def test_end_while_it_is_being_made(leader):
     assert leader.take("in") == []
     assert leader.store.state.subscriptions == {}
     assert leader.delivery().subscriptions == 0
-    assert leader.core.ack_subjects == {}
+    assert leader.parser.ack_subjects == {}
 
 
 def test_subscribe_that_waited_too_long(leader):
@@ -231,7 +231,7 @@ def test_many_in_one_entry(leader):
     assert [len(entry) for entry in leader.log.applied] == [per_turn, 100 - per_turn]
     assert {sub_error(leader, f"in{number}") for number in range(50)} == {""}
     assert leader.delivery().subscriptions == 0
-    assert leader.core.ack_subjects == {}
+    assert leader.parser.ack_subjects == {}
     assert all(not one.is_online for one in leader.store.state.subscriptions.values())
 
 

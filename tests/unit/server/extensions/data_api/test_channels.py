@@ -171,7 +171,7 @@ def test_deleted_channel_under_use(leader):
     assert ask(leader, "change.channels.delete", **named(leader)) == {"messages": 5, "subscriptions": 4}
     state, roles = leader.store.state, leader.leadership.components
     assert (state.channels, state.subscriptions, state.groups) == ({}, {}, {})
-    assert (roles.engine.dispatchers, leader.core.ack_subjects) == ({}, {})
+    assert (roles.delivery.dispatchers, leader.parser.ack_subjects) == ({}, {})
     assert me.end("unsub", "foo", "plain").error == responses.UNKNOWN_CHANNEL
     assert me.end("subclose", "foo", "durable").error == responses.UNKNOWN_CHANNEL
     leader.take()
@@ -218,7 +218,7 @@ def test_subscriptions_that_come_before_the_deletion(leader):
     leader.loop.run()
     assert leader.answer("r.sub.plain", pb.SubscriptionResponse).error == ""
     assert leader.seqs("plain") + leader.seqs("member") == []
-    assert (leader.leadership.components.engine.dispatchers, leader.core.ack_subjects) == ({}, {})
+    assert (leader.leadership.components.delivery.dispatchers, leader.parser.ack_subjects) == ({}, {})
     assert answers(leader) == [{"result": {"messages": 2, "subscriptions": 0}}]
 
 
@@ -249,7 +249,7 @@ def test_deleted_while_its_client_leaves(leader):
     leader.loop.run()
     state = leader.store.state
     assert (state.channels, state.subscriptions, state.clients) == ({}, {}, {})
-    assert leader.leadership.components.engine.dispatchers == {}
+    assert leader.leadership.components.delivery.dispatchers == {}
 
 
 def test_repeated_deletion_spares_the_next_channel_of_that_name(leader):

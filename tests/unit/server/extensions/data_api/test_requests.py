@@ -53,7 +53,7 @@ def test_unknown_verb(leader):
 def test_answer_that_nats_would_not_carry(leader):
     """Sending it would end the server's connection."""
     leader.client().publish("foo")
-    leader.core.set_max_payload(100)
+    leader.parser.set_max_payload(100)
     assert refusal(leader, "read.channels", channel="foo").startswith("the reply exceeds NATS max_payload: ")
 
 

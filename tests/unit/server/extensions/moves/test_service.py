@@ -52,7 +52,7 @@ class Groups:
         for _ in range(rounds):
             while frames := self._take(self.us, "eu") + self._take(self.eu, "us"):
                 for frame in frames:
-                    assert len(frame.payload) <= self.us.core.max_payload
+                    assert len(frame.payload) <= self.us.parser.max_payload
                     if passes(Event(pb.Envelope.FromString(frame.payload).event)):
                         self.deliver(frame.subject, frame.payload)
                     else:
@@ -122,7 +122,7 @@ def test_data_larger_than_max_payload_is_sent_in_parts(groups: Groups) -> None:
     Client(groups.us, "me").publish("foo", data=bytes(900))
     for number in range(30):
         groups.us.client(f"client{number}")
-    groups.us.core.set_max_payload(1000)
+    groups.us.parser.set_max_payload(1000)
     groups.command()
     for _ in range(30):
         for late in groups.run(1, lambda _event: False) * 2:
@@ -241,7 +241,7 @@ def test_a_channel_goes_while_the_next_leader_takes_up_subscriptions(groups: Gro
     leader.crash()
     roles, number = leader.build().components, leader.channel("foo").channel_id
     list(roles.channels.recover())
-    steps = roles.engine.recover(lambda name: LiveChannel(name, number, 0))
+    steps = roles.delivery.recover(lambda name: LiveChannel(name, number, 0))
     next(steps)
     channels.delete(leader.store.state, DeleteChannel(number))
     assert list(steps) == []

@@ -157,7 +157,7 @@ def test_what_was_lost():
         for _ in range(10):
             me.publish("foo")
         state = leader.store.state
-        texts = SubscriptionWriter("", leader.leadership.components.engine.dispatchers)
+        texts = SubscriptionWriter("", leader.leadership.components.delivery.dispatchers)
         entries = entries_of(texts, state)
         assert [json.loads(texts.fragment(one).text)["lost_count"] for one in entries] == [6, 7, 7]
         assert [one["lost_count"] for one in shown(leader.store)] == [0, 7, 7]

@@ -9,7 +9,7 @@ import pytest
 from raft.engine import Role
 from raft.membership import Member
 from raft.node.statistics import NodeStatistics, PeerStatistics
-from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.delivery.router import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE

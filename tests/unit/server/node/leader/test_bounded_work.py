@@ -19,7 +19,7 @@ import pytest
 
 import server
 import store
-from server.broker.delivery import engine, queue_group
+from server.broker.delivery import queue_group, router
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol.data_api import subject
@@ -141,17 +141,17 @@ class World:
         leader, before = self.leader, self.meter.lines
         with self.meter.counting():
             is_busy = leader.loop.iterate()
-            if data or leader.core._rest:
+            if data or leader.parser._rest:
                 leader.feed_once(data)
         leader.nats.writes.clear()
         lines = self.meter.lines - before
         assert lines <= ITERATION_MAX_LINES, f"one iteration ran {lines} lines after: {', '.join(self.history)}"
-        return is_busy or bool(data or leader.core._rest)
+        return is_busy or bool(data or leader.parser._rest)
 
     def feed(self, data: bytes) -> None:
         """Let the leader read all of `data`."""
         self.iterate(data)
-        while self.leader.core._rest:
+        while self.leader.parser._rest:
             self.iterate()
 
     def run(self, iterations: int) -> None:
@@ -304,7 +304,7 @@ def test_no_iteration_does_unbounded_work(seed: int) -> None:
             world.history.append(operation.__name__)
             operation(world)
             world.run(world.random.choice((2, 10, 40)))
-        delivery = world.leader.leadership.components.delivery
+        delivery = world.leader.leadership.components.delivery.context
         wanted = delivery.redelivered + 1000
         world.everything_is_due()
         for _ in range(3000):
@@ -363,7 +363,7 @@ def test_workers_that_all_leave_at_once_are_spread_over_entries(how: str) -> Non
             leader.feed(b"".join(one.close_bytes() for one in workers))
         else:
             for one in workers:
-                leader.leadership.components.departures.time_out(one.client_id)
+                leader.leadership.components.disconnects.time_out(one.client_id)
         leader.loop.run()
         members, passed_on = len(workers) + 1, []
         for entry in leader.log.applied:
@@ -377,7 +377,7 @@ def test_workers_that_all_leave_at_once_are_spread_over_entries(how: str) -> Non
 
 def fill_crowd(world: World, monkeypatch: pytest.MonkeyPatch) -> list[Client]:
     """Two clients with 100 members each share PENDING messages with one member of `world.other`. Returns the two."""
-    for module in engine, queue_group:
+    for module in router, queue_group:
         monkeypatch.setattr(module, "REASSIGNED_MAX", PENDING // 10)
     leader = world.leader
     crowds = [leader.client("first"), leader.client("second")]

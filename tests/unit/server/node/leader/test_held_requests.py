@@ -4,18 +4,18 @@ import pytest
 
 from server.node.leader.held_requests import newest_of_each_client
 from server.protocol.stan_pb2 import ConnectRequest, PubMsg
-from tests.unit.server.broker.ingest.test_core import NOW, PREFIX, core_and_gate, pub_acks, publish
+from tests.unit.server.broker.ingest.test_parser import NOW, PREFIX, parser_and_gate, pub_acks, publish
 
 
 @pytest.mark.parametrize("cut", [0, 5, -8, -1])
 def test_held_publishes_precede_a_half_read_message(cut: int) -> None:
     """O613: wherever the last read ended, both are stored whole and in order."""
-    core, _ = core_and_gate()
+    parser, _ = parser_and_gate()
     held, later = (PubMsg(clientID="me", guid=guid, subject="foo", data=b"data") for guid in ("held", "later"))
-    core.feed(publish(later)[:cut], NOW)
-    core.prepend_publishes([(PREFIX + b"foo", held.SerializeToString(), b"_STAN.acks.x")])
-    core.feed(publish(later)[cut:], NOW)
-    _, acks = core.batch.take()
+    parser.feed(publish(later)[:cut], NOW)
+    parser.prepend_publishes([(PREFIX + b"foo", held.SerializeToString(), b"_STAN.acks.x")])
+    parser.feed(publish(later)[cut:], NOW)
+    _, acks = parser.batch.take()
     assert [(ack.guid, ack.error) for _, ack in pub_acks(acks)] == [("held", ""), ("later", "")]
 
 

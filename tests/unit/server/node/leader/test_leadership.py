@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from raft.node.proposals import Applied
-from server.broker.delivery.engine import Engine
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.live_channel import LiveChannel
 from server.config.model import StoreLimits
 from server.errors import AnotherServerError, RequestError
@@ -189,17 +189,17 @@ def test_publishers_do_not_wait_for_subscriptions(leader, monkeypatch):
     leader.crash()
     leader.loop.move(60)
     acks: list[int] = []
-    recover = Engine.recover
+    recover = DeliveryRouter.recover
 
-    def publishing(engine: Engine, channels: dict[str, LiveChannel]) -> Iterator[None]:
-        for _ in recover(engine, channels):
+    def publishing(delivery: DeliveryRouter, channels: dict[str, LiveChannel]) -> Iterator[None]:
+        for _ in recover(delivery, channels):
             leader.feed(me.publish_bytes("foo"), runs=False)
             for _ in range(8):  # with one step in each loop iteration, an entry takes several
                 yield
             acks.append(len(leader.pub_acks()))
             assert [leader.seqs(inbox) for inbox in inboxes] == [[]] * 4
 
-    monkeypatch.setattr(Engine, "recover", publishing)
+    monkeypatch.setattr(DeliveryRouter, "recover", publishing)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     leader.is_clustered = True
     leader.restart()

@@ -134,7 +134,7 @@ def test_each_turn_of_delivery_asks(leader, what):
     served = []
     stream = SimpleNamespace(key=99, serve=lambda: served.append("backlog"), deliver=lambda: served.append("acks"))
     leader.is_confirmed = False
-    scheduler = leader.leadership.components.delivery.scheduler
+    scheduler = leader.leadership.components.delivery.context.scheduler
     if what != "watchdog":
         (scheduler.wake if what == "backlog" else scheduler.wake_acked)(stream)
     leader.loop.move(1.1)
@@ -147,7 +147,7 @@ def test_each_turn_of_delivery_asks(leader, what):
 def test_frames_that_wait_for_the_end_of_the_turn_are_kept(leader):
     """B401: what was handed over when the hold began leaves after it, in its order, or never."""
     for is_lost in (False, True):
-        leader.leadership.shell.outbox.send("one", b"1")
+        leader.leadership.shell.output.send("one", b"1")
         leader.leadership.suspend()
         leader.loop.move(1)
         assert leader.take() == []

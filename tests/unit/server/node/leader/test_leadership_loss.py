@@ -101,7 +101,7 @@ def test_unknown_outcome_ends_the_leadership(leader):
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
-    leader.leadership.shell.outbox.send("in", b"a delivery")
+    leader.leadership.shell.output.send("in", b"a delivery")
     leader.log.lose_all()
     assert [frame.subject for frame in leader.take()] == ["acks"]
     assert_ended(leader)
@@ -192,7 +192,7 @@ def test_loss_in_the_middle_of_a_read(leader, has_subscription):
     sid = leader.nats.sid_of(f"{CONNECT}.pings")
     leader.leadership.listener._handlers[sid] = lambda _message: leader.leadership.end()
     rest = me.publish_bytes("foo", guid="late") * 3 + late_ack + me.close_bytes()
-    leader.core.feed(me.publish_bytes("foo", guid="early") + me.ping_bytes() + rest, leader.wall_ns())
+    leader.parser.feed(me.publish_bytes("foo", guid="early") + me.ping_bytes() + rest, leader.wall_ns())
     assert errors(leader) == [("early", responses.NOT_LEADER)]
     assert_ended(leader)
     leader.regain()
@@ -207,7 +207,7 @@ def test_messages_for_an_earlier_leadership_go_nowhere(leader):
     late = me.publish_bytes("foo") + me.ack_bytes(sub, 1) + me.close_bytes() + me.ping_bytes()
     leader.lose()
     leader.take()
-    leader.core.feed(late, leader.wall_ns())
+    leader.parser.feed(late, leader.wall_ns())
     assert_ended(leader)
     leader.regain()
     leader.take()
@@ -230,7 +230,7 @@ def test_half_a_message_at_the_loss(leader):
     assert leader.channel("foo").last_seq == 1
 
 
-# ---- the next leadership on the same core, connection and store
+# ---- the next leadership on the same parser, connection and store
 
 
 @pytest.mark.parametrize("committed", [0, 1])
@@ -275,7 +275,7 @@ def test_end_of_an_earlier_leadership_comes_again(leader):
 
 @pytest.mark.parametrize("how", ["lost", "stopped", "lost while it began"])
 def test_leadership_that_ended_is_forgotten(new, how):
-    """B395: core, connection, outbox, store and loop keep no reference to it."""
+    """B395: parser, connection, output buffer, store and loop keep no reference to it."""
     if how == "lost while it began":
         new.log.is_applying_at_once = False
         new.begun()
@@ -324,13 +324,13 @@ def test_tracing_ends_with_the_leadership(leader, monkeypatch):
     monkeypatch.setattr("server.broker.ingest.trace.is_enabled", lambda: True)
     leader.lose()
     leader.regain()
-    assert leader.core._is_traced
+    assert leader.parser._is_traced
     monkeypatch.setattr("server.broker.ingest.trace.is_enabled", lambda: False)
     leader.lose()
     assert_ended(leader)
     leader.regain()
     leader.client().publish("foo")
-    assert leader.leadership.components.delivery.trace is None
+    assert leader.leadership.components.delivery.context.trace is None
     assert len(leader.pub_acks()) == 1
 
 

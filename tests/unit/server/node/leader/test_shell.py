@@ -144,9 +144,9 @@ def test_output_is_checked_when_it_is_written(bare):
     """B401: the lease lapses during a callback, and is renewed without the node having noticed either."""
 
     def slow():
-        bare.shell.outbox.send("a", b"")
+        bare.shell.output.send("a", b"")
         bare.is_confirmed = False
-        bare.shell.outbox.flush()
+        bare.shell.output.flush()
 
     bare.shell.call_soon(slow)
     bare.loop.move(3.5 * RECHECK_S)

@@ -2,20 +2,20 @@
 
 Each subscription or queue group has a dispatcher (see `plain` and `queue_group`). All state here is volatile: it is
 rebuilt from the store when this node becomes leader, and discarded when it steps down. Deliveries and acks that must
-survive are replicated through the Raft log. The engine never sends a message directly, but queues work for `scheduler`.
+survive are replicated through the Raft log. The router never sends a message directly, but queues work for `scheduler`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
-from server.broker.delivery.context import Context
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
 from server.broker.delivery.plain import PlainDispatcher
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.parser import IngestParser
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import GroupProgress, Progress, Subscribe
 from store.machine.state import Channel, GroupKey, Subscription, group_key
@@ -40,15 +40,15 @@ class DeliveryStatistics:
 
 
 @dataclass(slots=True)
-class Engine:
+class DeliveryRouter:
     """Creates and removes the dispatchers of all online subscriptions, and routes events to them."""
 
-    context: Context
-    core: Core
+    context: DeliveryContext
+    parser: IngestParser
     dispatchers: dict[int, Dispatcher] = field(default_factory=dict)
     """The dispatchers by subscription ID or queue group ID."""
     _by_subscription: dict[int, tuple[Subscription, Dispatcher]] = field(default_factory=dict)
-    """The subscriptions that are being delivered to. Each has one ack window in `core`, and one current dispatcher."""
+    """The subscriptions that are being delivered to. Each has one ack window in `parser` and one current dispatcher."""
     _groups: dict[GroupKey, QueueGroupDispatcher] = field(default_factory=dict)
     _by_channel: dict[int, dict[int, Dispatcher]] = field(default_factory=dict)
     offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
@@ -141,7 +141,7 @@ class Engine:
         for number in channel.subscription_ids:
             known = self._by_subscription.pop(number, None)
             if known is not None:
-                self.core.remove_window(known[0].ack_inbox.encode())
+                self.parser.remove_window(known[0].ack_inbox.encode())
                 self.context.probes.remove(number)
         for dispatcher in dispatchers:
             self._drop(dispatcher, keep_counts=True)
@@ -205,7 +205,7 @@ class Engine:
         if known is None:
             return None
         record, dispatcher = known
-        self.core.remove_window(record.ack_inbox.encode())
+        self.parser.remove_window(record.ack_inbox.encode())
         subscriber = self.context.probes.remove(subscription_id)
         if dispatcher.triage is not None:
             dispatcher.triage.left(subscriber)
@@ -397,7 +397,7 @@ class Engine:
             dispatcher = self._add_plain(subscriber, channel)
             window = dispatcher.window
         self._by_subscription[record.subscription_id] = (record, dispatcher)
-        self.core.add_window(record.ack_inbox.encode(), window)
+        self.parser.add_window(record.ack_inbox.encode(), window)
         self.context.scheduler.wake(dispatcher)
         return dispatcher, is_new
 

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Line
-from server.broker.ingest.core import REQUEST_WORK, Core
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.ingest.message_size import stored_bytes
+from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.errors import ProtocolError, RequestError
 from server.nats.message import Message
-from server.nats.outbox import delivery_frames
+from server.nats.output_buffer import delivery_frames
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, MsgProto, PubAck, PubMsg
 
@@ -41,13 +41,13 @@ class Gate:
         return channel
 
 
-def core_and_gate(first_seq: int = 1, max_payload: int = 1024 * 1024) -> tuple[Core, Gate]:
+def parser_and_gate(first_seq: int = 1, max_payload: int = 1024 * 1024) -> tuple[IngestParser, Gate]:
     gate = Gate(first_seq)
-    core = Core(gate.admit, gate.messages.append, max_payload)
-    core.add_publish_sids([1])
-    core.add_ack_sids([2])
-    core.work_budget = 2**62
-    return core, gate
+    parser = IngestParser(gate.admit, gate.messages.append, max_payload)
+    parser.add_publish_sids([1])
+    parser.add_ack_sids([2])
+    parser.work_budget = 2**62
+    return parser, gate
 
 
 def msg(subject: bytes, sid: int, reply: bytes, payload: bytes) -> bytes:
@@ -111,8 +111,8 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
 
     This holds for any mix of publishes, split at any byte, with short or long time slices.
     """
-    core, gate = core_and_gate(first_seq)
-    core.work_budget = effort_max
+    parser, gate = parser_and_gate(first_seq)
+    parser.work_budget = effort_max
     stream, expected, accepted, refused = [], {}, [], []
     for message, count in runs:
         for turn in range(count):
@@ -127,10 +127,10 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
             accepted.append(one.guid)
             expected.setdefault(one.subject, []).append(one)
     for piece in cut(b"".join(stream), sizes):
-        core.feed(piece, NOW)
-        while core.work_left <= 0:
+        parser.feed(piece, NOW)
+        while parser.work_left <= 0:
             before = gate.calls
-            core.feed(b"", NOW)
+            parser.feed(b"", NOW)
             assert gate.calls <= before + 1 + effort_max // REQUEST_WORK
     for name, published in expected.items():
         wanted = [
@@ -141,11 +141,11 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
         ]
         assert gate.channels[name].messages == wanted
         assert gate.channels[name].seq == first_seq + len(published) - 1
-    assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == accepted
-    assert {(ack.guid, ack.error) for _, ack in pub_acks(core.take_replies())} == {
+    assert [ack.guid for _, ack in pub_acks(parser.batch.acks)] == accepted
+    assert {(ack.guid, ack.error) for _, ack in pub_acks(parser.take_replies())} == {
         (g, responses.INVALID_PUBLISH) for g in refused
     }
-    assert [c.name for c in core.batch.channels] == list(expected)
+    assert [c.name for c in parser.batch.channels] == list(expected)
 
 
 @pytest.mark.parametrize("place", [1, 2, 9, 17, 30, 39])
@@ -160,31 +160,31 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
 )
 def test_one_of_another_kind_among_equal_frames(place, odd):
     """A publish of another connection or for another channel is checked, even if its control line is the same."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     plain = {"clientID": "a", "subject": "foo", "data": b"x" * 100, "connID": b"c" * 22}
     sent = [PubMsg(guid=f"{i:022d}", **(plain | odd if i == place else plain)) for i in range(40)]
     stream = [msg(PREFIX + b"foo", 1, b"_STAN.acks.x", one.SerializeToString()) for one in sent]
     assert len({len(one) for one in stream}) == 1
-    core.feed(b"".join(stream), NOW)
+    parser.feed(b"".join(stream), NOW)
     assert gate.calls > 1
     accepted = [one for one in sent if one.subject == "foo"]  # B90: a subject within that is not the one outside
     stored = [MsgProto.FromString(one) for one in gate.channels["foo"].messages]
     assert [(one.sequence, one.data) for one in stored] == list(enumerate([one.data for one in accepted], 1))
-    assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == [one.guid for one in accepted]
+    assert [ack.guid for _, ack in pub_acks(parser.batch.acks)] == [one.guid for one in accepted]
 
 
 def test_only_new_clients_and_channels_take_the_general_path():
     """The general path does not run per message, per size, per reply subject or per pair of client and channel."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     pairs = [(client, channel) for client in range(200) for channel in range(100)]
     sent = [
         PubMsg(clientID="a", guid=f"{n}", subject=f"c{channel}", data=b"z" * (1 + n % 300), connID=b"%d" % client)
         for n, (client, channel) in enumerate(pairs)
     ]
-    core.feed(b"".join(publish(one, b"r." + one.guid.encode()) for one in sent), NOW)
+    parser.feed(b"".join(publish(one, b"r." + one.guid.encode()) for one in sent), NOW)
     assert gate.calls == 200 + 100 - 1
     assert [len(one.messages) for one in gate.channels.values()] == [200] * 100
-    assert b"".join(core.batch.acks).count(b"PUB r.") == len(sent)
+    assert b"".join(parser.batch.acks).count(b"PUB r.") == len(sent)
 
 
 def test_a_refusal_that_begins_during_the_check_is_not_bypassed():
@@ -192,12 +192,12 @@ def test_a_refusal_that_begins_during_the_check_is_not_bypassed():
     gate = Gate()
 
     def admit(message: PubMsg, line: Line, payload: bytes) -> LiveChannel:
-        core.publishes_refused()
+        parser.publishes_refused()
         return gate.admit(message, line, payload)
 
-    core = Core(admit, gate.messages.append, 1024)
-    core.add_publish_sids([1])
-    core.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z")) * 2, NOW)
+    parser = IngestParser(admit, gate.messages.append, 1024)
+    parser.add_publish_sids([1])
+    parser.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z")) * 2, NOW)
     assert gate.calls == 2
 
 
@@ -218,12 +218,12 @@ def test_a_refusal_that_begins_during_the_check_is_not_bypassed():
 )
 def test_fast_path_never_accepts_appended_fields(suffix):
     """A message with a repeated or unknown field takes the general path and matches protobuf's result."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     base = PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z" * 5, connID=b"c" * 22)
     odd = base.SerializeToString() + suffix
-    core.feed(publish(base), NOW)
-    core.feed(msg(PREFIX + b"foo", 1, b"r", odd), NOW)
-    core.feed(msg(PREFIX + b"foo", 1, b"_STAN.acks.x", odd), NOW)
+    parser.feed(publish(base), NOW)
+    parser.feed(msg(PREFIX + b"foo", 1, b"r", odd), NOW)
+    parser.feed(msg(PREFIX + b"foo", 1, b"_STAN.acks.x", odd), NOW)
     try:
         parsed = PubMsg.FromString(odd)
     except Exception:  # noqa: BLE001  only "does it decode" matters here
@@ -231,18 +231,18 @@ def test_fast_path_never_accepts_appended_fields(suffix):
     stored = [MsgProto.FromString(record) for record in gate.channels["foo"].messages]
     if parsed.subject == "foo":
         assert [one.data for one in stored] == [b"z" * 5, parsed.data, parsed.data]
-        assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == [base.guid, parsed.guid, parsed.guid]
+        assert [ack.guid for _, ack in pub_acks(parser.batch.acks)] == [base.guid, parsed.guid, parsed.guid]
     else:
         assert len(stored) == 1
-        assert len(pub_acks(core.take_replies())) == 2
+        assert len(pub_acks(parser.take_replies())) == 2
 
 
 def test_padded_length_takes_the_general_path():
     """A data length in more bytes than needed decodes, but is not copied into the stored message."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     base = PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z" * 5, connID=b"c" * 22)
-    core.feed(publish(base), NOW)
-    core.feed(
+    parser.feed(publish(base), NOW)
+    parser.feed(
         msg(PREFIX + b"foo", 1, b"_STAN.acks.x", base.SerializeToString().replace(b"\x2a\x05", b"\x2a\x85\x00")), NOW
     )
     stored = gate.channels["foo"].messages
@@ -252,38 +252,38 @@ def test_padded_length_takes_the_general_path():
 
 def test_publish_without_reply_is_stored():
     """B18: no reply subject, no answer, but the message is stored."""
-    core, gate = core_and_gate()
-    core.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z"), reply=b"") * 3, NOW)
+    parser, gate = parser_and_gate()
+    parser.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z"), reply=b"") * 3, NOW)
     assert len(gate.channels["foo"].messages) == 3
-    assert core.batch.acks == []
+    assert parser.batch.acks == []
 
 
 def test_publishers_to_one_channel_get_their_own_acks(monkeypatch):
     """Consecutive publishes differ only in their reply subjects, of which there are more than the cache holds."""
     monkeypatch.setattr("server.broker.ingest.control_lines.REPLY_HEADS_MAX", 2)
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     replies = [b"acks.%d" % (number % 5) for number in range(12)]
     message = PubMsg(clientID="a", guid="g", subject="foo", data=b"z")
-    core.feed(b"".join(publish(message, reply=reply) for reply in replies), NOW)
-    assert pub_acks(core.batch.acks) == [(reply, PubAck(guid="g")) for reply in replies]
+    parser.feed(b"".join(publish(message, reply=reply) for reply in replies), NOW)
+    assert pub_acks(parser.batch.acks) == [(reply, PubAck(guid="g")) for reply in replies]
     assert (gate.calls, gate.channels["foo"].seq) == (1, 12)
 
 
 def test_undecodable_publish_is_answered():
     """B25: garbage gets the publish error, with no guid, and the next publish is served."""
-    core, gate = core_and_gate()
-    core.feed(msg(PREFIX + b"foo", 1, b"r", b"dummy") + publish(PubMsg(guid="g", subject="foo", data=b"1")), NOW)
-    assert pub_acks(core.take_replies()) == [(b"r", PubAck(error=responses.INVALID_PUBLISH))]
+    parser, gate = parser_and_gate()
+    parser.feed(msg(PREFIX + b"foo", 1, b"r", b"dummy") + publish(PubMsg(guid="g", subject="foo", data=b"1")), NOW)
+    assert pub_acks(parser.take_replies()) == [(b"r", PubAck(error=responses.INVALID_PUBLISH))]
     assert len(gate.channels["foo"].messages) == 1
 
 
 @pytest.mark.parametrize("size", [900, 1000, 1020, 1100])
 def test_large_publish_is_checked_each_time(size):
     """B97: a publish near the maximum payload is checked by the gate, not by the fast path."""
-    core, gate = core_and_gate(max_payload=1024)
+    parser, gate = parser_and_gate(max_payload=1024)
     small = PubMsg(guid="g", subject="foo", data=b"z", connID=b"c")
     large = PubMsg(guid="g", subject="foo", data=b"z" * size, connID=b"c")
-    core.feed(publish(small) + publish(large), NOW)
+    parser.feed(publish(small) + publish(large), NOW)
     assert gate.calls == (1 if size == 900 else 2)
 
 
@@ -301,45 +301,45 @@ def test_requests_keep_their_place():
     """B127: a request between publishes sees what came before it, and nothing of what comes after."""
     seen: list[int] = []
     gate = Gate()
-    core = Core(gate.admit, lambda _message: seen.append(gate.channels["foo"].seq), 1024)
-    core.add_publish_sids([1])
+    parser = IngestParser(gate.admit, lambda _message: seen.append(gate.channels["foo"].seq), 1024)
+    parser.add_publish_sids([1])
     one = publish(PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z", connID=b"c" * 22))
-    core.feed(one * 3 + msg(b"_STAN.sub.c", 5, b"r", b"body") + one * 2 + msg(b"_STAN.sub.c", 5, b"r", b"body"), NOW)
+    parser.feed(one * 3 + msg(b"_STAN.sub.c", 5, b"r", b"body") + one * 2 + msg(b"_STAN.sub.c", 5, b"r", b"body"), NOW)
     assert seen == [3, 5]
 
 
 def test_half_a_message_is_waited_for():
     """The read continues from the socket instead of using the partial message, whatever a timer did meanwhile."""
-    core, _ = core_and_gate()
-    core.work_budget = 50
+    parser, _ = parser_and_gate()
+    parser.work_budget = 50
     one = publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z"))
-    core.feed(one[:-5], NOW)
-    core.charge(100)
-    core.feed(one[-5:-3], NOW)
-    assert core.work_left > 0
+    parser.feed(one[:-5], NOW)
+    parser.charge(100)
+    parser.feed(one[-5:-3], NOW)
+    assert parser.work_left > 0
 
 
 def test_timestamps_never_go_back():
     """B203: a clock that steps back repeats the previous value."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     for now in (NOW, NOW - 10**9, NOW + 5):
-        core.feed(publish(PubMsg(guid="g", subject="foo", data=b"z")), now)
+        parser.feed(publish(PubMsg(guid="g", subject="foo", data=b"z")), now)
     stamps = [MsgProto.FromString(record).timestamp for record in gate.channels["foo"].messages]
     assert stamps == [NOW, NOW, NOW + 5]
 
 
 def test_control_lines_and_requests_are_handed_on():
     """What is neither publish nor ack comes out in order, headers apart."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     status = b"HMSG _INBOX.t.1 7 16 16\r\nNATS/1.0 503\r\n\r\n\r\n"
-    core.feed(
+    parser.feed(
         b'INFO {"a": 1}\r\nPING\r\n'
         + msg(b"_STAN.sub.c", 5, b"r", b"body")
         + status
         + b"-ERR 'x y'\r\nPONG\r\n+OK\r\n",
         NOW,
     )
-    assert core.take_control() == [b'INFO {"a": 1}', b"PING", b"-ERR 'x y'", b"PONG", b"+OK"]
+    assert parser.take_control() == [b'INFO {"a": 1}', b"PING", b"-ERR 'x y'", b"PONG", b"+OK"]
     assert [(m.sid, m.subject, m.reply, m.headers, m.payload) for m in gate.messages] == [
         (5, b"_STAN.sub.c", b"r", b"", b"body"),
         (7, b"_INBOX.t.1", b"", b"NATS/1.0 503\r\n\r\n", b""),
@@ -348,8 +348,8 @@ def test_control_lines_and_requests_are_handed_on():
 
 def test_headers_of_publishes_and_acks_are_stripped():
     """A layer that adds NATS headers, for tracing say, changes nothing: STAN has no headers."""
-    core, gate = core_and_gate()
-    sub = subscription(core, 1, 3)
+    parser, gate = parser_and_gate()
+    sub = subscription(parser, 1, 3)
     headers = b"NATS/1.0\r\na: b\r\n\r\n"
 
     def with_headers(subject, sid, reply, payload):
@@ -358,10 +358,10 @@ def test_headers_of_publishes_and_acks_are_stripped():
 
     one = PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z", connID=b"c" * 22).SerializeToString()
     for _ in range(3):
-        core.feed(with_headers(PREFIX + b"foo", 1, b" r", one), NOW)
-    core.feed(with_headers(b"_INBOX.a.s", 2, b"", Ack(subject="foo", sequence=2).SerializeToString()), NOW)
+        parser.feed(with_headers(PREFIX + b"foo", 1, b" r", one), NOW)
+    parser.feed(with_headers(b"_INBOX.a.s", 2, b"", Ack(subject="foo", sequence=2).SerializeToString()), NOW)
     assert [MsgProto.FromString(record).data for record in gate.channels["foo"].messages] == [b"z"] * 3
-    assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == ["g" * 22] * 3
+    assert [ack.guid for _, ack in pub_acks(parser.batch.acks)] == ["g" * 22] * 3
     assert sub.pending(1, 3) == [1, 3]
 
 
@@ -380,37 +380,37 @@ def test_headers_of_publishes_and_acks_are_stripped():
 )
 def test_broken_protocol_raises(line):
     """A line that is not NATS's protocol makes the connection unusable: no waiting for ever."""
-    core, _ = core_and_gate()
+    parser, _ = parser_and_gate()
     with pytest.raises(ProtocolError):
-        core.feed(line, NOW)
+        parser.feed(line, NOW)
 
 
 def test_lines_of_a_lost_connection_are_forgotten():
     """Its PONG would answer the first ping of the next one."""
-    core, _ = core_and_gate()
+    parser, _ = parser_and_gate()
     with pytest.raises(ProtocolError):
-        core.feed(b"PONG\r\nMSG foo\r\n", NOW)
-    core.reset_connection()
-    assert core.take_control() == []
+        parser.feed(b"PONG\r\nMSG foo\r\n", NOW)
+    parser.reset_connection()
+    assert parser.take_control() == []
 
 
 def test_large_message_in_many_reads_is_joined_once():
     """A message over many reads is collected, not re-joined per read."""
-    core, gate = core_and_gate(max_payload=64 * 1024 * 1024)
+    parser, gate = parser_and_gate(max_payload=64 * 1024 * 1024)
     data = random.Random(5).randbytes(3_000_000)
     for piece in cut(publish(PubMsg(guid="g", subject="foo", data=data)), [65536]):
-        core.feed(piece, NOW)
+        parser.feed(piece, NOW)
     assert MsgProto.FromString(gate.channels["foo"].messages[0]).data == data
 
 
 # ---- acks
 
 
-def subscription(core: Core, next_seq: int = 1, sent: int = 0) -> AckWindow:
+def subscription(parser: IngestParser, next_seq: int = 1, sent: int = 0) -> AckWindow:
     channel = LiveChannel("foo", 1, next_seq + sent - 1)
     sub = AckWindow(channel, 9, 1024, next_seq)
     sub.sent_to(next_seq + sent)
-    core.add_window(b"_INBOX.a.s", sub)
+    parser.add_window(b"_INBOX.a.s", sub)
     return sub
 
 
@@ -428,17 +428,17 @@ def ack(seq: int, channel: str = "foo") -> bytes:
 def test_window_equals_a_plain_set(first, sent, runs, sizes):
     """B245, B246: any order of acks, duplicates and strangers leave exactly what a set would."""
     offsets = [offset for begin, count in runs for offset in range(begin, begin + count)]
-    core, _ = core_and_gate()
-    sub = subscription(core, first, sent)
+    parser, _ = parser_and_gate()
+    sub = subscription(parser, first, sent)
     pending = set(range(first, first + sent))
     stream = b"".join(ack(first + offset) for offset in offsets if first + offset >= 0)
     for piece in cut(stream, sizes):
-        core.feed(piece, NOW)
+        parser.feed(piece, NOW)
     pending -= {first + offset for offset in offsets}
     assert sub.pending(first, first + sent) == sorted(pending)
     assert sub.pending_count() == len(pending)
     assert sub.floor == (min(pending) if pending else first + sent)
-    touched = list(core.take_touched())
+    touched = list(parser.take_touched())
     assert touched in ([], [sub])
     assert touched or len(pending) == sent  # whatever moved is reported
     assert all(sub.is_any_pending(seq, seq) == (seq in pending) for seq in range(first, first + sent + 3))
@@ -446,43 +446,43 @@ def test_window_equals_a_plain_set(first, sent, runs, sizes):
 
 def test_ack_of_another_channel_or_inbox_is_ignored():
     """B110, B111: the ack must name the channel of the subscription whose inbox it came on."""
-    core, gate = core_and_gate()
-    sub = subscription(core, 1, 3)
-    core.feed(ack(1, "bar") + msg(b"_INBOX.a.other", 2, b"", Ack(subject="foo", sequence=1).SerializeToString()), NOW)
-    core.feed(msg(b"_INBOX.a.s", 2, b"", b"dummy") + msg(b"_INBOX.a.s", 2, b"", b""), NOW)
+    parser, gate = parser_and_gate()
+    sub = subscription(parser, 1, 3)
+    parser.feed(ack(1, "bar") + msg(b"_INBOX.a.other", 2, b"", Ack(subject="foo", sequence=1).SerializeToString()), NOW)
+    parser.feed(msg(b"_INBOX.a.s", 2, b"", b"dummy") + msg(b"_INBOX.a.s", 2, b"", b""), NOW)
     assert sub.pending(1, 3) == [1, 2, 3]
     assert gate.messages == []
 
 
 def test_ack_in_unusual_encoding_counts():
     """Fields in another order, or unknown ones, are still an ack."""
-    core, _ = core_and_gate()
-    sub = subscription(core, 1, 3)
-    core.feed(msg(b"_INBOX.a.s", 2, b"", b"\x10\x02\x0a\x03foo"), NOW)
-    core.feed(msg(b"_INBOX.a.s", 2, b"", b"\x0a\x03foo\x10\x01\x78\x01"), NOW)
+    parser, _ = parser_and_gate()
+    sub = subscription(parser, 1, 3)
+    parser.feed(msg(b"_INBOX.a.s", 2, b"", b"\x10\x02\x0a\x03foo"), NOW)
+    parser.feed(msg(b"_INBOX.a.s", 2, b"", b"\x0a\x03foo\x10\x01\x78\x01"), NOW)
     assert sub.pending(1, 3) == [3]
 
 
 def test_skipped_sequences_are_not_pending():
     """B235: what a limit removed before it was sent is passed over, with and without pending messages before it."""
-    core, _ = core_and_gate()
-    sub = subscription(core, 1, 2)
+    parser, _ = parser_and_gate()
+    sub = subscription(parser, 1, 2)
     sub.skip_to(10)
     sub.sent_to(12)
     assert sub.pending(1, 20) == [1, 2, 10, 11]
-    core.feed(ack(2) + ack(1), NOW)
+    parser.feed(ack(2) + ack(1), NOW)
     assert sub.floor == 10
     assert sub.pending_count() == 2
-    core.feed(ack(10) + ack(11), NOW)
+    parser.feed(ack(10) + ack(11), NOW)
     sub.skip_to(50)
     assert (sub.floor, sub.next_seq, sub.pending_count()) == (50, 50, 0)
 
 
 def test_window_is_trimmed():
     """One byte per sequence between floor and last sent, not for the whole life of the subscription."""
-    core, _ = core_and_gate()
-    sub = subscription(core, 1, 20000)
-    core.feed(b"".join(ack(seq) for seq in range(1, 15001)), NOW)
+    parser, _ = parser_and_gate()
+    sub = subscription(parser, 1, 20000)
+    parser.feed(b"".join(ack(seq) for seq in range(1, 15001)), NOW)
     sub.trim()
     assert len(sub.is_acked) == 5000
     assert sub.pending(1, 20000) == list(range(15001, 20001))
@@ -504,9 +504,9 @@ def test_delivery_frames(payloads, equal):
 @pytest.mark.parametrize("position", [1, 2, 20, 39])
 def test_a_settled_guid_takes_the_general_path(position: int) -> None:
     """O770: it is found anywhere among the publishes of a read."""
-    core, gate = core_and_gate()
+    parser, gate = parser_and_gate()
     frames = [publish(PubMsg(clientID="a", guid=f"{number:02d}", subject="foo", data=b"x")) for number in range(40)]
-    core.feed(frames[0], NOW)
+    parser.feed(frames[0], NOW)
     gate.channels["foo"].settled_guids = {b"%02d" % position}
-    core.feed(b"".join(frames[1:]), NOW)
+    parser.feed(b"".join(frames[1:]), NOW)
     assert (gate.calls, gate.channels["foo"].seq) == (2, 40)

@@ -219,7 +219,7 @@ def test_nothing_stays_of_ended_subscriptions(leader):
     leader.loop.move(0.7)  # the last look for quiet subscribers
     gc.collect()
     assert not [one for one in gc.get_objects() if isinstance(one, Dispatcher)]
-    assert leader.core.ack_subjects == {}
+    assert leader.parser.ack_subjects == {}
     assert len(leader.loop.timers()) <= timers
 
 

@@ -12,7 +12,7 @@ else:
     from .frames import join_frames
 
 
-class Outbox:
+class OutputBuffer:
     """The outgoing frames (encoded NATS protocol messages) of the current event loop iteration.
 
     The shell writes them at the end of the iteration, after a lease check. Frames that are flushed while NATS is

@@ -1,6 +1,6 @@
 """Parses the clients' publishes and acks as they arrive from NATS. Pure.
 
-`Core.feed` passes each socket read to `scan`, the *fast path*, which processes ordinary publishes and acks in bulk. Any
+`feed` passes each socket read to `scan`, the *fast path*, which processes ordinary publishes and acks in bulk. Any
 frame at which `scan` stops takes the *general path* in this module, which uses the protobuf runtime, makes all
 decisions, and caches them for `scan`. Messages that are neither publishes nor acks are passed to a callback.
 """
@@ -48,7 +48,7 @@ REQUEST_WORK: Final = 24
 µs. It counts against `WORK_BUDGET`, which limits how long one socket read may block the event loop."""
 
 
-class Core(LineParser):
+class IngestParser(LineParser):
     """Parses the bytes that arrive from NATS, and accumulates the publishes in them for the next Raft log entry.
 
     It also holds the other results of the last `feed` call, such as replies to send, for the caller to take. Code
