@@ -1,14 +1,23 @@
-"""Counts the messages that the leader has recently lost or refused to store, for the list of problems (O350). Pure."""
+"""Counts the messages that this leader has refused, lost or given up, for monitoring (O350, O351). Pure.
+
+A *consumer* is a plain subscription or a queue group. It *gives up* a message that reaches `max_deliveries`. The counts
+are not replicated. They outlive their consumer, because a subscriber that fails often disconnects too.
+"""
 
 from collections import OrderedDict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+
+from store.machine.state import Group, Subscription
 
 RECENT_NS: Final = 300_000_000_000
 """The time for which a loss of messages is reported as a current problem, in nanoseconds."""
 
 REFUSALS_MAX: Final = 100
 """The number of distinct refusals whose counts are kept. Clients choose the channel names, so there must be a limit."""
+
+CONSUMERS_MAX: Final = 10_000
+"""The number of consumers whose counts are kept. The one that has not given up a message for longest is forgotten."""
 
 
 @dataclass(slots=True)
@@ -43,3 +52,42 @@ class RecentRefusals(OrderedDict[RefusedWrite, RecentCount]):
         self.move_to_end(refusal)
         if len(self) > REFUSALS_MAX:
             self.popitem(last=False)
+
+
+class Consumer(NamedTuple):
+    """The names that identify a plain subscription or a queue group to an operator. Those that do not apply are ""."""
+
+    channel: str
+    client_id: str = ""
+    durable: str = ""
+    queue_group: str = ""
+
+    @classmethod
+    def of(cls, channel: str, record: Subscription | Group) -> "Consumer":
+        if isinstance(record, Group):
+            return cls(channel, "", record.durable_name, record.name)
+        return cls(channel, record.client_id, record.durable_name)
+
+
+@dataclass(slots=True)
+class GivenUp:
+    """The messages of one consumer that have reached `max_deliveries` under this leader."""
+
+    consumer: Consumer
+    dead_letters: RecentCount = field(default_factory=RecentCount)
+    dropped: RecentCount = field(default_factory=RecentCount)
+    lost: int = 0
+    """The total of messages that limits had removed when the consumer last disconnected."""
+
+
+class GivenUpCounts(OrderedDict[int, GivenUp]):
+    """The counts by subscription ID or queue group ID, the most recently used last."""
+
+    def of(self, key: int, channel: str, record: Subscription | Group) -> GivenUp:
+        """Return the counts of a consumer that is giving up a message, or is leaving with losses."""
+        if key not in self:
+            self[key] = GivenUp(Consumer.of(channel, record))
+            if len(self) > CONSUMERS_MAX:
+                self.popitem(last=False)
+        self.move_to_end(key)
+        return self[key]

@@ -9,16 +9,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
-from server.broker.copier import Copier
+from server.broker.channels import Channels, Copier, Feed
 from server.broker.ingest.batches import Batches, Done
-from server.broker.ingest.message_size import stored_bytes
+from server.broker.ingest.open_batch import stored_bytes
 from server.broker.ingest.parser import IngestParser
 from server.broker.outgoing_requests import OutgoingRequests
+from server.broker.publish_gate import PublishGate
 from server.broker.requests.administration import Administration
-from server.broker.requests.channels import Channels, Feed
 from server.broker.requests.destinations import Destinations
 from server.broker.requests.partition import Partition
-from server.broker.requests.publish import PublishGate
 from server.broker.requests.transfer import ChannelTransfer
 from server.broker.shell import Shell
 from server.config.channel_limits import EffectiveLimits

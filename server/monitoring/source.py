@@ -12,9 +12,8 @@ from typing import Final, Protocol
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
-from server.broker.delivery.given_up import GivenUp
 from server.broker.delivery.router import DeliveryStatistics
-from server.broker.recent_counts import RecentCount, RefusedWrite
+from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource

@@ -12,9 +12,8 @@ from typing import Final
 
 from raft.engine import Role
 from raft.node import RaftNode
-from server.broker.delivery.given_up import GivenUp
 from server.broker.delivery.router import DeliveryStatistics
-from server.broker.recent_counts import RecentCount, RefusedWrite
+from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup

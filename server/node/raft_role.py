@@ -10,7 +10,6 @@ from raft.journal.sizing import trailing_bounds_for
 from raft.journal.trailing import TrailingBounds
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import NodeEvents, RaftNode
-from server.broker.ingest.commit_gate import CommitGate
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.clock import clock_functions
 from server.cluster.feature_level import FeatureLevel
@@ -23,6 +22,7 @@ from server.errors import NatsUnavailableError
 from server.extensions.port import BuildExtensions
 from server.nats.lobby import Lobby
 from server.node import banner
+from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.node.reload_plan import ReloadPlan

@@ -4,8 +4,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.parser import IngestParser
+from server.broker.ingest.parser import IngestParser, admit_nothing, handle_nothing
 from server.clock import clock_functions
 from server.config.nats_urls import QueueGroupMode
 from server.monitoring.source import Traffic

@@ -25,11 +25,9 @@ from google.protobuf.message import DecodeError
 from server.broker.ingest import parser as parser_module
 from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.callbacks import Observer
 from server.broker.ingest.control_lines import Line
-from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
-from server.broker.ingest.message_size import stored_bytes
-from server.broker.ingest.parser import IngestParser
+from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel, stored_bytes
+from server.broker.ingest.parser import IngestParser, Observer
 from server.errors import ProtocolError, RequestError
 from server.nats import frames
 from server.nats.message import Message

@@ -37,7 +37,7 @@ HOLD_MAX_S: Final = 4.0
 """The maximum time for which commits are blocked in a run without faults. It exceeds the wait of requests (B81)."""
 
 SMALL_STEPS: Final = {
-    "server.node.leader.preamble.SEND_AHEAD_MAX": 4,
+    "server.node.leader.promotion.SEND_AHEAD_MAX": 4,
     "server.broker.delivery.dispatcher.SEND_AHEAD_MAX": 4,
     "server.broker.delivery.dispatcher.STEP_MAX_BYTES": 200,
     "server.broker.delivery.context.FLUSH_BYTES": 400,
@@ -51,8 +51,8 @@ SMALL_BATCHES: Final = {
     "server.broker.ingest.batches.REQUESTS_MAX_BYTES": 10_000,
     "server.broker.ingest.batches.CHANNELS_MAX": 2,
     "server.broker.ingest.batches.REQUESTS_MAX": 3,
-    "server.broker.ingest.proposer.PROGRESS_MAX": 2,
-    "server.broker.ingest.proposer.LARGE_ENTRY_CHANNELS": 2,
+    "server.node.leader.proposer.PROGRESS_MAX": 2,
+    "server.node.leader.proposer.LARGE_ENTRY_CHANNELS": 2,
     "server.broker.ingest.parser.WORK_BUDGET": 30,
     "server.node.leader.applied.BEHIND_MAX": 1,
 }

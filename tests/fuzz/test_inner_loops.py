@@ -8,8 +8,7 @@ import pytest
 from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Routes
-from server.broker.ingest.live_channel import LiveChannel
-from server.broker.ingest.open_batch import OpenBatch
+from server.broker.ingest.open_batch import LiveChannel, OpenBatch
 from server.protocol.stan_pb2 import Ack, PubMsg
 from tests.fuzz.inner_loops import check_round, implementations
 

@@ -13,7 +13,7 @@ from server.broker.delivery import context as context_module
 from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
 from server.nats.message import Message
-from server.node.leader import leadership, preamble
+from server.node.leader import leadership, promotion
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, CreateChannel, DeleteChannel, Expire, Operation
@@ -65,7 +65,7 @@ class Core:
 
     def __init__(self, limits: StoreLimits, directory: Path | None, monkeypatch: Any, **options: object) -> None:
         monkeypatch.setattr(leadership, "SECOND_SERVER_PROBE_S", 0.0)
-        monkeypatch.setattr(preamble, "SEND_AHEAD_MAX", SEND_AHEAD)
+        monkeypatch.setattr(promotion, "SEND_AHEAD_MAX", SEND_AHEAD)
         monkeypatch.setattr(dispatcher_module, "SEND_AHEAD_MAX", SEND_AHEAD)
         monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", TURN_BYTES)
         monkeypatch.setattr(context_module, "FLUSH_BYTES", 2 * TURN_BYTES)

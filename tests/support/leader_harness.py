@@ -20,8 +20,7 @@ from raft.errors import NotLeaderError
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
 from server.broker.delivery.router import DeliveryStatistics
-from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.parser import IngestParser
+from server.broker.ingest.parser import IngestParser, admit_nothing, handle_nothing
 from server.config.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
 from server.node.extensions import build_extensions

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from server.broker.delivery.given_up import GivenUpCounts
+from server.broker.recent_counts import GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from server.broker.delivery.pruned_heap import PrunedHeap
+from server.broker.deadlines import PrunedHeap
 from server.broker.shell import Cancellable, Shell
 from server.runtime.time_slices import run_slice
 

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
-from server.broker.delivery.given_up import GivenUpCounts
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace
+from server.broker.recent_counts import GivenUpCounts
 from server.config.channel_limits import EffectiveLimits
 from server.nats.output_buffer import OutputBuffer
 from store.errors import CorruptionError

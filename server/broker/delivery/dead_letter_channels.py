@@ -7,7 +7,7 @@ from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.recent_counts import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.errors import RequestError

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from server.broker.delivery.attempts import Attempts
 from server.broker.delivery.context import DeliveryContext
-from server.broker.delivery.given_up import GivenUp
+from server.broker.recent_counts import GivenUp
 from server.config.channel_limits import EffectiveLimits
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto

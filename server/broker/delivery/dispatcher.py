@@ -22,7 +22,7 @@ from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, backoff_ns, nex
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from server.broker.delivery.triage import Triage
 from server.broker.ingest.ack_windows import AckWindow, GroupWindow, forget_nothing
-from server.broker.ingest.message_size import REDELIVERY_FIELDS_BYTES
+from server.broker.ingest.open_batch import REDELIVERY_FIELDS_BYTES
 from server.config.channel_limits import EffectiveLimits
 from store.constants import SEND_AHEAD_MAX
 from store.entries.message import redelivered, timestamp_ns

@@ -20,7 +20,7 @@ from server.broker.delivery.queue_group_schedule import FIRST_EPOCH, Deadline, Q
 from server.broker.delivery.schedule import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.nats.output_buffer import delivery_frames_to
 from store.entries.holders import PAGE, Holders
 from store.entries.operations import GroupProgress

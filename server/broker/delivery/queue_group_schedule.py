@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
+from server.broker.deadlines import PrunedHeap
 from server.broker.delivery.alarms import NEVER_NS
-from server.broker.delivery.pruned_heap import PrunedHeap
 from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS
 from store.entries.holders import Holders
 

@@ -14,7 +14,7 @@ from server.broker.delivery.plain import PlainDispatcher
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import GroupProgress, Progress, Subscribe

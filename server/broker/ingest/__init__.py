@@ -1,5 +1,5 @@
-"""The hot path: turns socket reads into log entries, and applied entries into PubAcks.
+"""The first half of the hot path: turns socket reads into batches.
 
-`parser` parses the bytes from NATS, and `batches` collects the resulting messages and operations. `proposer`
-proposes each batch as a log entry and distributes the results once the entry is applied.
+`parser` parses the bytes that arrive from NATS, and `batches` collects the resulting messages and operations.
+`server/node/leader/proposer.py` then proposes each batch as a log entry.
 """

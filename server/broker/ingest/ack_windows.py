@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
+from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel
 from store.entries.holders import Holders
 
 

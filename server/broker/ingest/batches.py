@@ -13,8 +13,7 @@ from itertools import chain
 from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
-from server.broker.ingest.live_channel import LiveChannel
-from server.broker.ingest.open_batch import ChannelMessages
+from server.broker.ingest.open_batch import ChannelMessages, LiveChannel
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Cancellable, Shell
 from server.protocol import responses

@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from server.broker.ingest.ack_windows import NO_WINDOW, AckWindow
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.errors import ProtocolError
 from server.nats.lines import pub_head_or_log
 from store.entries.message import varint

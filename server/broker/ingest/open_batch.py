@@ -1,7 +1,62 @@
-"""The messages and PubAcks that are being collected for the next log entry. Pure."""
+"""Numbers, timestamps and encodes new messages, and collects them with their PubAcks for the next log entry. Pure.
 
-from server.broker.ingest.live_channel import LiveChannel
+`scan` updates these objects for every message. Its C implementation reads their attributes by name.
+"""
+
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint
+
+ENCODING_MARGIN_BYTES: Final = 40
+"""Upper bound on how much longer a MsgProto is than its PubMsg, in bytes. It covers the sequence, the timestamp and the
+redelivery fields."""
+
+TIMESTAMP_FIELD_BYTES: Final = 10
+"""Size of the MsgProto timestamp (field 5): a tag plus nine bytes, until the year 2262."""
+
+REDELIVERY_FIELDS_BYTES: Final = 8
+"""Maximum size of the MsgProto redelivery fields (6 and 7), which are a flag and a uint32."""
+
+
+class LiveChannel:
+    """The leader's view of a channel, including messages that have a sequence number but are not applied yet.
+
+    Invariant: `messages` holds the channel's encoded messages for the next Raft log entry, with the sequences from `seq
+    - len(messages) + 1` to `seq`.
+    """
+
+    def __init__(self, name: str, channel_id: int, last_seq: int, timestamp_ns: int = 0) -> None:
+        encoded = name.encode()
+        self.name: str = name
+        self.channel_id: int = channel_id
+        self.encoded_name: bytes = varint(len(encoded)) + encoded
+        """The name as a protobuf field without its tag, which differs between PubMsg, MsgProto and Ack."""
+        self.messages: list[bytes] = []
+        self.seq: int = last_seq
+        self.timestamp_ns: int = timestamp_ns
+        """The timestamp of the message `seq`, in Unix nanoseconds. No later message gets an earlier one (B203)."""
+        self.settled_guids: AbstractSet[bytes] = frozenset()
+        """The guids of publishes that were handled already, but may arrive again. They take the general path."""
+
+    def fields(self, reply: str, data: bytes) -> tuple[bytes, bytes]:
+        """Encode the fields of a MsgProto that lie between its sequence and its timestamp, as a head and a body.
+
+        The head holds the subject field, the reply field and the data tag. The body holds the length-prefixed data. A
+        message without data has neither a data tag nor a body.
+        """
+        head = b"\x12" + self.encoded_name
+        if reply:
+            encoded = reply.encode()
+            head += b"\x1a" + varint(len(encoded)) + encoded
+        if not data:
+            return head, b""
+        return head + b'"', varint(len(data)) + data
+
+
+NO_CHANNEL: Final = LiveChannel("", 0, 0)
+
 
 ChannelMessages = tuple[LiveChannel, int, list[bytes], int]
 """A channel's part of a batch: the channel, the first sequence, the encoded messages and the last one's timestamp."""
@@ -57,3 +112,12 @@ class OpenBatch:
         self.acks = []
         self.size = 0
         return messages, acks
+
+
+def stored_bytes(message: PubMsg, seq: int) -> int:
+    """Return the size of `message` as a redelivered MsgProto, which must fit NATS's maximum payload (B97)."""
+    size = 1 + len(varint(seq)) + TIMESTAMP_FIELD_BYTES + REDELIVERY_FIELDS_BYTES
+    for encoded in (message.subject.encode(), message.reply.encode(), message.data):
+        if encoded:
+            size += 1 + len(varint(len(encoded))) + len(encoded)
+    return size

@@ -11,7 +11,6 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.callbacks import Observer, admit_nothing, handle_nothing
 from server.broker.ingest.control_lines import (
     CONTROL_LINE_MAX_BYTES,
     KIND_ACK,
@@ -21,12 +20,11 @@ from server.broker.ingest.control_lines import (
     LineParser,
     parse_size,
 )
-from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
-from server.broker.ingest.message_size import ENCODING_MARGIN_BYTES
-from server.broker.ingest.open_batch import OpenBatch
+from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
 from server.errors import ProtocolError, RequestError
 from server.nats.lines import frame, pub_head_or_log
 from server.nats.message import Message
+from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
 from store.compiled import IS_COMPILED
 
@@ -46,6 +44,29 @@ One unit is the cost of storing a batch's messages in one channel, up to the poi
 REQUEST_WORK: Final = 24
 """Estimated CPU cost of one client request, or of one publish that needs full protobuf decoding, in units of about 20
 µs. It counts against `WORK_BUDGET`, which limits how long one socket read may block the event loop."""
+
+
+class Observer:
+    """An interface for tracing the publishes and acks that the server receives.
+
+    It sees only the messages that are fully decoded by protobuf rather than by the optimised parser. With tracing
+    enabled, that is all of them.
+    """
+
+    def published(self, message: PubMsg) -> None:
+        """Observe a publish for tracing, after it has been decoded and before it is validated."""
+
+    def acked(self, subscription_id: int, channel: str, seq: int) -> None:
+        """Observe a subscriber's ack for tracing. `channel` is empty if the ack could not be decoded."""
+
+
+def admit_nothing(message: PubMsg, _line: Line, _payload: bytes) -> LiveChannel:
+    """Refuse a publish that arrives after this node's leadership has ended."""
+    raise RequestError(responses.NOT_LEADER, field="subject", value=message.subject)
+
+
+def handle_nothing(_message: Message) -> None:
+    """Ignore a request while this node is not the leader. The actual leader may have received it too (B401)."""
 
 
 class IngestParser(LineParser):

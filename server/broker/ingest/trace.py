@@ -8,7 +8,7 @@ import logging
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from server.broker.ingest.callbacks import Observer
+from server.broker.ingest.parser import Observer
 from server.protocol.stan_pb2 import PubAck, PubMsg
 from server.runtime.logs.output import TRACE
 from store.machine.state import Subscription

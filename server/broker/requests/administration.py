@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from server.broker.channels import Channels
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import Batches, Done
-from server.broker.requests.channels import Channels
 from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST, Disconnects
 from server.broker.requests.subscriptions import Subscriptions
-from server.broker.requests.unapplied import Unapplied
 from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Shell
+from server.broker.unapplied import Unapplied
 from server.errors import RequestError
 from server.protocol import responses
 from server.protocol.data_api import format_value

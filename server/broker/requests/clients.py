@@ -8,14 +8,14 @@ from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
-from server.broker.heartbeats.sender import HeartbeatSender
+from server.broker.heartbeats import HeartbeatSender
 from server.broker.ingest.batches import Batches, Done
 from server.broker.outgoing_requests import OutgoingRequests
-from server.broker.requests.awaiting_connect import EarlyRequests
+from server.broker.refusal_log import RefusalLog
 from server.broker.requests.disconnects import Disconnects
+from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.marks import Marks, suspect, unproven
-from server.broker.requests.refusal_log import RefusalLog
-from server.broker.requests.unapplied import Unapplied
+from server.broker.unapplied import Unapplied
 from server.nats.message import Message
 from server.nats.output_buffer import OutputBuffer
 from server.protocol import names, responses

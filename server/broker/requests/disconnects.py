@@ -15,12 +15,12 @@ from functools import partial
 from typing import Final
 
 from server.broker.delivery.router import DeliveryRouter
-from server.broker.heartbeats.schedule import Heartbeats
+from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.batches import Batches
 from server.broker.requests import subscription_log
 from server.broker.requests.subscriptions import Subscriptions
-from server.broker.requests.unapplied import AnySubscription, Unapplied
 from server.broker.shell import Shell
+from server.broker.unapplied import AnySubscription, Unapplied
 from server.runtime.time_slices import run_slice
 from store.entries.operations import CloseClient
 from store.machine.state import Refusal, Result, State, group_key

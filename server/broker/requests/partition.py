@@ -8,20 +8,22 @@ the client's connect.
 """
 
 import logging
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.broker.ingest.control_lines import KIND_PUBLISH, Line
-from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
+from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel
 from server.broker.ingest.parser import IngestParser
-from server.broker.requests.awaiting_connect import EarlyRequests
-from server.broker.requests.publish import PublishGate, UnknownClientError
+from server.broker.publish_gate import PublishGate, UnknownClientError
+from server.broker.requests.early_requests import EarlyRequests
 from server.config.units import quote
 from server.nats.message import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg
 from server.protocol.subjects import OUTBOX_PREFIX
+from store.machine.closed_connections import digest
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +34,29 @@ UNSUBSCRIBE: Final = "unsubscribe"
 CLOSE: Final = "close"
 ACK: Final = "ack"
 """PUBLISH, SUBSCRIBE, UNSUBSCRIBE, CLOSE and ACK are the kinds of client request that concern one channel."""
+
+KEPT_MAX: Final = 65_536
+"""Maximum number of entries in `AbandonedInboxes`. The oldest are dropped."""
+
+
+@dataclass(slots=True)
+class AbandonedInboxes:
+    """The delivery inboxes of the subscribe requests that their clients have given up (O787).
+
+    When a subscribe request times out, stan.go sends a close request that names the delivery inbox and has no reply
+    subject. That request can overtake the subscribe request, which may be waiting for its client or be forwarded by a
+    channel move. The inbox is never used again, so the close takes effect in any order, and however often it arrives.
+    """
+
+    _digests: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
+
+    def add(self, client_id: str, inbox: str) -> None:
+        self._digests[digest(inbox, client_id.encode())] = None
+        if len(self._digests) > KEPT_MAX:
+            self._digests.popitem(last=False)
+
+    def has(self, client_id: str, inbox: str) -> bool:
+        return bool(self._digests) and digest(inbox, client_id.encode()) in self._digests
 
 
 @dataclass(frozen=True, slots=True)

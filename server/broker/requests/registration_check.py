@@ -17,9 +17,9 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.delivery.probes import Probes
-from server.broker.requests.awaiting_connect import REFUSED_KEY_MAX, EarlyRequests, Key
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
+from server.broker.requests.early_requests import REFUSED_KEY_MAX, EarlyRequests, Key
 from server.broker.requests.marks import unproven
 from server.nats.message import Message
 from server.protocol import names

@@ -8,20 +8,19 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from server.broker.channels import Channels
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
 from server.broker.loading import after_load
+from server.broker.refusal_log import RefusalLog
 from server.broker.requests import subscription_log
-from server.broker.requests.abandoned import AbandonedInboxes
-from server.broker.requests.channels import Channels
-from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, ChannelRequest, Partition
-from server.broker.requests.refusal_log import RefusalLog
+from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, AbandonedInboxes, ChannelRequest, Partition
 from server.broker.requests.start_position import last_sent_for
-from server.broker.requests.unapplied import AnySubscription, Unapplied
 from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
+from server.broker.unapplied import AnySubscription, Unapplied
 from server.errors import RequestError
 from server.nats.message import Message
 from server.nats.output_buffer import OutputBuffer

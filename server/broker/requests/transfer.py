@@ -12,10 +12,10 @@ from typing import NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
+from server.broker.channels import Channels
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.parser import IngestParser
-from server.broker.requests.channels import Channels
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST

@@ -3,21 +3,23 @@
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import partial
 from itertools import chain
 from typing import Final, Protocol
 
-from server.broker.copier import Copier
+from server.broker import removal_steps
+from server.broker.channels import Copier
+from server.broker.deadlines import DueChannels
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
-from server.broker.retention import removal_steps
 from server.broker.retention.arrivals import AHEAD_MAX_NS, Arrivals
-from server.broker.retention.dead_letter_search import DeadLetterSearch, Finding
-from server.broker.retention.deadlines import DueChannels
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.shell import Cancellable, Shell
 from server.config.channel_limits import EffectiveLimits
+from server.protocol.dead_letter import PREFIX, DeadLetter
+from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import run_slice
 from store.entries.operations import Expire
 from store.errors import CorruptionError, Load, NotLoadedError
@@ -37,9 +39,52 @@ RECOVERY_POLL_S: Final = 0.01
 RECOVERY_WAIT_NS: Final = 5_000_000_000
 """Maximum time for which a new leader delays serving until it has found the expired messages, in nanoseconds."""
 
+SEARCH_MAX_COUNT: Final = 500
+SEARCH_MAX_BYTES: Final = 256 * 1024
+"""One step of the search for dead letters reads at most SEARCH_MAX_COUNT messages and this many bytes."""
+
+_PREFIX: Final = PREFIX.encode()
+
+
+class Finding(Enum):
+    """The result of one search step: a dead letter was found, there is none, or more messages must be read."""
+
+    FOUND = auto()
+    NONE = auto()
+    UNFINISHED = auto()
+
+
+@dataclass(slots=True)
+class DeadLetterSearch:
+    """Checks whether an inactive channel holds dead letters, in which case it must not be deleted (O680).
+
+    It reads the stored messages instead of the configuration, because the `dead_letters` setting that named the channel
+    may have changed since, or may differ on this node. A new leader starts the search again.
+    """
+
+    store: Store
+    _next_seqs: dict[int, int] = field(default_factory=dict)
+    """The next sequence to search, by channel ID. No message below it is a dead letter."""
+
+    def step(self, channel: Channel) -> Finding:
+        """Search the next messages of `channel` for a dead letter. Raises CorruptionError if they cannot be read."""
+        seq = max(self._next_seqs.get(channel.channel_id, 0), channel.first_seq)
+        if seq > channel.last_seq:
+            return Finding.NONE
+        first, messages = self.store.read_messages(channel, seq, SEARCH_MAX_COUNT, SEARCH_MAX_BYTES)
+        for seq, message in enumerate(messages, first):
+            if _PREFIX in message and DeadLetter.decode(MsgProto.FromString(message).reply) is not None:
+                self._next_seqs[channel.channel_id] = seq
+                return Finding.FOUND
+        seq = self._next_seqs[channel.channel_id] = first + len(messages)
+        return Finding.UNFINISHED if messages and seq <= channel.last_seq else Finding.NONE
+
+    def forget(self, channel_id: int) -> None:
+        self._next_seqs.pop(channel_id, None)
+
 
 class Channels(Protocol):
-    """What retention uses of `server.broker.requests.channels.Channels`."""
+    """What retention uses of `server.broker.channels.Channels`."""
 
     copier: Copier
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from server.broker.loading import after_load
-from server.broker.retention.removal_steps import first_seq_steps
+from server.broker.removal_steps import first_seq_steps
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
 from server.protocol.data_api import InvalidValueError, format_value

@@ -8,8 +8,7 @@ from functools import partial
 from operator import methodcaller
 from typing import Final, Unpack
 
-from server.broker.copier import Copier, Uncopied
-from server.broker.requests.channels import Feed
+from server.broker.channels import Copier, Feed, Uncopied
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import POLL_INTERVAL_S, RETRY_DELAYS_S, JetStream, JetStreamError, briefly
 from server.extensions.jetstream.binding import BINDING_KEY, REMAINS_KEY, Binding, binding_of, remains_of

@@ -10,9 +10,9 @@ from zlib import crc32
 
 from google.protobuf.message import DecodeError
 
+from server.broker.removal_steps import first_seq_steps
 from server.broker.requests.partition import ChannelRequest
 from server.broker.requests.transfer import Sender
-from server.broker.retention.removal_steps import first_seq_steps
 from server.cluster.subjects import marker_subject
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb

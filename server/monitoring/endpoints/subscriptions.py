@@ -9,7 +9,7 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
-from server.broker.delivery.given_up import GivenUp
+from server.broker.recent_counts import GivenUp
 from server.monitoring.chunks import Fragment
 from server.monitoring.losses import NO_DISPATCHERS, Dispatchers, lost_count
 from store.machine.state import Channel, FormerMember, Group, State, Subscription

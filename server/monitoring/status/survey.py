@@ -8,8 +8,7 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from server.broker.delivery.given_up import Consumer
-from server.broker.recent_counts import RecentCount
+from server.broker.recent_counts import Consumer, RecentCount
 from server.broker.retention.arrivals import AHEAD_MAX_NS
 from server.config.units import SECOND_NS
 from server.extensions.jetstream.status import STARTING, MirrorOrSource

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.proposer import AppliedBatch
 from server.broker.retention.sweeper import Sweeper
+from server.node.leader.proposer import AppliedBatch
 from server.node.leader.shell import LeaderShell
 from server.protocol import responses
 from store.store import Store

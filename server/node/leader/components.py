@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
+from server.broker.channels import Channels
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import Dispatcher
@@ -13,28 +14,25 @@ from server.broker.delivery.probes import Probes
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.watchdog import Watchdog
-from server.broker.heartbeats.schedule import Heartbeats
-from server.broker.heartbeats.sender import HeartbeatSender
+from server.broker.heartbeats import Heartbeats, HeartbeatSender
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.parser import IngestParser
-from server.broker.ingest.proposer import Proposer
 from server.broker.outgoing_requests import OutgoingRequests
+from server.broker.publish_gate import PublishGate
+from server.broker.refusal_log import RefusalLog
 from server.broker.requests.administration import Administration
-from server.broker.requests.awaiting_connect import EarlyRequests
-from server.broker.requests.channels import Channels
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
 from server.broker.requests.destinations import Destinations
 from server.broker.requests.disconnects import Disconnects
+from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.partition import Partition
-from server.broker.requests.publish import PublishGate
-from server.broker.requests.refusal_log import RefusalLog
 from server.broker.requests.registration_check import RegistrationCheck
 from server.broker.requests.subscriptions import Subscriptions
 from server.broker.requests.transfer import ChannelTransfer, SubjectListener
-from server.broker.requests.unapplied import Unapplied
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.sweeper import Sweeper
+from server.broker.unapplied import Unapplied
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.cluster.partitioning.ownership import Ownership
 from server.cluster.subjects import PREFIX
@@ -43,7 +41,8 @@ from server.extensions.port import BrokerPort, BuildExtensions
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
 from server.node.leader.applied import AppliedEntries
-from server.node.leader.backpressure import FlowControl
+from server.node.leader.flow_control import FlowControl
+from server.node.leader.proposer import Proposer
 from server.node.leader.shell import LeaderShell
 from server.protocol.subjects import Subjects
 from store.constants import FILE_MESSAGE_OVERHEAD

@@ -17,14 +17,13 @@ from itertools import chain
 from typing import Final
 
 from server.broker.ingest import trace
-from server.broker.ingest.proposer import MESSAGE_MAX_BYTES
 from server.broker.ingest.trace import Trace
 from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
-from server.node.leader import held_requests, preamble
 from server.node.leader.components import Components, NodeServices
-from server.node.leader.duplicate_server import refuse_second_server
-from server.node.leader.listener import Listener
+from server.node.leader.listener import Listener, serve_connects
+from server.node.leader.promotion import refuse_second_server, write_preamble
+from server.node.leader.proposer import MESSAGE_MAX_BYTES
 from server.node.leader.queue_group_check import QueueGroupCheck
 from server.node.leader.shell import LeaderShell
 from store.entries.operations import CleanStop
@@ -95,7 +94,7 @@ class Leadership:
         await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
             components.partition.warn_of_others(channels.by_name.keys() - channels.frozen)
-        await preamble.write(
+        await write_preamble(
             state, channels, components.batches, options.cluster_id, is_clustered=services.is_clustered
         )
         components.subscriptions.ack_inbox_prefix = f"_INBOX.{state.ack_inbox_token}"
@@ -128,7 +127,7 @@ class Leadership:
         self.listener.open(services.parser, components)
         self._is_delivering = True
         if services.lobby is not None:
-            held_requests.serve_connects(services.lobby, self.listener, components.clients.connect)
+            serve_connects(services.lobby, self.listener, components.clients.connect)
         components.delivery.resume_all()  # do not wait for the PONG, which is slow with many publishers
         await self._until_listening()
         await self.shell.run_in_slices(components.clients.connect_missed())

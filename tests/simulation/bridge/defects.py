@@ -3,7 +3,7 @@
 from typing import Any
 
 from server.admin import jetstream_status
-from server.broker.copier import Copier
+from server.broker.channels import Copier
 from server.extensions.jetstream import position_channel, streams
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.consumer_plans import Position

@@ -2,7 +2,7 @@
 
 import random
 
-from server.broker.delivery import pruned_heap
+from server.broker import deadlines
 from server.broker.delivery.alarms import Alarm, Alarms
 from server.runtime.time_slices import TIME_SLICE_NS
 from tests.support.bare_shell import BareShell
@@ -67,7 +67,7 @@ def test_long_turn_leaves_the_others_to_the_next() -> None:
 
 def test_ended_alarms_do_not_ring_or_pile_up(monkeypatch) -> None:
     """Nor does a timer stay for them."""
-    monkeypatch.setattr(pruned_heap, "PRUNE_MIN", 10)
+    monkeypatch.setattr(deadlines, "PRUNE_MIN", 10)
     bell = Bell()
     kept = bell.alarm(-1, 100)
     for number in range(1000):
@@ -81,7 +81,7 @@ def test_ended_alarms_do_not_ring_or_pile_up(monkeypatch) -> None:
 
 def test_those_that_stay_ring_in_order_while_many_end(monkeypatch) -> None:
     """What is of use is found a few at a time, and none is late."""
-    monkeypatch.setattr(pruned_heap, "PRUNE_MIN", 10)
+    monkeypatch.setattr(deadlines, "PRUNE_MIN", 10)
     bell = Bell()
     numbers = random.Random(1).sample(range(1, 501), 500)
     alarms = {number: bell.alarm(number, number) for number in numbers}

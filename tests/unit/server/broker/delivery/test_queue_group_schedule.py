@@ -2,7 +2,7 @@
 
 from array import array
 
-from server.broker.delivery.pruned_heap import PRUNE_MIN
+from server.broker.deadlines import PRUNE_MIN
 from server.broker.delivery.queue_group_schedule import QueueGroupSchedule
 from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS
 from store.entries.holders import Holders

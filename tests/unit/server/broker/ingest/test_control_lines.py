@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.broker.ingest.callbacks import Observer
+from server.broker.ingest.parser import Observer
 from server.broker.requests.partition import PUBLISH, ChannelRequest
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits

@@ -8,8 +8,7 @@ from hypothesis import strategies as st
 
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Line
-from server.broker.ingest.live_channel import LiveChannel
-from server.broker.ingest.message_size import stored_bytes
+from server.broker.ingest.open_batch import LiveChannel, stored_bytes
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.errors import ProtocolError, RequestError
 from server.nats.message import Message

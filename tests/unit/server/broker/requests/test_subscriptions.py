@@ -4,8 +4,8 @@ import pytest
 
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.ingest.parser import REQUEST_WORK, WORK_BUDGET
-from server.broker.ingest.proposer import BATCH_MAX_BYTES
 from server.config.model import StoreLimits
+from server.node.leader.proposer import BATCH_MAX_BYTES
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
@@ -239,7 +239,7 @@ def test_many_in_one_entry(leader):
 @pytest.mark.parametrize("batch_max_bytes", [1, BATCH_MAX_BYTES])
 def test_start_time_counts_for_messages_that_are_not_applied(delta_ns, last_sent, batch_max_bytes, monkeypatch):
     """B220, B221, B127: publishes that came before the request are inside or not by their stamps, applied or not."""
-    monkeypatch.setattr("server.broker.ingest.proposer.BATCH_MAX_BYTES", batch_max_bytes)
+    monkeypatch.setattr("server.node.leader.proposer.BATCH_MAX_BYTES", batch_max_bytes)
     with leading() as leader:
         me = leader.client()
         leader.log.is_applying_at_once = False

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.retention.dead_letter_search import SEARCH_MAX_COUNT
+from server.broker.retention.sweeper import SEARCH_MAX_COUNT
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import responses

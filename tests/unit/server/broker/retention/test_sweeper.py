@@ -105,7 +105,7 @@ def test_message_behind_one_that_a_limit_removed_has_its_own_time():
 
 def test_many_expire_over_several_entries(aging, monkeypatch):
     """B328: other work runs between the entries, but no client is served before the last one is applied."""
-    monkeypatch.setattr("server.broker.retention.removal_steps.STEP_MESSAGES", 2)
+    monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 2)
     me = aging.client()
     me.publish("foo", 5)
     aging.loop.move(5)

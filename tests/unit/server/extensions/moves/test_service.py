@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from server.broker.ingest.live_channel import LiveChannel
-from server.broker.requests.channels import Channels
+from server.broker.channels import Channels
+from server.broker.ingest.open_batch import LiveChannel
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits

@@ -1,13 +1,12 @@
-"""Covers server/monitoring/status/survey.py and server/broker/delivery/given_up.py, with a leader in virtual time."""
+"""Covers server/monitoring/status/survey.py and server/broker/recent_counts.py, with a leader in virtual time."""
 
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
-from server.broker.delivery import given_up
-from server.broker.delivery.given_up import GivenUpCounts
-from server.broker.recent_counts import RECENT_NS
+from server.broker import recent_counts
+from server.broker.recent_counts import RECENT_NS, GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.monitoring.chunks import CHUNK_US
@@ -153,7 +152,7 @@ def test_the_worst_mirrors_are_listed():
 
 def test_counts_are_bounded(monkeypatch):
     """O351: the least recently used are forgotten."""
-    monkeypatch.setattr(given_up, "CONSUMERS_MAX", 2)
+    monkeypatch.setattr(recent_counts, "CONSUMERS_MAX", 2)
     counts, record = GivenUpCounts(), next(iter(busy().state.subscriptions.values()))
     for key in (1, 2, 1, 3):
         counts.of(key, "foo", record)

@@ -7,10 +7,10 @@ import pytest
 
 from raft.node.proposals import Applied
 from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.config.model import StoreLimits
 from server.errors import AnotherServerError, RequestError
-from server.node.leader import preamble
+from server.node.leader import promotion
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import BeginLeadership, InitCluster, SetLimits
@@ -64,7 +64,7 @@ def test_subjects_are_opened_last(new):
 
 def test_new_limits_of_many_channels_are_several_entries(new, monkeypatch):
     """O508: no node applies them all in one go, and they are there before anybody is served."""
-    monkeypatch.setattr(preamble, "OPERATIONS_MAX", 3)
+    monkeypatch.setattr(promotion, "OPERATIONS_MAX", 3)
     me = new.begin().client()
     for number in range(7):
         me.publish(f"c{number}")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.requests.unapplied import Unapplied
+from server.broker.unapplied import Unapplied
 from store.entries.operations import CloseSubscription, Unsubscribe
 from store.machine.state import group_key
 from tests.unit.store.builders import SETUP, Machine, connect, subscribe

@@ -263,7 +263,7 @@ def test_much_smaller_limits_come_in_steps(leader, monkeypatch):
 
     A single entry that removed thousands of messages would stall all clients.
     """
-    monkeypatch.setattr("server.broker.retention.removal_steps.STEP_MESSAGES", 3)
+    monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 3)
     leader.client().publish("foo", 20)
     restart_with(leader, max_msgs=12)
     leader.log.applied.clear()

@@ -10,7 +10,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.ingest.callbacks import Observer
+from server.broker.ingest.parser import Observer
 from server.broker.recent_counts import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.nats.message import Message

@@ -1,15 +1,18 @@
-"""The leader's registry of channels, which creates and deletes them and enforces the rules for new ones."""
+"""The leader's registry of channels, which creates and deletes them and enforces the rules for new ones.
+
+Extensions influence the life of a channel through a `Copier` or a `Feed`.
+"""
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
-from server.broker.copier import Copier
+from server.broker import removal_steps
 from server.broker.ingest.batches import Batches, Creation
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
-from server.broker.requests.refusal_log import RefusalLog
-from server.broker.retention import removal_steps
+from server.broker.refusal_log import RefusalLog
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.errors import RequestError
 from server.protocol import responses
@@ -20,6 +23,50 @@ from store.entries.operations import CreateChannel, DeleteChannel, LeaderLimits,
 from store.machine.state import Channel, Refusal, Result, State
 
 logger = logging.getLogger(__name__)
+
+
+class Uncopied(NamedTuple):
+    """Where a channel is copied to, and the first sequence that is not known to have arrived there."""
+
+    destination: str = ""
+    first_seq: int = 0
+
+
+class Copier:
+    """An extension that copies channels elsewhere. This base class copies nothing; the JetStream bridge extends it."""
+
+    def creating(self, _name: str, _channel_id: int, /) -> None:
+        """Propose whatever must be in the log entry that creates a channel."""
+
+    def uncopied(self, _channel: Channel, /) -> Uncopied:
+        return Uncopied()
+
+    def is_behind(self, _channel: Channel, /) -> bool:
+        """Return whether the channel's copy is not known to be complete, which counts as activity (O727)."""
+        return False
+
+    def drain(self, _channel: Channel, _last_seq: int, done: Callable[[], None], /) -> None:
+        """Call `done` once a fresh check finds a channel copied up to a sequence, or fails or times out."""
+        done()
+
+    def deleting(self, _channel: Channel, _last_seq: int, /) -> None:
+        """Propose whatever must be in the log entry that deletes a channel."""
+
+    def settings_of(self, _name: str, /) -> Sequence[str]:
+        """Return the settings that another cluster group needs to copy a channel as this one does.
+
+        Releases compare these texts with each other, so their wording must not change.
+        """
+        return ()
+
+    async def identity_of(self, _name: str, /) -> str:
+        """Return a text that identifies the other end of a channel's copy, or "". Raises ServerError."""
+        return ""
+
+    async def mismatch(self, name: str, settings: Sequence[str], _identity: str, /) -> str:
+        """Return why this cluster group would not continue the copy that a donor describes, or "" if it would."""
+        lacking = [one for one in settings if one not in self.settings_of(name)]
+        return f"lacks {lacking[0]}: configure its nodes like the donor's first" if lacking else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,13 +7,12 @@ checks if both its client and its channel are remembered. No check here may depe
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from server.broker.channels import Channels
 from server.broker.ingest.control_lines import Line
-from server.broker.ingest.live_channel import LiveChannel
-from server.broker.ingest.message_size import stored_bytes
+from server.broker.ingest.open_batch import LiveChannel, stored_bytes
 from server.broker.ingest.parser import IngestParser
-from server.broker.requests.channels import Channels
-from server.broker.requests.refusal_log import RefusalLog
-from server.broker.requests.unapplied import Unapplied
+from server.broker.refusal_log import RefusalLog
+from server.broker.unapplied import Unapplied
 from server.errors import RequestError
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import PubMsg

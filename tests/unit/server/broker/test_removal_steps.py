@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.retention import removal_steps
+from server.broker import removal_steps
 from store.entries.operations import Limits
 from store.machine.state import Channel
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.node.leader.held_requests import newest_of_each_client
+from server.node.leader.listener import newest_of_each_client
 from server.protocol.stan_pb2 import ConnectRequest, PubMsg
 from tests.unit.server.broker.ingest.test_parser import NOW, PREFIX, parser_and_gate, pub_acks, publish
 

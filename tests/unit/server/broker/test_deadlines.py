@@ -2,7 +2,7 @@
 
 import pickle
 
-from server.broker.retention.deadlines import DueChannels
+from server.broker.deadlines import DueChannels
 
 
 def test_only_what_is_due_is_taken_and_rescheduling_replaces():

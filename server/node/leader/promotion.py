@@ -1,15 +1,24 @@
-"""Writes a new leader's initial log entries, which every node must apply before any other entry of that leader."""
+"""Two steps of a new leader before it serves: it writes its first log entries, and looks for a duplicate server.
+
+Every node must apply those entries, the *preamble*, before any other entry of that leader.
+"""
 
 import logging
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
+from server.broker import removal_steps
+from server.broker.channels import Channels
 from server.broker.ingest.batches import Batches
-from server.broker.requests.channels import Channels
-from server.broker.retention import removal_steps
+from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.retention.limit_warnings import limits_replaced
-from server.errors import RequestError
+from server.errors import AnotherServerError, RequestError
+from server.nats.lobby import Lobby
+from server.protocol import names
+from server.protocol.stan_pb2 import CloseRequest, ConnectRequest, ConnectResponse
 from server.protocol.tokens import new_token
 from store.constants import SEND_AHEAD_MAX
 from store.entries.operations import BeginLeadership, InitCluster, Limits, Operation, SetLimits
@@ -21,7 +30,9 @@ OPERATIONS_MAX: Final = 2000
 """The maximum number of operations proposed together. A configuration change can require one for every channel."""
 
 
-async def write(state: State, channels: Channels, batches: Batches, cluster_id: str, *, is_clustered: bool) -> None:
+async def write_preamble(
+    state: State, channels: Channels, batches: Batches, cluster_id: str, *, is_clustered: bool
+) -> None:
     """Write a new leader's initial log entries, and wait until they are applied.
 
     They hold the cluster identity (only once per cluster), the limit on how many messages may be sent to a subscriber
@@ -62,3 +73,35 @@ async def _apply(batches: Batches, operations: Sequence[Operation]) -> None:
     result: Result = await batches.shell.wait(partial(batches.add, operations[-1]))
     if isinstance(result, Refusal):
         raise RequestError(result.text, field="preamble", value=operations[0])
+
+
+async def refuse_second_server(
+    requests: OutgoingRequests, *, cluster_id: str, connect_subject: str, timeout_s: float, lobby: Lobby | None
+) -> None:
+    """Send a connect request as a client would, and return if no server replies within `timeout_s` (B146).
+
+    `lobby` is the extra NATS connection that receives connect requests before this node serves. If it is open, the
+    request is sent over it.
+
+    Raises:
+        AnotherServerError: another server replied.
+
+    """
+    shell = requests.shell
+    request = ConnectRequest(clientID=cluster_id, heartbeatInbox=f"{requests.inbox_prefix}.probe")
+    # On the main connection, the lobby's subscription would suppress the "no responders" status (503).
+    if lobby is not None and lobby.is_open:
+        answer = await lobby.request(connect_subject, request.SerializeToString(), timeout_s)
+    else:
+        answer = await shell.wait(partial(requests.send, connect_subject, request.SerializeToString(), timeout_s))
+    if answer is None:
+        logger.debug("Did not detect another server instance")
+        return
+    try:
+        response = ConnectResponse.FromString(answer)
+    except DecodeError:
+        return
+    if names.is_inbox(response.closeRequests):  # publishing to an invalid subject would break the connection
+        shell.output.send(response.closeRequests, CloseRequest(clientID=cluster_id).SerializeToString())
+        shell.output.flush()
+    raise AnotherServerError(cluster_id=cluster_id)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.ingest.proposer import MESSAGE_MAX_BYTES
+from server.node.leader.proposer import MESSAGE_MAX_BYTES
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.message import seq

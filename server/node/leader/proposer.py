@@ -19,7 +19,7 @@ from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import NotLeaderError
 from raft.node.proposals import Applied, Outcome
 from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches, Creation, Done, EntryBatch, PendingOperation
-from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.shell import Shell
 from server.errors import InvariantError
 from server.protocol import responses

@@ -1,8 +1,18 @@
-"""A heap that removes stale entries incrementally, because removing them all at once would stall the loop. Pure."""
+"""Heaps of deadlines. Pure.
 
-from collections.abc import Callable
+A deadline that is cancelled or replaced stays in its heap as a *stale* entry. Stale entries are *pruned* a few at a
+time, because removing them all at once would stall the event loop.
+"""
+
+import heapq
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Final, Generic, TypeVar
+
+STALE_ENTRIES_SLACK: Final = 64
+"""The heap is rebuilt when its stale entries outnumber the scheduled channels by more than this. Otherwise stale
+entries with distant deadlines would accumulate."""
 
 PRUNE_MIN: Final = 1024
 """The heap size below which stale entries are not pruned."""
@@ -55,3 +65,39 @@ class PrunedHeap(Generic[E]):
 
     def _with_smallest(self) -> list[E]:
         return self._heap if self._heap and self._heap[0] < self._unchecked[0] else self._unchecked
+
+
+@dataclass(slots=True)
+class DueChannels:
+    """Channel IDs ordered by the time of their next check. Polling costs time only for channels that are due."""
+
+    _due_ns: dict[int, int] = field(default_factory=dict)
+    _heap: list[tuple[int, int]] = field(default_factory=list)
+
+    def __contains__(self, channel_id: int) -> bool:
+        return channel_id in self._due_ns
+
+    def schedule(self, channel_id: int, due_ns: int) -> None:
+        """Schedule a check of the channel at `due_ns`, replacing any check that is already scheduled."""
+        self._due_ns[channel_id] = due_ns
+        heapq.heappush(self._heap, (due_ns, channel_id))
+
+    def forget(self, channel_id: int) -> None:
+        if (
+            self._due_ns.pop(channel_id, None) is not None
+            and len(self._heap) > 2 * len(self._due_ns) + STALE_ENTRIES_SLACK
+        ):
+            self._heap = [(due_ns, scheduled_id) for scheduled_id, due_ns in self._due_ns.items()]
+            heapq.heapify(self._heap)
+
+    def take_due(self, now_ns: int) -> Iterator[int]:
+        """Unschedule and yield the channels that are due. If the caller stops iterating, the rest stay due."""
+        while self._heap and self._heap[0][0] <= now_ns:
+            due_ns, channel_id = heapq.heappop(self._heap)
+            if self._due_ns.get(channel_id) == due_ns:
+                del self._due_ns[channel_id]
+                yield channel_id
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._due_ns

@@ -1,7 +1,7 @@
 """Results wait until the store has their entries durably (O522)."""
 
 from raft.node.proposals import Applied, Unknown
-from server.broker.ingest.commit_gate import CommitGate
+from server.node.leader.commit_gate import CommitGate
 
 
 class Log:

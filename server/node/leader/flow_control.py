@@ -10,7 +10,7 @@ from typing import Final
 
 from server.broker.ingest.backpressure import BackpressurePolicy, Intake
 from server.broker.ingest.batches import Batches
-from server.broker.requests.publish import PublishGate
+from server.broker.publish_gate import PublishGate
 from server.node.leader.shell import LeaderShell
 
 RECHECK_S: Final = 0.1

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.requests.awaiting_connect import (
+from server.broker.requests.early_requests import (
     CONNECT_WAIT_NS,
     HELD_MAX_BYTES,
     REFUSED_MAX,

@@ -1,1 +1,0 @@
-"""Detects dead clients with heartbeats, and detects another server that uses the same cluster ID."""
