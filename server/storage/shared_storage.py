@@ -6,7 +6,7 @@ from pathlib import Path
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from store.files.mounts import mount_of
+from store.files.volume import mount_of
 
 logger = logging.getLogger(__name__)
 

@@ -18,10 +18,9 @@ from typing import Final
 
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, ForeignDirectoryError, LockLostError
-from store.files import mounts
 from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, try_lock, uptime_ns, write_at
 from store.files.temporary import TemporaryDirectory
-from store.files.volume import read_volume
+from store.files.volume import mount_of, read_volume
 
 LOCK_FILE: Final = "store.lock"
 MARK_BYTES: Final = 16
@@ -183,7 +182,7 @@ def private_directory(parent: Path | None = None) -> Iterator[Path]:
 def _is_usable_tmpfs(directory: Path) -> bool:
     """Return whether `directory` is the mount point of a writable tmpfs with enough free space."""
     try:
-        mount = mounts.mount_of(directory)
+        mount = mount_of(directory)
         free_bytes = read_volume(directory).free_bytes
     except OSError:
         return False

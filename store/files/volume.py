@@ -1,7 +1,12 @@
-"""Measures the free space of a volume, and calculates how much of it must be kept in reserve (O600)."""
+"""Describes the volume that a directory is on: its type of file system, its free space and its reserve.
+
+The *reserve* is the free space that publishes may not use, so that the journal and the store can still be written
+(O600).
+"""
 
 import errno
 import os
+import re
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +21,21 @@ The reserve is 1/16 of the volume, kept between RESERVE_MIN_BYTES and this bound
 
 SIZE_MIN_BYTES: Final = 1024 * 1024
 """A file system that reports a smaller size than this is not believed, because it could not hold a store."""
+
+MOUNTS: Final = Path("/proc/self/mounts")
+
+_NETWORK: Final = frozenset(
+    "9p afs beegfs ceph cifs gfs2 gpfs lustre nfs nfs4 ocfs2 smb3 smbfs virtiofs".split()  # noqa: SIM905  shorter
+)
+"""File systems that several machines can use at the same time, by their names in the kernel's mount table."""
+
+_LOCAL: Final = frozenset(("fuseblk", "fuse.fuse-overlayfs"))
+
+_LOCAL_LOCKS: Final = frozenset(("nolock", "local_lock=all", "local_lock=flock", "nobrl", "localflock", "localflocks"))
+"""Mount options that make locks invisible to other machines.
+
+They are documented in nfs(5), mount.cifs(8) and gfs2(5), and for the Lustre client and OCFS2.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,3 +83,43 @@ def check_free_space(directory: Path, size: int = 0, *, reserve_share: float = 0
     if volume.free_bytes < needed:
         text = f"{os.strerror(errno.ENOSPC)} ({needed} bytes are needed, {volume.free_bytes} are free)"
         raise OSError(errno.ENOSPC, text, str(directory))
+
+
+@dataclass(frozen=True, slots=True)
+class Mount:
+    """A mounted file system, as listed in the kernel's mount table."""
+
+    point: Path
+    file_system: str
+    options: tuple[str, ...]
+
+    @property
+    def is_network(self) -> bool:
+        """True if other machines may use the file system at the same time. This is assumed for most FUSE types."""
+        return self.file_system in _NETWORK or (self.file_system.startswith("fuse") and self.file_system not in _LOCAL)
+
+    @property
+    def local_lock_option(self) -> str:
+        """The mount option that hides locks from other machines, or an empty string if there is none."""
+        return next((option for option in self.options if self.is_network and option in _LOCAL_LOCKS), "")
+
+
+def mount_of(directory: Path) -> Mount | None:
+    """Return the mount that contains `directory`, which need not exist, or None if none is listed. Raises OSError."""
+    return _innermost(directory.resolve(), MOUNTS.read_text(errors="surrogateescape"))
+
+
+def _innermost(directory: Path, table: str) -> Mount | None:
+    """Find the deepest mount point that contains `directory`. If it has several mounts, the last hides the others."""
+    found: Mount | None = None
+    for line in table.splitlines():
+        _, point, file_system, options, *_ = line.split(" ")
+        place = Path(_unescaped(point))
+        if directory.is_relative_to(place) and (found is None or len(place.parts) >= len(found.point.parts)):
+            found = Mount(place, file_system, tuple(options.split(",")))
+    return found
+
+
+def _unescaped(text: str) -> str:
+    """Decode the three-digit octal escapes that the mount table uses for spaces and other special characters."""
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

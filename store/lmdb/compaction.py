@@ -13,8 +13,9 @@ encrypted.
 
 import logging
 import os
+import time
 from collections.abc import Iterable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -23,7 +24,7 @@ import lmdb
 
 from store.errors import StoreError
 from store.files.directory import private_directory
-from store.files.system import allocated_bytes, open_file
+from store.files.system import allocated_bytes, is_only_user, open_file, sync_data
 from store.lmdb import layout
 from store.lmdb.batch import Batch
 from store.lmdb.environment import (
@@ -47,6 +48,11 @@ STEP_BYTES: Final = 512 * 1024
 
 KEY_COST_BYTES: Final = 1024
 """Minimum bytes that each record counts towards a compaction step's budget, so that small records cannot prolong it."""
+
+TRUNCATE_STEP_BYTES: Final = 4 * 1024 * 1024
+"""The replaced data file is freed by truncating it this much at a time."""
+TRUNCATE_PAUSE_S: Final = 0.01
+"""The pause after each truncation step, in seconds, so that writes to the Raft journal can use the disk."""
 
 
 class Compaction:
@@ -255,3 +261,20 @@ def _changed_keys(batch: Batch, message_keys: Iterable[bytes]) -> dict[bytes, li
     changed[layout.META] += [layout.archived_key(end.channel_id) for end in batch.ends]
     changed[layout.MESSAGES] = list(message_keys)
     return changed
+
+
+def close_gradually(descriptor: int) -> None:
+    """Free the disk space of a replaced data file by truncating it in steps, then close it. Blocks until done.
+
+    Closing the last descriptor would free all its disk blocks at once, which stalls every fsync on the file system
+    (measured on ext4: up to 0.2 s for 5 GB). A file that is still linked, or is open elsewhere, is only closed.
+    """
+    try:
+        with suppress(OSError):  # closing frees the rest
+            if is_only_user(descriptor):
+                for size in range(os.fstat(descriptor).st_size - TRUNCATE_STEP_BYTES, 0, -TRUNCATE_STEP_BYTES):
+                    os.ftruncate(descriptor, size)
+                    sync_data(descriptor)
+                    time.sleep(TRUNCATE_PAUSE_S)
+    finally:
+        os.close(descriptor)

@@ -19,9 +19,8 @@ from store.entries.block import HEADER, LENGTH_BYTES, encoded_bytes
 from store.entries.message import TIMESTAMP_TAG, is_lost, lost, timestamp_ns, varint
 from store.entries.message import seq as read_seq
 from store.errors import CorruptionError, DecryptionError, EncryptedSourceError
-from store.migrate.checksum import Checksum
 from store.migrate.original_pb2 import Message
-from store.migrate.record import HEAD, VERSION_FIELD, Buffer, damage, first_offset, read_record
+from store.migrate.record import HEAD, VERSION_FIELD, Buffer, Checksum, damage, first_offset, read_record
 from store.migrate.recovery import Change
 from store.migrate.slice_index import SliceIndex
 from store.migrate.texts import readable

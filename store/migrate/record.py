@@ -3,15 +3,19 @@
 A file begins with `u32 version = 1`, followed by records of the form `u32 head | u32 payload checksum | payload`, all
 little-endian. The head is the payload size, and in some files its highest byte is the record type. A head and checksum
 that are both 0 mark the zero padding at the end of a file, after which no record may follow.
+
+The checksum is CRC-32 with a configurable polynomial (O547).
 """
 
 import mmap
 import struct
-from collections.abc import Iterator
+import zlib
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+import google_crc32c
+
 from store.errors import CorruptionError
-from store.migrate.checksum import Checksum, guess
 
 Buffer = bytes | mmap.mmap
 """The entire content of a file, in memory or memory-mapped."""
@@ -23,6 +27,13 @@ SIZE_BITS: Final = 24
 """Number of low bits of a record's head that hold the size, in files whose records have a type."""
 
 ZEROS_CHUNK_BYTES: Final = 1 << 20
+
+IEEE: Final = 0xEDB88320
+"""The default CRC-32 polynomial. All polynomials here are in reversed bit order, as Go writes them."""
+CASTAGNOLI: Final = 0x82F63B78
+KOOPMAN: Final = 0xEB31D82E
+
+Checksum = Callable[[bytes], int]
 
 
 class Record(NamedTuple):
@@ -92,3 +103,34 @@ def _check_zeros(data: Buffer, offset: int, name: str) -> None:
             raise damage(
                 name, offset, "zeros up to the end of the file", f"other data at byte {start + len(chunk) - len(rest)}"
             )
+
+
+def checksum(polynomial: int) -> Checksum:
+    """Return a function that computes CRC-32 with `polynomial`.
+
+    Polynomials other than IEEE and Castagnoli are computed byte by byte in Python, at about 10 MB/s.
+    """
+    if polynomial == IEEE:
+        return zlib.crc32
+    if polynomial == CASTAGNOLI:
+        return lambda data: int(google_crc32c.value(data))
+    table = [_remainder(byte, polynomial) for byte in range(256)]
+
+    def by_table(data: bytes) -> int:
+        register = 0xFFFFFFFF
+        for byte in data:
+            register = table[(register ^ byte) & 0xFF] ^ register >> 8
+        return register ^ 0xFFFFFFFF
+
+    return by_table
+
+
+def guess(data: bytes, found: int) -> int | None:
+    """Return the well-known polynomial with which `data` has the checksum `found`, or None."""
+    return next((one for one in (IEEE, CASTAGNOLI, KOOPMAN) if checksum(one)(data) == found), None)
+
+
+def _remainder(byte: int, polynomial: int) -> int:
+    for _ in range(8):
+        byte = byte >> 1 ^ (polynomial if byte & 1 else 0)
+    return byte

@@ -10,9 +10,8 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from store.machine.state import ClientSubjects
-from store.migrate.checksum import Checksum
 from store.migrate.original_pb2 import ClientDelete, ClientInfo, RaftSnapshot, ServerInfo, SubState, SubUpdate
-from store.migrate.record import Buffer, Record, damage, first_offset, read_record
+from store.migrate.record import Buffer, Checksum, Record, damage, first_offset, read_record
 from store.migrate.texts import file_name, is_text
 
 CLIENT_ADDED: Final = 1

@@ -14,7 +14,7 @@ from store.lmdb.environment import StoreIdentity
 from store.lmdb.snapshot import PreparedCopy, prepare_copy
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
-from store.sql import gaps, opening
+from store.sql import opening
 from store.sql import rows_pb2 as pb
 from store.sql.collect import RowBatch, Tables
 from store.sql.database import Connection, Database
@@ -99,7 +99,7 @@ class SqlBackend:
             self._check_identity(found)
             if found.identity is None:
                 opening.refuse_original(connection, self._database)
-                gaps.fill(connection)
+                opening.fill_gaps(connection)
             found = self._open_encryption(connection, found)
         with self._database.transaction(is_snapshot=True) as connection:
             driver = self._database.driver

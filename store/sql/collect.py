@@ -12,8 +12,7 @@ from store.lmdb.batch import PART
 from store.machine import extension_state
 from store.machine.state import Changes, Group, State, Subscription
 from store.sql import rows_pb2 as pb
-from store.sql.counts import CountRows
-from store.sql.pending import PendingChanges, PendingTable
+from store.sql.pending import CountRows, PendingChanges, PendingTable
 from store.sql.rows import (
     CLOSED_SUBID,
     EXTENSION_SUBID,

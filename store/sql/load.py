@@ -17,12 +17,11 @@ from store.machine.state import Channel, FormerMember, Group, State, Subscriptio
 from store.migrate.original_pb2 import ClientInfo, ServerInfo, SubState
 from store.migrate.recovery import Recovery
 from store.migrate.stored import ChannelState, StoredSubscription, subjects
-from store.migrate.survey import NoBlocks, apply_all
+from store.migrate.target import NoBlocks, apply_all
 from store.migrate.texts import NOT_UTF8_REASON, readable
 from store.sql import rows_pb2 as pb
 from store.sql.collect import SubscriptionRow, Tables
-from store.sql.counts import SUBID_OFFSET
-from store.sql.pending import PendingRow
+from store.sql.pending import COUNTS_SUBID, PendingRow
 from store.sql.rows import (
     CLOSED_SUBID,
     EXTENSION_SUBID,
@@ -153,7 +152,7 @@ def _load_channels(state: State, tables: Tables, rows: StoredRows, rests: Mappin
 
 def _load_extension_state(state: State, pending_rows: Mapping[int, Sequence[PendingRow]]) -> None:
     for subid, rows in pending_rows.items():
-        number, is_extension = subid - EXTENSION_SUBID, EXTENSION_SUBID <= subid < SUBID_OFFSET
+        number, is_extension = subid - EXTENSION_SUBID, EXTENSION_SUBID <= subid < COUNTS_SUBID
         if is_extension and not extension_state.load(state, number, bytes(rows[0][4] or b"")):
             state.changes.extension_state.add(number)  # an earlier release deleted the channel, so delete the row
 

@@ -1,19 +1,22 @@
-"""Determines which server owns a database and reads all its rows except the messages.
+"""Opens a database: checks its tables and owner, fills the original's gaps, and reads all rows except the messages.
 
 An unusable database is rejected with the same error messages that the original Go server uses (O562).
 """
 
+import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
+from store.entries.message import lost
 from store.errors import CorruptionError, DatabaseError, DatabaseLostError, OriginalRunningError, StoreError
 from store.go_text import quote
 from store.lmdb.environment import StoreIdentity
+from store.migrate.messages import FILL_MAX
 from store.sql import rows_pb2 as pb
-from store.sql.chunked import message_stats
+from store.sql.chunked import CHUNK_ROWS, message_stats
 from store.sql.database import Connection, Database
 from store.sql.dialect import Row
 from store.sql.load import StoredRows
@@ -22,6 +25,9 @@ from store.sql.pending import PendingRow
 from store.sql.rows import VERSION, node_id_of
 from store.sql.sessions import activity_markers, detect_original
 from store.sql.source import Driver
+from store.sql.write import MESSAGE_COLUMNS
+
+logger = logging.getLogger(__name__)
 
 SERVER_INFO: Final = "SELECT id, proto, version FROM ServerInfo WHERE uniquerow=1"
 CLIENTS: Final = "SELECT id, hbinbox, proto FROM Clients ORDER BY id"
@@ -57,6 +63,8 @@ committed.
 
 STATEMENT_BYTES: Final = 4096
 """Bytes reserved for the rest of the INSERT statement around one message."""
+
+NEXT_MESSAGES: Final = "SELECT seq, timestamp FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,3 +247,47 @@ def _check_engines(connection: Connection, place: str) -> None:
 
 def _bytes(value: object) -> bytes:
     return bytes(cast("bytes", value)) if value else b""
+
+
+def fill_gaps(connection: Connection) -> None:
+    """Insert a placeholder message for each sequence that is missing within a channel, and log the gaps.
+
+    If the database fails while the original is writing, the affected messages are never acknowledged, and later
+    messages get the sequences after them. This server requires contiguous sequences. Placeholders are never delivered.
+    Gaps of more than FILL_MAX messages are not filled. Raises DatabaseError.
+    """
+    channels = connection.rows("SELECT id, name, maxmsgs FROM Channels WHERE deleted=FALSE")
+    named = {cast("int", channel_id): (str(name), cast("int", limit)) for channel_id, name, limit in channels}
+    for channel_id, found in message_stats(connection).items():
+        count = found.last_seq + 1 - found.first_seq
+        if channel_id in named and found.count < count:
+            name, limit = named[channel_id]
+            _fill_channel(connection, channel_id, name, found.first_seq)
+            if 0 < limit < count:
+                logger.warning(
+                    "channel %s counts %d messages including the missing ones, above its max_msgs of %d:"
+                    " the next publish removes the oldest unless max_msgs is raised",
+                    quote(name),
+                    count,
+                    limit,
+                )
+
+
+def _fill_channel(connection: Connection, channel_id: int, name: str, seq: int) -> None:
+    time_ns = 0
+    while rows := cast("list[tuple[int, int]]", connection.rows(NEXT_MESSAGES, (channel_id, seq, CHUNK_ROWS))):
+        for found, found_ns in rows:
+            if seq < found <= seq + FILL_MAX:
+                logger.warning(
+                    "messages %d to %d of channel %s are not in the database: subscriptions skip them",
+                    seq,
+                    found - 1,
+                    quote(name),
+                )
+                data = lost(time_ns)
+                for begin in range(seq, found, CHUNK_ROWS):
+                    missing = range(begin, min(begin + CHUNK_ROWS, found))
+                    connection.insert(
+                        "Messages", MESSAGE_COLUMNS, [(channel_id, one, time_ns, len(data), data) for one in missing]
+                    )
+            seq, time_ns = found + 1, found_ns

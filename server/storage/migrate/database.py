@@ -15,8 +15,8 @@ from server.errors import DataError
 from server.storage.migrate.in_use import CHANGED_DETAIL, in_use
 from server.storage.migrate.source import OriginalData, ReadOptions, fingerprint, read_cluster
 from store.errors import CorruptionError
-from store.migrate.checksum import checksum
 from store.migrate.original_pb2 import ServerInfo, SubState
+from store.migrate.record import checksum
 from store.migrate.stored import ChannelState, StoredSubscription
 from store.sql.database import Connection, Database
 from store.sql.load import StoredRows, original_clients

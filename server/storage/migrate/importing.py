@@ -25,8 +25,7 @@ from store.lmdb.environment import StoreIdentity
 from store.machine.state import State
 from store.migrate.recovery import Change, Recovery
 from store.migrate.stored import subjects
-from store.migrate.survey import Survey
-from store.migrate.target import TERM, TargetStore
+from store.migrate.target import TERM, Survey, TargetStore
 
 STAGING_SUFFIX: Final = ".importing"
 """The suffix of an import's staging directories."""

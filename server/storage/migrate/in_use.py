@@ -16,7 +16,7 @@ from typing import Final
 
 from server.errors import DataError
 from store.files.directory import FOREIGN_FILE
-from store.files.mounts import mount_of
+from store.files.volume import mount_of
 
 if sys.platform != "win32":
     import fcntl

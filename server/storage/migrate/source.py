@@ -18,11 +18,10 @@ from server.storage.migrate.in_use import CLIENTS_FILE, LOCK_FILE, file_stamps, 
 from server.storage.migrate.raft_directory import RaftFiles, find_raft_files
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY
-from store.migrate.checksum import IEEE, Checksum, checksum
 from store.migrate.messages import Loss
 from store.migrate.original_pb2 import ClientInfo, Message, RaftOperation, ServerInfo
 from store.migrate.raft_log import LogEnd, log_opener, read_end, read_log
-from store.migrate.record import Buffer, read_records
+from store.migrate.record import IEEE, Buffer, Checksum, checksum, read_records
 from store.migrate.recovery import Change
 from store.migrate.replay import Replay
 from store.migrate.stored import ChannelState, read_server, read_snapshot, replay_clients, replay_subscriptions

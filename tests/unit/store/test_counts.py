@@ -16,8 +16,8 @@ from store.entries.operations import (
 from store.entries.tallies import PAGE
 from store.machine import channel_moves
 from store.machine.state import Changes, Refusal
-from store.sql.counts import SUBID_OFFSET
 from store.sql.load import load
+from store.sql.pending import COUNTS_SUBID
 from tests.support.databases import DRIVERS, created
 from tests.support.tiers import slow
 from tests.unit.store.builders import SETUP, Machine, append, log_entry, messages, opened, subscribe
@@ -127,11 +127,11 @@ def test_sql_writes_only_the_changed_page(group):
     """Every value fits the 64 KiB of the original's columns in MySQL."""
     machine, (_, tables) = pending(group, 3 * PAGE), begin()
     machine.apply(report(group, tallies=tuple((seq, 1) for seq in range(1, 3 * PAGE))))
-    rows = [row for row in tables.collect(machine.state, 1, 1).pending.rows if row[0] > SUBID_OFFSET]
+    rows = [row for row in tables.collect(machine.state, 1, 1).pending.rows if row[0] > COUNTS_SUBID]
     assert [len(row[4]) < 65536 for row in rows] == [True] * 3
     machine.apply(report(group, tallies=((PAGE, 2),)))
     changes = tables.collect(machine.state, 2, 1).pending
-    assert (len(changes.rows), changes.acked) == (1, {SUBID_OFFSET + 1: [changes.rows[0][2]]})
+    assert (len(changes.rows), changes.acked) == (1, {COUNTS_SUBID + 1: [changes.rows[0][2]]})
 
 
 @both_kinds
@@ -140,7 +140,7 @@ def test_sql_rows_are_deleted_with_their_owner(group):
     machine, (rows, tables) = pending(group), begin()
     machine.apply(report(group, lost=4, tallies=((2, 7),)))
     rows.write(tables.collect(machine.state, 1, 1))
-    left = {key: row for key, row in rows.pending.items() if key[0] > SUBID_OFFSET}
+    left = {key: row for key, row in rows.pending.items() if key[0] > COUNTS_SUBID}
     machine.apply(Unsubscribe(1))
     rows.write(tables.collect(machine.state, 2, 1))
     assert (len(left), rows.pending) == (2, {})

@@ -5,7 +5,7 @@ import pytest
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.shared_storage import check_shared_storage
-from store.files import mounts
+from store.files import volume
 
 
 def options(directory, **others):
@@ -19,7 +19,7 @@ def mounted(tmp_path, monkeypatch):
 
     def mount(file_system, options="rw"):
         (tmp_path / "mounts").write_text(f"x / ext4 rw 0 0\ny {tmp_path} {file_system} {options} 0 0\n")
-        monkeypatch.setattr(mounts, "MOUNTS", tmp_path / "mounts")
+        monkeypatch.setattr(volume, "MOUNTS", tmp_path / "mounts")
         return tmp_path / "data"
 
     return mount
@@ -43,8 +43,8 @@ def test_network_file_system(mounted, caplog):
 def test_disk(mounted, caplog):
     """Nothing to say, also where the system has no list of mounts."""
     check_shared_storage(options(mounted("ext4", "rw,nolock"), ft_group="g"))
-    mounts.MOUNTS.unlink()
-    check_shared_storage(options(mounts.MOUNTS.parent, ft_group="g"))
+    volume.MOUNTS.unlink()
+    check_shared_storage(options(volume.MOUNTS.parent, ft_group="g"))
     assert caplog.records == []
 
 

@@ -115,7 +115,7 @@ def test_memory_is_used_only_when_it_is_memory_and_roomy(tmp_path, monkeypatch, 
     other.mkdir()
     (tmp_path / "mounts").write_text(mounts.format(shared))
     monkeypatch.setattr(directory, "SHARED_MEMORY", shared)
-    monkeypatch.setattr(directory.mounts, "MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr("store.files.volume.MOUNTS", tmp_path / "mounts")
     monkeypatch.setattr(directory, "MEMORY_DIRECTORY_FREE_MIN_BYTES", free_min)
     monkeypatch.setattr("tempfile.tempdir", str(other))
     with private_directory() as private:

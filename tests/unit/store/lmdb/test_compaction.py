@@ -16,6 +16,7 @@ from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitC
 from store.lmdb import compaction, layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
+from store.lmdb.compaction import TRUNCATE_STEP_BYTES, close_gradually
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.transaction import write
 from tests.support.store_digest import digest
@@ -31,6 +32,8 @@ pytestmark = pytest.mark.slow
 REPOSITORY = Path(__file__).resolve().parents[4]
 OWNER = StoreIdentity(**IDENTITY)
 MB = 1024 * 1024
+
+REPLACED_BYTES = 3 * TRUNCATE_STEP_BYTES + 1
 
 
 def apply(store, *operations):
@@ -297,3 +300,28 @@ def test_failed_rename_stops_the_server(traced, tmp_path):
     assert status == FATAL_STATUS
     assert re.search(r"fatal .*data\.mdb.*Input/output error", output)
     check_recovery(tmp_path, output)
+
+
+@pytest.fixture
+def sizes(monkeypatch):
+    """The sizes to which files are cut."""
+    found, truncate = [], os.ftruncate
+    monkeypatch.setattr(os, "ftruncate", lambda descriptor, size: (found.append(size), truncate(descriptor, size)))
+    return found
+
+
+@pytest.mark.parametrize("user", ["none", "descriptor", "hard link"])
+def test_only_a_file_without_other_users_is_cut(tmp_path, sizes, user):
+    """A backup that has mapped the file would crash, and an operator's hard link would lose its content."""
+    path = tmp_path / "file"
+    path.touch()
+    os.truncate(path, REPLACED_BYTES)
+    descriptor = os.open(path, os.O_RDWR)
+    with (path if user == "descriptor" else tmp_path / "other").open("rb" if user == "descriptor" else "wb"):
+        if user == "hard link":
+            (tmp_path / "link").hardlink_to(path)
+        path.unlink()
+        close_gradually(descriptor)
+    assert sizes == ([2 * TRUNCATE_STEP_BYTES + 1, TRUNCATE_STEP_BYTES + 1, 1] if user == "none" else [])
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)

@@ -1,4 +1,4 @@
-"""Covers store/migrate/record.py: reading the records of a file, and reporting a damaged file."""
+"""Covers store/migrate/record.py: reading records, reporting damage, and the published check values of the CRCs."""
 
 import struct
 import zlib
@@ -8,11 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from store.errors import CorruptionError
-from store.migrate.checksum import CASTAGNOLI, checksum
-from store.migrate.record import first_offset, read_records
+from store.migrate.record import CASTAGNOLI, IEEE, KOOPMAN, checksum, first_offset, guess, read_records
 from tests.support.original_store import VERSION, record
 
 payloads = st.lists(st.tuples(st.integers(1, 255), st.binary(max_size=40)), max_size=6)
+
+CHECKED = b"123456789"
 
 
 def read(data, *, is_typed=True, crc=zlib.crc32):
@@ -71,3 +72,17 @@ def test_a_file_without_a_byte_has_no_records():
     """It was made, and never written."""
     assert first_offset(b"", "file") == 0
     assert read(b"") == []
+
+
+@pytest.mark.parametrize(("polynomial", "value"), [(IEEE, 0xCBF43926), (CASTAGNOLI, 0xE3069283), (KOOPMAN, 0x2D3DD0AE)])
+def test_known_polynomials(polynomial, value):
+    """O547: any polynomial may have been chosen; the ones that Go has a name for are recognised."""
+    assert checksum(polynomial)(CHECKED) == value
+    assert guess(CHECKED, value) == polynomial
+
+
+def test_unknown_polynomial():
+    """Computed as well, and not guessed."""
+    value = checksum(0xD419CC15)(CHECKED)
+    assert value == 0x87315576  # CRC-32D
+    assert guess(CHECKED, value) is None

@@ -1,4 +1,4 @@
-"""Covers store/migrate/recovery.py and survey.py: converting the original's clients and subscriptions."""
+"""Covers store/migrate/recovery.py: converting the original's clients and subscriptions."""
 
 import pytest
 from hypothesis import given
@@ -11,7 +11,7 @@ from store.migrate.messages import Run
 from store.migrate.original_pb2 import ClientInfo, SubState
 from store.migrate.recovery import Recovery
 from store.migrate.stored import ChannelState, StoredSubscription
-from store.migrate.survey import Survey
+from store.migrate.target import Survey
 
 FIRST, LAST = 3, 40
 LIVING = ("a", "b")

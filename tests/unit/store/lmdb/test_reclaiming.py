@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from store.files.system import allocated_bytes
-from store.lmdb import free_pages, layout, reclaiming
+from store.lmdb import layout, reclaiming
 from store.lmdb.check import check_structure
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
-from store.lmdb.free_pages import FreePages
+from store.lmdb.reclaiming import FreePages
 from tests.support.tiers import slow
 from tests.unit.store.builders import opened
 from tests.unit.store.lmdb.test_compaction import MB, apply, digest, file_names, finish, mostly_deleted
@@ -84,7 +84,7 @@ def test_read_during_the_first_step_costs_no_space(environment, tmp_path):
 @pytest.mark.parametrize("seed", [0, *slow(range(1, 10))])
 def test_readers_and_the_previous_commit_keep_their_pages(environment, tmp_path, monkeypatch, seed):
     """After every step each open snapshot is whole, and so is the commit that recovery would fall back to."""
-    monkeypatch.setattr(free_pages, "STEP_PAGES", 300)
+    monkeypatch.setattr(reclaiming, "STEP_PAGES", 300)
     random, model, snapshots, released = Random(seed), {}, [], 0
     pages = FreePages(environment)
     for _ in range(150):
@@ -120,7 +120,7 @@ def test_copy_that_does_not_fit(tmp_path, monkeypatch, caplog, can_punch):
     Without hole punching the store is unchanged, and the reason is logged.
     """
     if not can_punch:
-        monkeypatch.setattr(free_pages, "punch_hole", lambda *_: False)
+        monkeypatch.setattr(reclaiming, "punch_hole", lambda *_: False)
     with opened(tmp_path) as (store, host):
         mostly_deleted(store)
         expected = digest(store)

@@ -5,8 +5,8 @@ import pytest
 from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout
+from store.lmdb.backend import LmdbReader
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.reader import LmdbReader
 from tests.unit.store.builders import messages
 
 
