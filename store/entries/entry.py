@@ -18,6 +18,7 @@ from store.codec import oneof_codecs
 from store.compiled import IS_COMPILED
 from store.constants import ENTRY_FORMAT_VERSION
 from store.entries import entry_pb2 as pb
+from store.entries import old_forms
 from store.entries.holders import SLOT_MAX
 from store.entries.operations import Append, GroupProgress, Operation, Progress
 from store.entries.tallies import TALLY_MAX
@@ -106,7 +107,7 @@ def decode(data: memoryview) -> Entry:
             raise EntryError(f"operation {number} is of an unknown kind; allowed: {', '.join(_READERS)}")
         operation = _READERS[kind](message)
         operations.append(operation)
-        if kind == "append":
+        if type(operation) is Append:
             size += operation.size
     if size != len(data):
         raise EntryError(f"log entry is invalid: it has {len(data)} bytes, but its operations account for {size}")
@@ -217,5 +218,7 @@ _READERS, _WRITERS = oneof_codecs(
     by_hand={
         Progress: (_read_progress, _write_progress),
         GroupProgress: (_read_group_progress, _write_group_progress),
+        **old_forms.SHARED_CODECS,
     },
 )
+_WRITERS.update(old_forms.WRITERS)

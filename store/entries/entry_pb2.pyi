@@ -41,6 +41,14 @@ class InitCluster(_message.Message):
     other_token: str
     def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., other_group: _Optional[str] = ..., other_token: _Optional[str] = ...) -> None: ...
 
+class RecordGroupToken(_message.Message):
+    __slots__ = ("group", "token")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    token: str
+    def __init__(self, group: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
+
 class CreateChannel(_message.Message):
     __slots__ = ("channel_id", "name", "limits")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
@@ -203,6 +211,14 @@ class RecordClosedConnections(_message.Message):
     digests: bytes
     def __init__(self, digests: _Optional[bytes] = ...) -> None: ...
 
+class SetMark(_message.Message):
+    __slots__ = ("mark", "is_set")
+    MARK_FIELD_NUMBER: _ClassVar[int]
+    IS_SET_FIELD_NUMBER: _ClassVar[int]
+    mark: bytes
+    is_set: bool
+    def __init__(self, mark: _Optional[bytes] = ..., is_set: _Optional[bool] = ...) -> None: ...
+
 class Subscribe(_message.Message):
     __slots__ = ("subscription_id", "channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "last_sent")
     SUBSCRIPTION_ID_FIELD_NUMBER: _ClassVar[int]
@@ -288,7 +304,7 @@ class BeginLeadership(_message.Message):
     def __init__(self, send_ahead: _Optional[int] = ...) -> None: ...
 
 class Operation(_message.Message):
-    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "record_closed_connections", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state", "record_owner", "confirm_restore")
+    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "record_closed_connections", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state", "record_owner", "confirm_restore", "set_mark", "record_group_token")
     INIT_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CREATE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SET_LIMITS_FIELD_NUMBER: _ClassVar[int]
@@ -312,6 +328,8 @@ class Operation(_message.Message):
     SET_EXTENSION_STATE_FIELD_NUMBER: _ClassVar[int]
     RECORD_OWNER_FIELD_NUMBER: _ClassVar[int]
     CONFIRM_RESTORE_FIELD_NUMBER: _ClassVar[int]
+    SET_MARK_FIELD_NUMBER: _ClassVar[int]
+    RECORD_GROUP_TOKEN_FIELD_NUMBER: _ClassVar[int]
     init_cluster: InitCluster
     create_channel: CreateChannel
     set_limits: SetLimits
@@ -335,7 +353,9 @@ class Operation(_message.Message):
     set_extension_state: SetExtensionState
     record_owner: RecordOwner
     confirm_restore: ConfirmRestore
-    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., record_closed_connections: _Optional[_Union[RecordClosedConnections, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ..., record_owner: _Optional[_Union[RecordOwner, _Mapping]] = ..., confirm_restore: _Optional[_Union[ConfirmRestore, _Mapping]] = ...) -> None: ...
+    set_mark: SetMark
+    record_group_token: RecordGroupToken
+    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., record_closed_connections: _Optional[_Union[RecordClosedConnections, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ..., record_owner: _Optional[_Union[RecordOwner, _Mapping]] = ..., confirm_restore: _Optional[_Union[ConfirmRestore, _Mapping]] = ..., set_mark: _Optional[_Union[SetMark, _Mapping]] = ..., record_group_token: _Optional[_Union[RecordGroupToken, _Mapping]] = ...) -> None: ...
 
 class Envelope(_message.Message):
     __slots__ = ("version", "time_ns", "operations")

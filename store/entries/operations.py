@@ -8,7 +8,7 @@ This module contains only data. The handlers in `store.machine` validate and app
 Each class has a protobuf message of the same name in entry.proto, and `store.codec` matches their fields by name.
 
 An operation's `level` is the cluster feature level that it requires. A node stops at an operation that it does not
-know, so the leader may propose one only when every member has that level. Level N is that of release 0.N.0.
+know, so the leader may propose one only when every member has that level. docs/operate/upgrade.md lists the levels.
 
 Times are Unix nanoseconds. Each channel numbers its messages from 1.
 """
@@ -53,12 +53,15 @@ class InitCluster:
     level: ClassVar[int] = 1
     cluster_id: str
     ack_inbox_token: str
-    other_group: str = ""
-    """If set, a repetition of the operation records `other_token` as the token of this other cluster group (O785).
 
-    Earlier releases apply the repetition without effect, so it needs no feature level.
-    """
-    other_token: str = ""
+
+@dataclass(frozen=True, slots=True)
+class RecordGroupToken:
+    """Record another cluster group's `ack_inbox_token`, whose change shows that it has lost all its data (O785)."""
+
+    level: ClassVar[int] = 5
+    group: str
+    token: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,13 +252,6 @@ class CloseClient:
     client_id: str
     is_recorded: bool = False
     """Whether to add the connection to the record of closed connections, which only cluster groups keep (O790)."""
-    added_mark: bytes = b""
-    """A mark to add to that record (O786). The operation then has no client ID, and closes no client.
-
-    Earlier releases refuse such an operation without effect, so it needs no feature level.
-    """
-    removed_mark: bytes = b""
-    """A mark to remove, in the same way."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +261,16 @@ class RecordClosedConnections:
     level: ClassVar[int] = 4
     digests: bytes
     """The concatenated digests of the connections. See `store.machine.closed_connections`."""
+
+
+@dataclass(frozen=True, slots=True)
+class SetMark:
+    """Set or remove the mark of a client whose subscriptions this cluster group may have lost (O786)."""
+
+    level: ClassVar[int] = 5
+    mark: bytes
+    """A value from `server.broker.requests.marks`. It is stored in the record of closed connections."""
+    is_set: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,6 +401,7 @@ class BeginLeadership:
 
 Operation = (
     InitCluster
+    | RecordGroupToken
     | CreateChannel
     | SetLimits
     | DeleteChannel
@@ -410,6 +417,7 @@ Operation = (
     | ConnectClient
     | CloseClient
     | RecordClosedConnections
+    | SetMark
     | Subscribe
     | CloseSubscription
     | Unsubscribe

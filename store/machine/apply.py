@@ -8,6 +8,7 @@
 from itertools import groupby
 from typing import get_args
 
+from store.entries import old_forms
 from store.entries.entry import Entry
 from store.entries.operations import UNRECORDED_LEVEL, Append, CleanStop, Operation
 from store.machine import (  # noqa: F401  importing a module registers its handlers
@@ -28,6 +29,7 @@ from store.machine.ports import BlockReader
 from store.machine.state import Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
+HANDLERS.update({form: HANDLERS[kind] for form, kind in old_forms.MEANINGS.items()})
 
 
 def apply_entry(state: State, entry: Entry, index: int, reader: BlockReader) -> list[Result]:

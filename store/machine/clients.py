@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from store.entries.operations import CloseClient, ConnectClient, RecordClosedConnections
+from store.entries.operations import CloseClient, ConnectClient, RecordClosedConnections, SetMark
 from store.machine import closed_connections, refusals, subscriptions
 from store.machine.handlers import applies
 from store.machine.state import Client, Result, State, Subscription
@@ -38,10 +38,6 @@ def register(state: State, client: Client) -> None:
 @applies(CloseClient)
 def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
     """Unregister a client. Its durables go offline at `time_ns`; its other subscriptions are removed (B345, B350)."""
-    if mark := operation.added_mark or operation.removed_mark:
-        state.closed.discard(mark, state.changes.closed)
-        state.closed.add(closed_connections.split(operation.added_mark), state.changes.closed)
-        return None
     client = state.clients.get(operation.client_id)
     if client is None:
         return refusals.UNKNOWN_CLIENT_ID
@@ -59,6 +55,15 @@ def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
 def record_closed(state: State, operation: RecordClosedConnections) -> Result:
     """Record connections as closed. The leader closes those that are registered with separate operations."""
     state.closed.add(closed_connections.split(operation.digests), state.changes.closed)
+    return None
+
+
+@applies(SetMark)
+def set_mark(state: State, operation: SetMark) -> Result:
+    """Set or remove a mark. Setting it again makes it the newest item of `State.closed`, which is dropped last."""
+    state.closed.discard(operation.mark, state.changes.closed)
+    if operation.is_set:
+        state.closed.add(closed_connections.split(operation.mark), state.changes.closed)
     return None
 
 

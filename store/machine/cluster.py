@@ -8,7 +8,7 @@ which marks those messages as possible redeliveries before anything is delivered
 Raft's own entries (no-ops and configurations) do not cause deliveries, so the state remains complete across them.
 """
 
-from store.entries.operations import BeginLeadership, CleanStop, InitCluster
+from store.entries.operations import BeginLeadership, CleanStop, InitCluster, RecordGroupToken
 from store.machine.handlers import applies
 from store.machine.state import Refusal, Result, State
 
@@ -17,18 +17,22 @@ from store.machine.state import Refusal, Result, State
 def init(state: State, operation: InitCluster) -> Result:
     """Initialize the cluster's identity: its ID, and the token used in the subjects on which subscribers send acks.
 
-    Repeating the same values changes at most the token of another cluster group. Other values are refused.
+    Repeating the same values changes nothing. Other values are refused.
     """
     given = (operation.cluster_id, operation.ack_inbox_token)
     recovered = (state.cluster_id, state.ack_inbox_token)
-    if given == recovered and operation.other_group:
-        state.group_tokens[operation.other_group] = operation.other_token
-        state.changes.is_cluster_changed = True
     if state.cluster_id:
         return None if given == recovered else Refusal(f'cluster is initialized as "{state.cluster_id}" already')
     if not all(given):
         return Refusal("cluster id and ack inbox token must not be empty")
     state.cluster_id, state.ack_inbox_token = given
+    state.changes.is_cluster_changed = True
+    return None
+
+
+@applies(RecordGroupToken)
+def record_group_token(state: State, operation: RecordGroupToken) -> Result:
+    state.group_tokens[operation.group] = operation.token
     state.changes.is_cluster_changed = True
     return None
 

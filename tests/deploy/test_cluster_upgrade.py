@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from server.broker.requests.marks import unproven
+from server.broker.requests.registration_check import FRESH_NS
 from server.protocol.dead_letter import DeadLetter
 from server.version import COMMIT, COMMIT_VARIABLE, VERSION
 from store.entries.operations import FEATURE_LEVEL
@@ -26,6 +28,7 @@ from tests.releases.streams import DEADLINE_S, RETRIED, numbered, publish_to_str
 from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import PROGRAMS, python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.cluster.offline import StoppedNode, compare
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
@@ -184,7 +187,8 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
         ours.options += ("-allow_data_requests",)
         start(nodes, ours, OURS)
         if former.commit in REPORTED_VERSIONS:
-            problems = () if REPORTED_VERSIONS[former.commit] == VERSION else ("version", "version")
+            is_alike = (REPORTED_VERSIONS[former.commit], ANNOUNCED_LEVELS[former.commit]) == (VERSION, FEATURE_LEVEL)
+            problems = () if is_alike else ("version", "version")
         else:
             problems = ("version", "version")
             await_problems(ours, "unchecked")  # O352: the leader sends no reports
@@ -236,6 +240,83 @@ def test_channel_moves_in_mixed_cluster_groups(former: Release, tmp_path: Path) 
             assert data_of(client.wait_messages("all", 3)) == ["eu", "us", "eu"]
             assert all(node.is_running for node in nodes)
             assert bad_lines(nodes, allowed=ALLOWED) == []
+
+
+async def subscribe_in_silence(nodes: ThreeNodes, client_id: str) -> None:
+    """Make the leader mark a client, by subscribing without answering its heartbeat (O786)."""
+    client = await RawClient.connect(nodes.url, client_id, cluster_id=nodes.cluster_id)
+    client.answers_heartbeats = False
+    await asyncio.sleep(FRESH_NS / 1e9 + 0.1)
+    await client.subscribe("orders")
+    await client.nats.close()
+
+
+@pytest.mark.parametrize("former", ["021a09f"], indirect=True)
+def test_marks_and_tokens_in_a_mixed_cluster_group(former: Release, tmp_path: Path) -> None:
+    """O696: each release applies what the other has logged, and a complete upgrade can be rolled back."""
+
+    def checked_digest(store: Store) -> str:
+        state = store.state
+        assert all(unproven(client_id) in state.closed for client_id in ("before", "mixed", "upgraded"))
+        assert (list(state.group_tokens), state.used_level) == (["us"], 0)
+        return digest(store) + state.group_tokens["us"]
+
+    with NatsProcess() as nats:
+        eu, us = group_of(nats, tmp_path, "eu", ("orders", "beside")), group_of(nats, tmp_path, "us", ("stock",))
+        for node in eu.nodes.values():
+            node.fork_host, node.monitoring_port = former.host, free_port()
+        with eu, ClientWorker(python_client(), "app") as client:
+            client.connect(nats.url, "app", eu.cluster_id)
+            ours = eu.followers()[0]
+            start(eu, ours, OURS)
+            asyncio.run(subscribe_in_silence(eu, "before"))
+            start(eu, let_lead(eu, ours, client), former)
+            with us:
+                ours.wait_for_log("feature level 5 is not in effect")
+                asyncio.run(subscribe_in_silence(eu, "mixed"))
+                for node in eu.followers():
+                    start(eu, node, OURS)
+                eu.wait_until(lambda: levels(ours) == (FEATURE_LEVEL, 0), "the level is in effect")
+                asyncio.run(subscribe_in_silence(eu, "upgraded"))
+                start(eu, eu.followers()[0], former)
+                publish_all(client, "orders", "last")
+                for node in eu.running:
+                    url = f"{node.monitoring_url}/streaming/channelsz?channel=orders"
+                    wait_page(url, lambda orders: orders["last_seq"] == 1, timeout_s=DEADLINE_S)
+                for node in eu.running:
+                    node.kill()
+            stopped = {name: StoppedNode(node.directory, node.log_path) for name, node in eu.nodes.items()}
+            compared = compare(stopped, tmp_path / "copies", digest=checked_digest)
+            assert (compared.violations, compared.damage) == ([], [])
+
+
+@pytest.mark.parametrize("former", ["021a09f"], indirect=True)
+def test_channel_moves_between_levels(former: Release, tmp_path: Path) -> None:
+    """O696: a new cluster group uses level 5, which prevents its rollback, but does not move with a channel."""
+    with NatsProcess() as nats:
+        eu, us = group_of(nats, tmp_path, "eu", ("orders",)), group_of(nats, tmp_path, "us", ("stock",))
+        for node in (*eu.nodes.values(), *us.nodes.values()):
+            node.monitoring_port = free_port()
+        for node in us.nodes.values():
+            node.fork_host = former.host
+        with eu, ClientWorker(python_client(), "app") as client:
+            eu.wait_until(lambda: levels(eu.wait_leader()) == (FEATURE_LEVEL, 0), "the level is in effect")
+            with us:
+                follower = eu.followers()[0]
+                eu.wait_until(lambda: levels(follower)[1] == 5, "the follower has applied level 5")
+                client.connect(nats.url, "app", eu.cluster_id)
+                client.subscribe("all", "orders", "first", durable="d")
+                for group in ("us", "eu"):
+                    moved = command(nats.url, "orders", to=group)
+                    assert moved.status == 0, moved
+                    publish_all(client, "orders", group)
+                assert data_of(client.wait_messages("all", 2)) == ["us", "eu"]
+                assert levels(us.wait_leader()) == (4, 4)
+            assert follower.stop() == SIGTERM_STATUS
+            follower.fork_host = former.host
+            follower.spawn()
+            follower.wait_for_log("Failed to start: the feature set of store")
+            assert follower.wait_end() == 1
 
 
 BRIDGE = 'jetstream { mirror: ["orders.>"], source: ["feed=events"] }'

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from server.broker.ingest.batches import Batches
-from store.entries.operations import CloseClient
+from store.entries.old_forms import OldSetMark
+from store.entries.operations import SetMark
 from store.machine.closed_connections import DIGEST_BYTES, MARK_PREFIX
 from store.machine.state import Result, State
 
@@ -36,21 +37,25 @@ class Marks:
 
     _state: State
     _batches: Batches
-    _unapplied: dict[bytes, CloseClient] = field(default_factory=dict)
+    _unapplied: dict[bytes, SetMark] = field(default_factory=dict)
     """The latest unapplied operation of each mark."""
 
     def __contains__(self, mark: bytes) -> bool:
         latest = self._unapplied.get(mark)
-        return mark in self._state.closed if latest is None else bool(latest.added_mark)
+        return mark in self._state.closed if latest is None else latest.is_set
 
     def add(self, mark: bytes) -> None:
-        self._propose(mark, CloseClient("", added_mark=mark))  # even if it is set, so that it is not dropped as old
+        self._propose(mark, is_set=True)  # even if it is set, so that it is not dropped as old
 
     def discard(self, mark: bytes) -> None:
         if mark in self:
-            self._propose(mark, CloseClient("", removed_mark=mark))
+            self._propose(mark, is_set=False)
 
-    def _propose(self, mark: bytes, operation: CloseClient) -> None:
+    def _propose(self, mark: bytes, *, is_set: bool) -> None:
+        # A mark is never the first use of its level, or a briefly busy subscriber would prevent a rollback.
+        form = SetMark if self._state.used_level >= SetMark.level else OldSetMark
+        operation = form(mark, is_set)
+
         def applied(_result: Result) -> None:
             if self._unapplied.get(mark) is operation:
                 del self._unapplied[mark]

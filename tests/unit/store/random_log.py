@@ -3,6 +3,7 @@
 from array import array
 from random import Random
 
+from store.entries.old_forms import OldRecordGroupToken, OldSetMark
 from store.entries.operations import (
     AdoptChannel,
     BeginLeadership,
@@ -22,10 +23,12 @@ from store.entries.operations import (
     Progress,
     ReceiveChannel,
     RecordClosedConnections,
+    RecordGroupToken,
     RecordOwner,
     ReleaseChannel,
     SetExtensionState,
     SetLimits,
+    SetMark,
     Unsubscribe,
 )
 from store.machine import channel_moves
@@ -128,8 +131,11 @@ class RandomLog:
             return Expire(channel_id, random.randint(channel.first_seq, channel.last_seq + 2) if channel else 1)
         if kind == "client" and random.random() < 0.1:
             mark = random.randint(1, 3).to_bytes(8)
-            known = InitCluster("c", "t", "eu", mark.hex())
-            return random.choice([CloseClient("", added_mark=mark), CloseClient("", removed_mark=mark), known])
+            if mark[-1] == 1:
+                known = OldRecordGroupToken("eu", mark.hex(), "c", "t")
+                return random.choice([OldSetMark(mark, is_set=True), OldSetMark(mark, is_set=False), known])
+            known = RecordGroupToken("eu", mark.hex())
+            return random.choice([SetMark(mark, is_set=True), SetMark(mark, is_set=False), known])
         if kind == "client":
             client_id = random.choice(CLIENTS)
             is_leaving = client_id in state.clients and random.random() < 0.3

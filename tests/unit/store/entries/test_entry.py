@@ -29,10 +29,12 @@ from store.entries.operations import (
     Progress,
     ReceiveChannel,
     RecordClosedConnections,
+    RecordGroupToken,
     RecordOwner,
     ReleaseChannel,
     SetExtensionState,
     SetLimits,
+    SetMark,
     Subscribe,
     Unsubscribe,
 )
@@ -46,7 +48,9 @@ blocks = st.lists(st.binary(max_size=20), min_size=1, max_size=3).map(block.enco
 tallies = st.lists(st.tuples(u64, st.integers(0, 65535)), max_size=4).map(tuple)
 
 kinds = {
-    InitCluster: st.builds(InitCluster, text, text, text, text),
+    InitCluster: st.builds(InitCluster, text, text),
+    RecordGroupToken: st.builds(RecordGroupToken, text, text),
+    SetMark: st.builds(SetMark, st.binary(), st.booleans()),
     CreateChannel: st.builds(CreateChannel, u64, text, limits),
     SetLimits: st.builds(SetLimits, u64, limits),
     DeleteChannel: st.builds(DeleteChannel, u64),
@@ -59,7 +63,7 @@ kinds = {
     Expire: st.builds(Expire, u64, u64),
     SetExtensionState: st.builds(SetExtensionState, u64, text, st.binary(max_size=5), u64),
     ConnectClient: st.builds(ConnectClient, text, st.binary(max_size=5), text, i64, i64, i64),
-    CloseClient: st.builds(CloseClient, text, st.booleans(), st.binary(), st.binary()),
+    CloseClient: st.builds(CloseClient, text, st.booleans()),
     RecordClosedConnections: st.builds(RecordClosedConnections, st.binary(max_size=16)),
     Subscribe: st.builds(Subscribe, u64, u64, text, text, text, text, text, u64, u64, u64),
     CloseSubscription: st.builds(CloseSubscription, u64),

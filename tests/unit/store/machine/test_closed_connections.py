@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from store.entries.operations import CloseClient, ConnectClient
+from store.entries.operations import CloseClient, ConnectClient, SetMark
 from store.machine import clients
 from store.machine.closed_connections import DIGEST_BYTES, PAGE_BYTES, PAGES_MAX, ClosedConnections, split
 from tests.unit.store.builders import SETUP, Machine, subscribe
@@ -23,11 +23,11 @@ def test_oldest_page_is_dropped() -> None:
 def test_marks_are_renewed_and_removed() -> None:
     """O786: a mark that is set again becomes the newest, and its removal leaves the other digests."""
     mark, other = (1).to_bytes(DIGEST_BYTES), (2).to_bytes(DIGEST_BYTES)
-    machine = Machine(*(CloseClient("", added_mark=one) for one in (mark, other, mark)))
+    machine = Machine(*(SetMark(one, is_set=True) for one in (mark, other, mark)))
     assert machine.state.closed.pages == {1: other + mark}
-    machine.apply(CloseClient("", removed_mark=other))
+    machine.apply(SetMark(other, is_set=False))
     assert (machine.state.closed.pages, other in machine.state.closed) == ({1: mark}, False)
-    machine.apply(CloseClient("", removed_mark=mark))
+    machine.apply(SetMark(mark, is_set=False))
     assert machine.state.closed.pages == {}
 
 

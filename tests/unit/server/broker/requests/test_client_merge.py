@@ -13,7 +13,8 @@ from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
-from store.entries.operations import CloseClient, ConnectClient
+from store.entries.old_forms import OldSetMark
+from store.entries.operations import CloseClient, ConnectClient, RecordGroupToken, SetMark
 from store.machine import client_view, subscribers
 from store.machine.state import Result
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
@@ -154,10 +155,24 @@ def test_saved_connect_after_a_subscription_in_silence(leader: Leader) -> None:
     assert (inboxes(leader), leader.store.state.used_level) == ([earlier.heartbeat_inbox], 0)
 
 
+def test_marks_have_the_old_form_until_their_level_is_used(leader: Leader) -> None:
+    """O696: a mark that was set in one form is removed in the other."""
+    parts, mark = leader.leadership.components, suspect(b"connection")
+    parts.batches.add(RecordGroupToken("eu", "token"))
+    parts.clients.marks.add(mark)
+    leader.loop.run()
+    assert mark in leader.store.state.closed
+    parts.clients.marks.discard(mark)
+    leader.loop.run()
+    logged = [operation for entry in leader.log.applied for operation in entry if isinstance(operation, SetMark)]
+    assert logged == [OldSetMark(mark, is_set=True), SetMark(mark, is_set=False)]
+    assert mark not in leader.store.state.closed
+
+
 def test_marks_are_not_merged(leader: Leader) -> None:
     """O786: a mark that this cluster group has removed must not return from one that has copied it."""
     me, parts = leader.client(), leader.leadership.components
-    view = b"".join(client_view.encode(Machine(CloseClient("", added_mark=suspect(me.conn_id))).state))
+    view = b"".join(client_view.encode(Machine(SetMark(suspect(me.conn_id), is_set=True)).state))
     ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, lambda _result: None)
     leader.loop.run()
     leader.feed(me.ping_bytes())

@@ -1,0 +1,33 @@
+"""Covers store/entries/old_forms.py."""
+
+import pytest
+
+from store.entries import entry
+from store.entries.old_forms import OldRecordGroupToken, OldSetMark
+from store.entries.operations import RecordGroupToken, SetMark
+from tests.unit.store.builders import Machine
+
+MARK = b"12345678"
+
+
+@pytest.mark.parametrize(
+    ("operation", "released"),
+    [
+        (OldSetMark(MARK, is_set=True), "1000000008011a0c420a1a083132333435363738"),
+        (OldSetMark(MARK, is_set=False), "1000000008011a0c420a22083132333435363738"),
+        (OldRecordGroupToken("eu", "x", "c", "t"), "1300000008011a0f0a0d0a01631201741a026575220178"),
+    ],
+)
+def test_old_forms_have_the_released_bytes(operation, released):
+    """O696: release 0.5.0 has encoded these entries."""
+    assert b"".join(entry.encode([operation], [], 0)).hex() == released
+    assert entry.decode(memoryview(bytes.fromhex(released))).operations == [operation]
+
+
+def test_forms_differ_only_in_the_level_that_they_use():
+    """O696."""
+    old = Machine(OldSetMark(MARK, is_set=True), OldRecordGroupToken("eu", "x", "c", "t")).state
+    new = Machine(SetMark(MARK, is_set=True), RecordGroupToken("eu", "x")).state
+    assert old.closed.pages == new.closed.pages == {1: MARK}
+    assert old.group_tokens == new.group_tokens == {"eu": "x"}
+    assert (old.used_level, new.used_level) == (0, 5)
