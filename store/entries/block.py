@@ -29,8 +29,9 @@ _UNCOPIED_MIN_BYTES: Final = 4096
 """The size below which copying a byte string is cheaper than handling it separately or through a memoryview."""
 _SMALL_BODY_BYTES: Final = 16 * 1024
 """The size up to which copying all messages of a block is cheaper than handling them one by one."""
-_IS_LITTLE_ENDIAN: Final = sys.byteorder == "little"
 assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
+if sys.byteorder != "little":  # this module, `holders` and `tallies` store arrays exactly as they are in memory
+    raise ImportError("big-endian machines are not supported: use a little-endian one, such as x86-64 or ARM64")
 _checksum, _extend = google_crc32c.value, google_crc32c.extend
 
 intact_count: Final = partial(checked_count, _checksum)
@@ -87,13 +88,8 @@ def count(block: bytes | memoryview) -> int:
     return int.from_bytes(block[:LENGTH_BYTES], "little")
 
 
-def lengths(block: bytes | memoryview) -> "memoryview[int] | array[int]":
-    table = memoryview(block)[HEADER.size : _messages_offset(count(block))]
-    if _IS_LITTLE_ENDIAN:
-        return table.cast(LENGTH_CODE)
-    swapped = array(LENGTH_CODE, table.tobytes())
-    swapped.byteswap()
-    return swapped
+def lengths(block: bytes | memoryview) -> "memoryview[int]":
+    return memoryview(block)[HEADER.size : _messages_offset(count(block))].cast(LENGTH_CODE)
 
 
 def is_lost(block: bytes | memoryview) -> bool:

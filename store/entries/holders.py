@@ -8,7 +8,6 @@ state use this class.
 """
 
 import struct
-import sys
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -125,7 +124,7 @@ class Holders:
         for number, page in self._pages.items():
             # Treat the page as one integer with a bit set for each nonzero byte. This is much faster than a loop.
             bits = int.from_bytes(page.tobytes().translate(NOT_ZERO), "little")
-            self._replace_page(number, slots_of((((bits | bits >> 8) & ones) * slot).to_bytes(2 * PAGE, "little")))
+            self._replace_page(number, array("H", (((bits | bits >> 8) & ones) * slot).to_bytes(2 * PAGE, "little")))
 
     def redistribute(self, slot: int, others: Iterable[int]) -> bool:
         """Reassign the unacknowledged messages of the queue member numbered `slot` to the members `others`.
@@ -280,7 +279,7 @@ class Holders:
         Each member's slot number takes two bytes, little-endian. `seq` must be above the ack floor, up to which all
         messages are acknowledged.
         """
-        data = bytes_of(self._slots_from(seq)).rstrip(b"\0")
+        data = self._slots_from(seq).tobytes().rstrip(b"\0")
         return data + bytes(len(data) % 2)
 
     def _slots_from(self, seq: int) -> "array[int]":
@@ -328,18 +327,15 @@ class Holders:
         seqs, slots = zip(*older, strict=True) if older else ((), ())
         newest = self._slots_from(start)
         head = HEAD.pack(self.last, sum(map(len, slots)) // 2)
-        return b"".join((head, *seqs, *slots, bytes_of(newest[_leading_zeros(newest) :])))
+        return b"".join((head, *seqs, *slots, newest[_leading_zeros(newest) :].tobytes()))
 
     @classmethod
     def decode(cls, data: bytes) -> "Holders":
         """Decode the output of `encode`. Raises ValueError or struct.error if `data` is malformed."""
         last, number = HEAD.unpack_from(data)
         end = HEAD.size + number * array("Q").itemsize
-        seqs = array("Q")
-        seqs.frombytes(data[HEAD.size : end])
-        if sys.byteorder == "big":
-            seqs.byteswap()
-        slots = slots_of(data[end:])
+        seqs = array("Q", bytes(data[HEAD.size : end]))
+        slots = array("H", bytes(data[end:]))
         if len(seqs) != number or len(slots) < number:
             raise ValueError(
                 f"the record of a queue group's unacknowledged messages is truncated: {len(data)} bytes "
@@ -356,7 +352,7 @@ def _encode_held(base: int, slots: "array[int]") -> tuple[bytes, bytes]:
 
     `slots` has one member number per sequence from `base` onwards, or 0 if the message is acknowledged.
     """
-    seqs = bytes_of(array("Q", compress(count(base), slots)))
+    seqs = array("Q", compress(count(base), slots)).tobytes()
     return seqs, _encode_slots(slots, seqs)
 
 
@@ -365,9 +361,9 @@ def _encode_slots(slots: "array[int]", seqs: bytes) -> bytes:
 
     `seqs` holds the encoded sequences of the unacknowledged messages, from which their count is known.
     """
-    data = bytes_of(slots).replace(b"\0\0", b"")
+    data = slots.tobytes().replace(b"\0\0", b"")
     # The shortcut removes too much where one held slot ends with a zero byte and the next begins with one.
-    return data if len(data) == len(seqs) // 4 else bytes_of(array("H", filter(None, slots)))
+    return data if len(data) == len(seqs) // 4 else array("H", filter(None, slots)).tobytes()
 
 
 def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
@@ -381,23 +377,3 @@ def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
 
 def _leading_zeros(slots: "array[int]") -> int:
     return len(slots) - (len(slots.tobytes().lstrip(b"\0")) + 1) // 2
-
-
-def slots_of(data: bytes) -> "array[int]":
-    """Decode an array of the two-byte little-endian numbers that identify the members of a queue group.
-
-    Raises ValueError if the length is odd.
-    """
-    slots = array("H")
-    slots.frombytes(data)
-    if sys.byteorder == "big":
-        slots.byteswap()
-    return slots
-
-
-def bytes_of(numbers: "array[int]") -> bytes:
-    """Encode an array of integers in little-endian byte order. This is the inverse of `slots_of`."""
-    if sys.byteorder == "big":
-        numbers = array(numbers.typecode, numbers)
-        numbers.byteswap()
-    return numbers.tobytes()

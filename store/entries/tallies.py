@@ -6,12 +6,9 @@ most one page of bytes, and encoding only copies the pages.
 """
 
 import struct
-import sys
 from array import array
 from bisect import bisect_left
 from typing import Final
-
-from store.entries.holders import bytes_of
 
 TALLY_MAX: Final = 65535
 
@@ -84,7 +81,7 @@ class Tallies(dict[int, "array[int]"]):
 
     def encode_page(self, number: int) -> bytes:
         """Serialize the delivery counts in page `number` (a range of PAGE sequences), in little-endian byte order."""
-        return bytes_of(self[number])
+        return self[number].tobytes()
 
     def decode_page(self, number: int, data: bytes) -> None:
         """Add a page of delivery counts that `encode_page` serialized. Raises ValueError if its length is invalid."""
@@ -92,9 +89,7 @@ class Tallies(dict[int, "array[int]"]):
             raise ValueError(
                 f"page {number} of delivery counts has {len(data)} bytes, allowed: 4 to {4 * PAGE} in steps of 4"
             )
-        page = self[number] = array("I", data)
-        if sys.byteorder == "big":
-            page.byteswap()
+        self[number] = array("I", data)
 
     def encode(self) -> bytes:
         """Serialize all delivery counts, as pages that are each preceded by a header.

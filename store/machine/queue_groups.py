@@ -4,11 +4,12 @@ When a queue member leaves, the same operation redistributes its pending message
 queue group has members, every pending message therefore has a holder (B312, B313).
 """
 
+from array import array
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import chain, count, islice
 
-from store.entries.holders import SLOT_MAX, Holders, slots_of
+from store.entries.holders import SLOT_MAX, Holders
 from store.entries.operations import GroupProgress
 from store.machine import refusals
 from store.machine.handlers import applies
@@ -109,7 +110,7 @@ def advance(state: State, operation: GroupProgress) -> Result:
     holders = group.holders
     reported_slots: set[int] = set()
     if operation.sent:
-        sent = slots_of(operation.sent)
+        sent = array("H", operation.sent)
         reported_slots.update(sent)
         holders.skip(operation.first - 1)
         holders.append(sent)

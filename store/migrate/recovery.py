@@ -15,7 +15,6 @@ from dataclasses import dataclass, field, replace
 from itertools import cycle, pairwise, repeat
 from typing import Final
 
-from store.entries.holders import bytes_of
 from store.entries.operations import (
     CleanStop,
     CloseClient,
@@ -222,5 +221,5 @@ def _progress(group_id: int, holders: Mapping[int, int], floor: int, last_sent: 
         last = min(first + HOLDERS_MAX - 1, last_sent)
         slots = array("H", (holders.get(seq, 0) for seq in range(first, last + 1)))
         yield GroupProgress(
-            group_id=group_id, last_sent=last, floor=floor, acked=(), moved=(), first=first, sent=bytes_of(slots)
+            group_id=group_id, last_sent=last, floor=floor, acked=(), moved=(), first=first, sent=slots.tobytes()
         )

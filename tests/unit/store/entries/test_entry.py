@@ -1,6 +1,8 @@
 """The log entry: the round trip of all operations, the layout, and invalid input."""
 
+import runpy
 import struct
+import sys
 from typing import get_args
 
 import pytest
@@ -169,3 +171,10 @@ def test_every_cut_and_addition_is_refused():
             entry.decode(memoryview(whole)[:end])
     with pytest.raises(EntryError):
         entry.decode(memoryview(whole + b"\0"))
+
+
+def test_big_endian_machine_is_refused(monkeypatch):
+    """It would write arrays that no other machine can read."""
+    monkeypatch.setattr(sys, "byteorder", "big")
+    with pytest.raises(ImportError, match="big-endian machines are not supported"):
+        runpy.run_path(block.__file__)

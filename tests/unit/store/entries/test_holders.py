@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from store.entries import holders as holders_module
-from store.entries.holders import SLOT_MAX, Holders, slots_of
+from store.entries.holders import SLOT_MAX, Holders
 
 slot_numbers = st.one_of(st.integers(0, 3), st.integers(0, SLOT_MAX))
 
@@ -136,7 +136,7 @@ class HoldersMachine(RuleBasedStateMachine):
         first, last = self.floor + 3, self.last - 3
         assert holders.is_any_held(first, last) == any(first <= seq <= last for seq in held)
         seq = self.floor + 1 + (self.last - self.floor) // 2
-        sent = slots_of(holders.slots_from(seq))
+        sent = array("H", holders.slots_from(seq))
         assert [one for one in held if one >= seq] == [one for one, slot in enumerate(sent, seq) if slot]
 
 
