@@ -5,7 +5,7 @@ handlers are grouped by subject:
 
 - `cluster`: the cluster's identity and changes of leadership
 - `channels`, `messages`, `limits`: channels, publishing and retention
-- `clients`, `subscriptions`, `progress`, `queue_groups`: subscribers and their positions
+- `clients`, `subscriptions`, `queue_groups`: subscribers and their positions
 - `channel_moves`: moving a channel to another Raft cluster (cluster group)
 - `extension_state`: the values that extensions keep with a channel
 

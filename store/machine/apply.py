@@ -20,12 +20,11 @@ from store.machine import (  # noqa: F401  importing a module registers its hand
     limits,
     messages,
     owners,
-    progress,
     queue_groups,
     subscriptions,
 )
 from store.machine.handlers import HANDLERS
-from store.machine.ports import BlockReader
+from store.machine.reading import BlockReader
 from store.machine.state import Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))

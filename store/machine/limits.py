@@ -14,7 +14,7 @@ from store.entries import block
 from store.entries.operations import Expire, SetLimits
 from store.machine import refusals
 from store.machine.handlers import applies
-from store.machine.ports import BlockReader
+from store.machine.reading import BlockReader
 from store.machine.state import Channel, HeadLengths, Refusal, Result, State
 
 

@@ -8,7 +8,7 @@ from store.entries.entry import Entry
 from store.entries.operations import Append
 from store.errors import InvariantError
 from store.machine import limits, refusals
-from store.machine.ports import BlockReader
+from store.machine.reading import BlockReader
 from store.machine.state import Channel, Refusal, Result, State
 from store.machine.tail import Block
 

@@ -6,16 +6,15 @@ messages. The cache is limited in bytes and evicts the least recently used block
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate
-from typing import Final
+from typing import Final, Protocol
 
 from store.constants import READ_CACHE_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
 from store.errors import CorruptionError, InvariantError, NotLoadedError
-from store.machine.ports import BlockSource
 from store.machine.state import Channel
 
 SPLIT_OVERHEAD_BYTES: Final = 64
@@ -23,6 +22,38 @@ SPLIT_OVERHEAD_BYTES: Final = 64
 
 Split = tuple[int, list[bytes], int]
 """A cached block: its first sequence, its messages, and its estimated memory use in bytes."""
+
+
+class BlockSource(Protocol):
+    """Reads blocks (consecutive messages of one channel, stored together) from LMDB or the SQL database."""
+
+    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        """Return the first sequence and the verified bytes of the block that contains `seq`.
+
+        Raises:
+            CorruptionError: the block is damaged or missing.
+        """
+        ...
+
+
+class BlockReader(BlockSource, Protocol):
+    """Also reads the sizes of stored messages, which applying an entry needs. It never raises NotLoadedError."""
+
+    def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
+        """Yield (message count, message bytes) for a channel's consecutive stored blocks, starting at `seq`.
+
+        Checksums are not verified. The iterator may stop early or yield nothing, in which case the caller gets the
+        remaining sizes block by block from `lengths_at`.
+        """
+        ...
+
+    def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
+        """Return the first sequence of a block that contains `seq`, and the byte lengths of its messages.
+
+        The state machine cannot continue without the result, so this method waits if the backend is unavailable. Raises
+        CorruptionError if the block is damaged or missing.
+        """
+        ...
 
 
 def search(seqs: range, time_ns: int, timestamp_of: Callable[[int], int]) -> int:

@@ -5,6 +5,8 @@ entry and is packed as plain integers. Its other fields rarely change and are en
 """
 
 import struct
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from store.codec import codec_of
@@ -12,9 +14,10 @@ from store.entries.holders import Holders
 from store.entries.ranges import Ranges
 from store.entries.tallies import Tallies
 from store.machine import subscribers_pb2 as pb
-from store.machine.state import Client, Group, Subscription
+from store.machine.state import Client, Group, State, Subscription
 
 PROGRESS: Final = struct.Struct("<QQ")
+CLIENTS_PER_PIECE: Final = 250
 
 # The fields named here are not copied automatically: they form the record's key, or are encoded separately.
 _CLIENT: Final = codec_of(Client, pb.Client, "number")
@@ -32,6 +35,28 @@ def encode_client(client: Client) -> bytes:
 def decode_client(number: int, content: bytes) -> Client:
     """Decode a client record. The client's `subscription_ids` is left empty."""
     return _CLIENT.read(pb.Client.FromString(content), number=number)
+
+
+def encode_view(state: State) -> Iterator[bytes]:
+    """Return the registered and the recently closed connections as of this call, in pieces that are quick to encode.
+
+    The concatenation of the pieces is a serialized ClientView, which another cluster group merges (O791).
+    """
+    clients = list(state.clients.values())
+    starts = range(0, len(clients), CLIENTS_PER_PIECE)
+    closed = pb.ClientView(closed=state.closed.recent()).SerializeToString()
+    return chain([closed], (_encode_clients(clients[start : start + CLIENTS_PER_PIECE]) for start in starts))
+
+
+def _encode_clients(clients: Iterable[Client]) -> bytes:
+    """Return a serialized ClientView with only these registered connections."""
+    return pb.ClientView(clients=map(encode_client, clients)).SerializeToString()
+
+
+def decode_view(view: bytes) -> tuple[bytes, Iterator[Client]]:
+    """Return the concatenated digests of the closed connections, and the registered ones. Raises DecodeError."""
+    content = pb.ClientView.FromString(view)
+    return content.closed, (decode_client(0, one) for one in content.clients)
 
 
 def encode_subscription(subscription: Subscription) -> bytes:

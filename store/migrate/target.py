@@ -19,7 +19,7 @@ from store.errors import InvariantError, WriteError
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.machine.apply import apply_entry
-from store.machine.ports import BlockReader
+from store.machine.reading import BlockReader
 from store.machine.state import Channel, Refusal, State
 from store.migrate.messages import Run
 

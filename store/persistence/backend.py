@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from store.machine.ports import BlockReader
+from store.machine.reading import BlockReader
 from store.machine.state import State
 
 

@@ -14,7 +14,7 @@ from server.broker.ingest.batches import REQUESTS_MAX, Done
 from server.broker.requests.clients import Clients
 from server.broker.shell import Shell
 from store.entries.operations import RecordClosedConnections
-from store.machine import client_view, closed_connections
+from store.machine import closed_connections, subscribers
 from store.machine.state import Client, Refusal, Result, State
 
 DIGESTS_PER_ENTRY: Final = 2048
@@ -41,8 +41,8 @@ class ClientMerge:
     """
 
     def merge(self, view: bytes, done: Done) -> None:
-        """Merge a view from `client_view.encode`. `done` receives the first Refusal. A merge may be repeated."""
-        closed, live = client_view.decode(view)
+        """Merge a view from `subscribers.encode_view`. `done` receives the first Refusal. A merge may be repeated."""
+        closed, live = subscribers.decode_view(view)
 
         def recorded(result: Result) -> None:
             if isinstance(result, Refusal):

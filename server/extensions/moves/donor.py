@@ -18,7 +18,7 @@ from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from store.entries.operations import OfferChannel, SetExtensionState
 from store.errors import CorruptionError
-from store.machine import channel_moves, client_view
+from store.machine import channel_moves, subscribers
 from store.machine.channel_moves import MOVE_KEY
 from store.machine.extension_state import kept_values
 
@@ -164,7 +164,7 @@ class Donor(Side):
         else:
             content, clients = self._read(request.sequence), list[bytes]()
             content.subscription_ids, content.subscriptions = self.transfer.encode(self.channel)
-            await self.port.shell.run_in_slices(map(clients.append, client_view.encode(self.port.store.state)))
+            await self.port.shell.run_in_slices(map(clients.append, subscribers.encode_view(self.port.store.state)))
             content.clients, content.session = b"".join(clients), self._session
             self._send_content(Event.HANDOVER, content)
 

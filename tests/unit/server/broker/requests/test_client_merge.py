@@ -15,7 +15,7 @@ from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.old_forms import OldSetMark
 from store.entries.operations import CloseClient, ConnectClient, RecordGroupToken, SetMark
-from store.machine import client_view, subscribers
+from store.machine import subscribers
 from store.machine.state import Result
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 from tests.unit.store.builders import Machine
@@ -38,7 +38,7 @@ def merge(leader: Leader, *, closed: tuple[Client, ...] = (), live: tuple[Client
         if one in closed:
             donor.apply(CloseClient(one.client_id, is_recorded=True))
     parts = leader.leadership.components
-    view = b"".join(client_view.encode(donor.state))
+    view = b"".join(subscribers.encode_view(donor.state))
     ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, results.append)
     leader.loop.run()
     return results
@@ -172,7 +172,7 @@ def test_marks_have_the_old_form_until_their_level_is_used(leader: Leader) -> No
 def test_marks_are_not_merged(leader: Leader) -> None:
     """O786: a mark that this cluster group has removed must not return from one that has copied it."""
     me, parts = leader.client(), leader.leadership.components
-    view = b"".join(client_view.encode(Machine(SetMark(suspect(me.conn_id), is_set=True)).state))
+    view = b"".join(subscribers.encode_view(Machine(SetMark(suspect(me.conn_id), is_set=True)).state))
     ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, lambda _result: None)
     leader.loop.run()
     leader.feed(me.ping_bytes())
