@@ -14,7 +14,7 @@ from server.nats.link import Link
 from server.protocol import responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
 from server.protocol.data_requests import ReadLeader
-from server.protocol.owner_requests import CopyRequest
+from server.protocol.group_requests import CopyRequest
 
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout in seconds of a request that the caller repeats in a polling loop."""

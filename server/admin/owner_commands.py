@@ -15,7 +15,7 @@ from server.admin.output import AsJson, show_result
 from server.admin.view_commands import channels_app
 
 if TYPE_CHECKING:
-    from server.protocol.owner_requests import Assignment
+    from server.protocol.group_requests import Assignment
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the channel.")]
 
@@ -35,7 +35,7 @@ def assign_channel(
     Use it after a restore has left the channel without an owner, or if its cluster group is permanently down.
     """
     from server.admin.data_requests import send_request  # noqa: PLC0415
-    from server.protocol.owner_requests import AssignChannel, PlanAssignment  # noqa: PLC0415
+    from server.protocol.group_requests import AssignChannel, PlanAssignment  # noqa: PLC0415
 
     _require_group(address, to)
     named = {"name": name, "group": to}
@@ -80,7 +80,7 @@ def discard_copy(
 ) -> None:
     """Delete the stale copy that a cluster group keeps of a channel that it no longer owns."""
     from server.admin.data_requests import send_request  # noqa: PLC0415
-    from server.protocol.owner_requests import DiscardStaleCopy, ReadStaleCopy  # noqa: PLC0415
+    from server.protocol.group_requests import DiscardStaleCopy, ReadStaleCopy  # noqa: PLC0415
 
     _require_group(address, group)
     named = {"name": name, "group": group}

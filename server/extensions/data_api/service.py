@@ -30,8 +30,15 @@ from server.protocol.data_requests import (
     ReadServer,
     ServerInfo,
 )
-from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
-from server.protocol.owner_requests import AssignChannel, CopyRequest, DiscardStaleCopy, PlanAssignment, ReadStaleCopy
+from server.protocol.group_requests import (
+    AssignChannel,
+    CheckMoveOffer,
+    CopyRequest,
+    DiscardStaleCopy,
+    PlanAssignment,
+    ReadMoveOffer,
+    ReadStaleCopy,
+)
 from server.protocol.tokens import new_token
 from server.runtime.loop_load import IDLE, LoadMeter
 from store.errors import Load, NotLoadedError

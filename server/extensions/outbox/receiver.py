@@ -8,8 +8,7 @@ from google.protobuf.message import DecodeError
 
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Position, Receipt
-from server.extensions.outbox.position import advance, count_stored
-from server.extensions.outbox.wire import VERSION, subject_prefix
+from server.extensions.outbox.protocol import VERSION, advance, count_stored, subject_prefix
 from server.extensions.port import BrokerPort
 from server.nats.message import Message
 from server.protocol import names

@@ -9,7 +9,7 @@ from typing import Final
 from server.broker.loading import wait_for_load
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Mark, Receipt
-from server.extensions.outbox.wire import MARK_KEY, VERSION, subject_prefix
+from server.extensions.outbox.protocol import MARK_KEY, VERSION, subject_prefix
 from server.extensions.port import BrokerPort
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import Expire, SetExtensionState

@@ -6,9 +6,9 @@ from typing import Final
 
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch
+from server.extensions.outbox.protocol import ENVELOPE_BYTES, VERSION, subject_prefix
 from server.extensions.outbox.receiver import Receiver
 from server.extensions.outbox.sender import NO_OWNER, Sender
-from server.extensions.outbox.wire import ENVELOPE_BYTES, VERSION, subject_prefix
 from server.extensions.port import BrokerPort, Extension
 from server.protocol import names, responses
 from server.protocol.subjects import OUTBOX_PREFIX

@@ -10,8 +10,7 @@ from server.extensions.owners.owners_pb2 import Claim, Report
 from server.extensions.owners.service import Owners
 from server.extensions.port import Handlers, Respond, replying
 from server.protocol.data_api import InvalidValueError
-from server.protocol.names import is_channel
-from server.protocol.owner_requests import (
+from server.protocol.group_requests import (
     AssignChannel,
     Assignment,
     DiscardStaleCopy,
@@ -19,6 +18,7 @@ from server.protocol.owner_requests import (
     ReadStaleCopy,
     StoredCopy,
 )
+from server.protocol.names import is_channel
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.machine.state import Channel, Refusal
 

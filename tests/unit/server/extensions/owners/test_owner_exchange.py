@@ -15,7 +15,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.outbox.outbox_pb2 import Batch, Mark, Position
-from server.extensions.outbox.position import IN_DOUBT, LEADERSHIPS_MAX, advance
+from server.extensions.outbox.protocol import IN_DOUBT, LEADERSHIPS_MAX, advance
 from server.extensions.outbox.receiver import KEY_PREFIX
 from server.extensions.outbox.sender import NO_OWNER
 from server.extensions.outbox.service import PROBE_TIMEOUT_S

@@ -1,12 +1,14 @@
-"""Decides which messages of a batch the target has already stored. Pure.
+"""The protocol between the sender of an outbox and the owner of its target: subjects, limits and positions. Pure.
 
-Sequences alone cannot tell, because a cluster group that is restored from a backup uses them again. One leadership
-never does, so the position has a separate entry for each.
+A *position* tells which messages of a batch the target has already stored. Sequences alone cannot tell, because a
+cluster group that is restored from a backup uses them again. One leadership never does, so the position has a separate
+entry for each.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
+from server.cluster.subjects import PREFIX
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Position
 
@@ -17,6 +19,25 @@ IN_DOUBT: Final = (
     "the outbox was restored from a backup so old that the channel cannot tell whether it has stored these messages: "
     "copy any that it lacks to another channel, and purge the outbox"
 )
+
+
+VERSION: Final = 1
+"""The version of the protocol. An owner refuses a batch of any other version."""
+
+ENVELOPE_BYTES: Final = 64
+"""An upper bound on the bytes that a batch with one message needs in addition to that message."""
+
+MARK_KEY: Final = "outbox"
+"""The key in an outbox's extension state of its `Mark`, which each leader replaces before it appends.
+
+The mark also puts the feature level into the log, so that a release which would apply limits to the outbox, and never
+forward it, refuses the data.
+"""
+
+
+def subject_prefix(cluster_id: str) -> str:
+    """Return the beginning of a batch's subject. The sending cluster group, a dot and the target channel follow it."""
+    return f"{PREFIX}.{cluster_id}.outbox."
 
 
 def _last(position: Position, batch: Batch) -> Position.Last | None:
