@@ -2,6 +2,7 @@
 
     ServerError
     ├── ConfigError              a configuration value is invalid
+    │   └── OptionError              it belongs to a flag or a configuration key
     ├── RequestError             a client request is refused
     │   └── SubjectError             a subject cannot be sent to NATS
     ├── ProtocolError            the NATS server sent invalid data, so the server reconnects
@@ -42,6 +43,18 @@ class ServerError(Exception):
 
 class ConfigError(ServerError):
     """A configuration value is invalid. The message names the value and says what is allowed."""
+
+
+class OptionError(ConfigError):
+    """An invalid option. `option` is the name of the flag or configuration key.
+
+    `text` is the complete message and gets no prefix, because scripts match the wording of the original Go server (O5,
+    O20-O29).
+    """
+
+    def __init__(self, text: str, *, option: str) -> None:
+        super().__init__(text)
+        self.option = option
 
 
 class RequestError(ServerError):

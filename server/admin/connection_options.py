@@ -92,7 +92,7 @@ class ClusterAddress:
         """Return the credentials and TLS settings. Raises ConfigError if a file cannot be used."""
         from server.config.client_tls import ClientTls  # noqa: PLC0415  only when a command runs
         from server.nats.address import Login  # noqa: PLC0415
-        from server.nats.security import build_security  # noqa: PLC0415
+        from server.nats.dial import build_security  # noqa: PLC0415
 
         return build_security(
             login=Login(user=self.user or None, password=self.password, token=self.token or None),

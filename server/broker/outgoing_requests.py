@@ -7,7 +7,7 @@ from functools import partial
 from typing import Protocol
 
 from server.broker.shell import Cancellable, Shell
-from server.nats.message import Message
+from server.nats.reader import Message
 
 OnReply = Callable[[bytes | None], None]
 """Callback that is called once: with the first reply's payload, or with None after a timeout or "no responders"."""

@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 from server.broker.ingest.parser import Observer
 from server.broker.recent_counts import RecentRefusals, RefusedWrite
 from server.config.units import quote
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import CloseRequest, ConnectRequest, PubMsg, SubscriptionRequest, UnsubscribeRequest
 from store.rate_limit import RateLimit

@@ -5,7 +5,7 @@ The files are read first, command line options override them, and `Options` then
 If the invalid value came from a file, the error begins with its position.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -14,12 +14,12 @@ from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
 from server.config.file_store import FileOptions
-from server.config.files import FileSettings, read_files
+from server.config.files import FileSettings, read_files, read_secret
 from server.config.jetstream import JetStreamOptions
 from server.config.lexer import Position
 from server.config.model import Evaluation, Options, StoreLimits
+from server.config.nats_jetstream import NatsJetStream
 from server.config.option import FlagKind
-from server.config.option_error import OptionError
 from server.config.option_table import (
     CHILD_PREFIX,
     CLUSTERED_TARGET,
@@ -36,13 +36,12 @@ from server.config.option_table import (
     TEST_TARGET,
     TLS_TARGET,
 )
-from server.config.secret_file import read_secret
 from server.config.sql import SqlOptions
 from server.config.units import SIZE_ALLOWED, parse_size, quote
+from server.errors import OptionError
 from server.nats.embedded import binary
 
 from . import dead_letter_warnings, typed_values
-from . import unused_options as unused
 from .flag_table import BY_NAME, FLAGS, is_enabled
 from .flags import Flag, FlagValue
 from .nats_settings import settings_of
@@ -153,7 +152,7 @@ def _build_options(
         *files.nats.own.warnings,
         *_warnings(given, options),
         *_ineffective(given, files),
-        *unused.warnings(values.by_target, options),
+        *_inapplicable(values.by_target, options),
         *dead_letter_warnings.warnings(
             options.limits, is_partitioned=options.partitioning, is_cluster_group=bool(options.cluster_group)
         ),
@@ -297,6 +296,36 @@ def _ineffective(given: Mapping[str, FlagValue], files: FileSettings) -> tuple[s
         names.append("--json")
     names += files.streaming.ineffective
     return (f"Options without effect: {' '.join(names)}",) if names else ()
+
+
+def _inapplicable(targets: Collection[str], options: Options) -> tuple[str, ...]:
+    """Return the warnings about options that do not apply to the store type or to a standalone server.
+
+    `targets` names the settings that were given on the command line or in a configuration file. The original ignores
+    such options silently (O40, O67), but forgetting `--store FILE` or `--clustered` can lose messages.
+    """
+    is_clustered = options.cluster is not None
+    unused: list[str] = []
+    if options.store != "FILE":
+        unused.append("file.")
+    if options.store != "SQL":
+        unused.append("sql.")
+    nats = NatsJetStream.of(options)
+    holds_streams = options.jetstream.is_used and nats.is_enabled and not nats.store_dir
+    if (options.store == "MEMORY" or (options.store == "SQL" and not is_clustered)) and not holds_streams:
+        unused.append("dir")
+    store = "MEMORY, which loses all data on exit" if options.store == "MEMORY" else options.store
+    reasons = (
+        (f"with --store {store}", tuple(unused)),
+        ("unless --clustered is given", () if is_clustered else ("cluster.",)),
+    )
+    found = ((reason, _flag_names(targets, prefixes)) for reason, prefixes in reasons)
+    return tuple(f"Options without effect {reason}: {' '.join(names)}" for reason, names in found if names)
+
+
+def _flag_names(targets: Collection[str], prefixes: tuple[str, ...]) -> list[str]:
+    """Return the long flag names of the settings in `targets` that begin with one of `prefixes`, in help order."""
+    return [f"--{flag.names[-1]}" for flag in FLAGS if flag.target in targets and flag.target.startswith(prefixes)]
 
 
 def _used_by_monitoring(options: Options) -> set[str]:

@@ -14,11 +14,10 @@ from raft.errors import RaftError
 from server.admin.output import AsJson, clean, show
 from server.cli.printing import fail, print_output
 from server.config.encryption import KEY_VARIABLE
-from server.config.option_error import OptionError
-from server.config.secret_file import read_secret
+from server.config.files import read_secret
+from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
-from server.config.typed_text import check_path
-from server.errors import ServerError
+from server.errors import OptionError, ServerError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.report import ImportReport, LogReport
 from server.storage.migrate.source import OriginalData, ReadOptions

@@ -15,10 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from server.config.option_error import OptionError
 from server.config.option_table import HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET
 from server.config.units import quote
-from server.errors import os_reason
+from server.errors import OptionError, os_reason
 
 from .flag_table import FLAGS
 from .flags import FlagError

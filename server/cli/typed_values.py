@@ -19,8 +19,7 @@ from server.config.option_table import (
     SECRET_FILE_TARGET,
     STAN_CONFIG_TARGET,
 )
-from server.config.pasted_text import odd_character
-from server.config.typed_text import check_path, reject_odd_characters
+from server.config.pasted_text import check_path, odd_character, reject_odd_characters
 from server.config.units import quote
 
 from .flag_table import FLAGS

@@ -1,7 +1,7 @@
 """Validates node IDs that are received from the network. Pure."""
 
 from server.config.cluster import ClusterOptions
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 
 def is_node_id(text: str) -> bool:

@@ -4,9 +4,11 @@ All clients run in this one Python process, whose own overhead affects the resul
 `benchmarks/` directory have far less overhead.
 """
 
+import asyncio
 import secrets
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +21,6 @@ from server.config.units import quote
 from .bench_report import report, table
 from .command_line import Command, UsageError, Values, print_stderr, run
 from .connecting import connection_flags
-from .progress import progress
 
 _SECTION: Final = "Benchmark options"
 
@@ -41,6 +42,8 @@ COMMAND: Final = Command(
 )  # fmt: skip
 
 _MINIMUM: Final = {"publishers": 0, "subscribers": 0, "messages": 1, "size": 0, "window": 1}
+
+REFRESH_S: Final = 0.25
 
 
 async def measure(values: Values, arguments: tuple[str, ...]) -> int:
@@ -76,6 +79,32 @@ async def measure(values: Values, arguments: tuple[str, ...]) -> int:
         _write(csv_file, table(secrets.token_hex(11), publishers, subscribers))
         print_output(f"Saved metric data in csv file {csv_file}\n")
     return 0
+
+
+@asynccontextmanager
+async def progress(total: int, done: Callable[[], int]) -> AsyncIterator[None]:
+    """Show a bar of `done()` out of `total` for the duration of the block, and erase it afterwards."""
+    if not sys.stderr.isatty():
+        yield
+        return
+    from rich.console import Console  # noqa: PLC0415  only a terminal needs it
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn  # noqa: PLC0415  as above
+
+    columns = (BarColumn(bar_width=None), MofNCompleteColumn(), TimeRemainingColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True, auto_refresh=False, expand=True) as bar:
+        task = bar.add_task("", total=total)
+
+        async def refresh() -> None:
+            while True:
+                await asyncio.sleep(REFRESH_S)
+                bar.update(task, completed=min(done(), total), refresh=True)
+
+        refreshing = asyncio.get_running_loop().create_task(refresh())
+        try:
+            yield
+        finally:
+            refreshing.cancel()
+            await asyncio.wait((refreshing,))
 
 
 def _write(file: str, text: str) -> None:

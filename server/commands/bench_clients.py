@@ -13,10 +13,9 @@ from server.commands.client.subscription import SubscriptionOptions
 from server.config.units import quote
 from server.protocol.stan_pb2 import First, MsgProto, NewOnly
 
-from .bench_report import Sample, shares
+from .bench_report import Latencies, Sample, shares
 from .command_line import Values
 from .connecting import Connector, disconnect
-from .latency import Latencies
 
 STAMP_BYTES: Final = 16
 """Size of the header of a payload: an 8-byte ID of this run, and the 8-byte monotonic send time."""

@@ -1,19 +1,24 @@
-"""Formats the results of `stan-bench` as the original Go tool does, as text and as CSV. Pure."""
+"""Summarises the results of `stan-bench`, and formats them as the original Go tool does, as text and as CSV. Pure."""
 
 import csv
 import io
 import statistics
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from server.config.units import SECOND_NS, friendly_bytes
+from server.config.units import SECOND_NS, format_duration, friendly_bytes
 
 NAME: Final = "NATS Streaming"
 NO_CLIENTS_TEXT: Final = "No publisher or subscribers. Nothing to report."
 
 COLUMNS: Final = ("#RunID", "ClientID", "MsgCount", "MsgBytes", "MsgsPerSec", "BytesPerSec", "DurationSecs")
 """The CSV header. `MsgCount` counts all NATS messages that a client sent or received, including acks."""
+
+PERCENTILES: Final = (50, 90, 99)
+
+_PRECISION_BITS: Final = 7
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +47,45 @@ class Sample:
 
     def __str__(self) -> str:
         return f"{self.rate:,} msgs/sec ~ {_format_bytes(self.throughput)}/sec"
+
+
+class Latencies:
+    """A histogram of latencies. Each bucket is at most 1/64 as wide as its value, which bounds the memory use."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[int] = Counter()
+        """The number of samples in each bucket, keyed by the bucket's upper bound."""
+        self._max_ns = 0
+
+    def add(self, now_ns: int, began_ns: Iterable[int]) -> None:
+        """Record one latency for each start time in `began_ns`, all ending at `now_ns`."""
+        for began, count in Counter(began_ns).items():  # messages sent together share a start time
+            latency_ns = max(now_ns - began, 0)
+            shift = max(latency_ns.bit_length() - _PRECISION_BITS, 0)
+            self._counts[latency_ns | (1 << shift) - 1] += count
+            self._max_ns = max(self._max_ns, latency_ns)
+
+    def percentile(self, percent: int) -> int:
+        """Return the latency at this percentile in nanoseconds, or 0 if the histogram is empty."""
+        left = -(-self._counts.total() * percent // 100)
+        for latency_ns, count in sorted(self._counts.items()):
+            left -= count
+            if left <= 0:
+                return min(latency_ns, self._max_ns)
+        return 0
+
+    def __bool__(self) -> bool:
+        return bool(self._counts)
+
+    def __str__(self) -> str:
+        parts = [f"p{percent} {_rounded(self.percentile(percent))}" for percent in PERCENTILES]
+        return " | ".join((*parts, f"max {_rounded(self._max_ns)}"))
+
+
+def _rounded(latency_ns: int) -> str:
+    """Format a latency with three significant digits, since more would overstate the precision."""
+    unit = 10 ** max(len(str(latency_ns)) - 3, 0)
+    return format_duration(round(latency_ns / unit) * unit)
 
 
 def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:

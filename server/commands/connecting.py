@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING, Final
 from server.cli.flags import Flag
 from server.commands.client.errors import CONNECT_TIMEOUT, ClientError
 from server.config.option import FlagKind
-from server.config.option_error import OptionError
 from server.config.units import quote
-from server.errors import ServerError
+from server.errors import OptionError, ServerError
 
 from .command_line import UsageError, Values
 
@@ -101,7 +100,7 @@ def _security(values: Values) -> "Security":
     """Build the credentials and TLS settings from the options. Raises UsageError, or OptionError for a bad file."""
     from server.config.client_tls import ClientTls  # noqa: PLC0415  takes most of a second, too slow for --help
     from server.nats.address import Login  # noqa: PLC0415  as above
-    from server.nats.security import build_security  # noqa: PLC0415  as above
+    from server.nats.dial import build_security  # noqa: PLC0415  as above
     from server.nats.tls import TlsFiles  # noqa: PLC0415  as above
 
     for one, other in (("certificate", "key"), ("key", "certificate")):

@@ -17,7 +17,6 @@ from server.protocol.stan_pb2 import First, LastReceived, MsgProto, NewOnly, Seq
 
 from .command_line import Command, UsageError, Values, print_stderr, run
 from .connecting import Connector, connection_flags, disconnect
-from .message_text import message_text
 
 if TYPE_CHECKING:
     from server.commands.client.subscription import SubscriptionOptions
@@ -40,6 +39,16 @@ COMMAND: Final = Command(
         Flag(("unsub", "unsubscribe"), FlagKind.BOOL, "unsubscribe", _SECTION, "", "Remove the durable on exit"),
     ),
 )  # fmt: skip
+
+_ESCAPES: Final = {
+    **{byte: f"\\{byte:03o}" for byte in range(256) if not 0x20 <= byte < 0x7F},
+    ord("\n"): "\\n",
+    ord("\r"): "\\r",
+    ord("\t"): "\\t",
+    ord('"'): '\\"',
+    ord("\\"): "\\\\",
+}
+"""The escape sequence for each byte that needs one. All other bytes are printable ASCII."""
 
 
 async def subscribe(values: Values, arguments: tuple[str, ...]) -> int:
@@ -94,6 +103,29 @@ class _Printer:
         print_stderr(
             "\n".join(f"{time}[#{number}] Received: {message_text(one)}" for number, one in enumerate(messages, first))
         )
+
+
+def message_text(message: MsgProto) -> str:
+    """Format a message in protobuf text format, as the Go client prints it: `sequence:1 subject:"foo" data:"bar" `.
+
+    Every field, including the last, is followed by a space. Fields that have their default value are omitted.
+    """
+    fields = (
+        ("sequence", message.sequence),
+        ("subject", _quoted(message.subject.encode())),
+        ("reply", _quoted(message.reply.encode())),
+        ("data", _quoted(message.data)),
+        ("timestamp", message.timestamp),
+        ("redelivered", "true" if message.redelivered else ""),
+        ("redeliveryCount", message.redeliveryCount),
+        ("CRC32", message.CRC32),
+    )
+    return "".join(f"{name}:{value} " for name, value in fields if value)
+
+
+def _quoted(data: bytes) -> str:
+    """Return `data` escaped and in double quotes, or an empty string if it is empty."""
+    return f'"{data.decode("latin-1").translate(_ESCAPES)}"' if data else ""
 
 
 class _Signals:

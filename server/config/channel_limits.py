@@ -15,11 +15,11 @@ from typing import Final
 
 from pydantic import field_validator
 
+from server.errors import OptionError
 from server.protocol import names
 from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD
 
 from .checks import Frozen, is_utf8
-from .option_error import OptionError
 from .units import format_duration, quote
 
 PATTERN_ALLOWED: Final = (

@@ -5,9 +5,9 @@ from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
+from server.errors import OptionError
 from server.protocol.names import SUBJECT_MAX_BYTES
 
-from .option_error import OptionError
 from .units import quote
 
 SUBJECT_ALLOWED: Final = "a name without spaces, wildcards or empty tokens between dots"

@@ -7,8 +7,9 @@ from typing import Final, Self
 
 from pydantic import model_validator
 
+from server.errors import OptionError
+
 from .checks import Frozen, is_utf8
-from .option_error import OptionError
 from .option_table import default
 from .units import quote
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final, Self
 from pydantic import SecretStr, field_validator, model_validator
 
 from raft.constants import MEMBERS_MAX
+from server.errors import OptionError
 
 from .checks import Frozen, check_subject, is_utf8
-from .option_error import OptionError
 from .option_table import check_ranges, default
 from .units import MILLISECOND_NS, SECOND_NS, format_duration, quote
 

@@ -7,12 +7,12 @@ from typing import Final, Self
 
 from pydantic import ConfigDict
 
+from server.errors import OptionError
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
 
 from .checks import Frozen
-from .option_error import OptionError
 from .option_table import default
 
 KEY_VARIABLE: Final = "NATS_STREAMING_ENCRYPTION_KEY"

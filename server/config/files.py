@@ -1,4 +1,4 @@
-"""Reads the configuration files given with `-c` and `-sc` (O17, O150). No other module reads them.
+"""Reads the configuration files given with `-c` and `-sc` (O17, O150), and files that hold one secret.
 
 A single file supplies both the NATS and the streaming settings. With two files, the NATS settings come only from `-c`
 and the streaming settings only from `-sc`.
@@ -6,20 +6,25 @@ and the streaming settings only from `-sc`.
 
 import codecs
 import errno
+import os
+import stat
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from server.errors import os_reason
+from pydantic import SecretStr
+
+from server.errors import OptionError, os_reason
 
 from . import nats_section, streaming_section
+from .cluster import SECRET_MAX_BYTES
 from .grammar import ConfigBlock, ParsedFile, parse_file
 from .lexer import Position
 from .nats_section import NatsSettings
-from .option_error import OptionError
 from .pasted_text import describe_character, plain_text
 from .streaming_section import Settings
+from .units import quote
 
 FILE_MAX_BYTES: Final = 16 * 1024 * 1024
 """Maximum size of a configuration file, in bytes."""
@@ -73,6 +78,40 @@ def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) 
         settings.nats = nats_section.read(nats_root)
         settings.misplaced = nats_section.misplaced_jetstream_key(nats_root)
     return settings
+
+
+def read_secret(
+    path: str, kind: str = "cluster secret file", option: str = "--cluster_secret_file"
+) -> tuple[SecretStr, tuple[str, ...]]:
+    """Return the secret in a file without one trailing newline, and warnings about its permissions or format.
+
+    Raises OptionError, whose message names the file. `kind` and `option` describe it in messages, which never contain
+    the secret.
+    """
+    name = f"{kind} {quote(path)}"
+    try:
+        with open(path, "rb") as file:  # noqa: PTH123  a Path would make "" the working directory
+            mode = os.fstat(file.fileno()).st_mode
+            content = file.read(SECRET_MAX_BYTES + 2)
+    except OSError as error:
+        raise OptionError(f"{name} cannot be read: {os_reason(error)}", option=option) from error
+    content = content.removesuffix(b"\n")
+    if not 0 < len(content) <= SECRET_MAX_BYTES:
+        raise OptionError(f"{name} must contain 1 to {SECRET_MAX_BYTES} bytes", option=option)
+    try:
+        secret = content.decode()
+    except UnicodeDecodeError:
+        # Not chained: the cause would show the content.
+        raise OptionError(f"{name} must contain valid UTF-8", option=option) from None
+    warnings = []
+    if mode & (stat.S_IRGRP | stat.S_IROTH):
+        warnings.append(f"{name} is readable by other users")
+    if secret.startswith("\ufeff") or secret.endswith("\r"):
+        warnings.append(
+            f"{name} has a byte order mark or a trailing carriage return, as added by"
+            " Windows editors: these are part of the secret and must be the same on all nodes"
+        )
+    return SecretStr(secret), tuple(warnings)
 
 
 def _parse(path: str, option: str, environ: Mapping[str, str], warnings: list[str]) -> ParsedFile:

@@ -4,12 +4,12 @@ from typing import Self
 
 from pydantic import Field, field_validator, model_validator
 
+from server.errors import OptionError
 from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_jetstream_name
 
 from .channel_limits import PATTERN_ALLOWED, ChannelLimits, EffectiveLimits, LimitRules, is_literal, is_pattern
 from .checks import Frozen, check_subject
 from .nats_urls import complete
-from .option_error import OptionError
 from .option_table import default
 from .units import quote
 

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
-from .option_error import OptionError
+from server.errors import OptionError
+
 from .units import INT64_MAX, INT64_MIN, PREFIXES, quote
 
 Scalar = bool | int | float | str | datetime

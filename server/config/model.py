@@ -10,6 +10,8 @@ from typing import Final, Literal, Self, get_args
 
 from pydantic import Field, SecretStr, field_validator, model_validator
 
+from server.errors import OptionError
+
 from .channel_limits import (
     ChannelLimits,
     EffectiveLimits,
@@ -27,7 +29,6 @@ from .file_store import FileOptions
 from .jetstream import JetStreamOptions
 from .nats_checks import check_nats_settings, max_payload
 from .nats_urls import ANY_HOST, DEFAULT_PORT, QueueGroupMode, complete
-from .option_error import OptionError
 from .option_table import check_ranges, default
 from .sql import SqlOptions
 from .units import quote

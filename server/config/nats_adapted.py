@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from .grammar import PlainValue
-from .typed_text import check_path
+from .pasted_text import check_path
 from .units import SECOND_NS, parse_duration, parse_size, quote
 
 WRITE_DEADLINE_S: Final = 60

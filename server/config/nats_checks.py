@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from .option_error import OptionError
+from server.errors import OptionError
+
 from .units import parse_duration, quote
 
 MAX_PENDING_BYTES: Final = 256 * 1024 * 1024

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Self
 
+from .file_keys import JETSTREAM_KEY_NAMES
 from .model import Options
-from .nats_keys import JETSTREAM_KEY_NAMES
 
 _OLD_KEY_NAMES: Final = ("prev_key", "prev_ek", "prev_encryption_key")
 _DIRECTORY_NAMES: Final = ("store", "store_dir", "storedir")

@@ -10,12 +10,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from .file_keys import CLUSTER, JETSTREAM, KEYS, SECTIONS, STREAMING_NAME, TLS
+from server.errors import OptionError
+
+from .file_keys import ADDRESS_KEYS, CHILD_KEYS, CLUSTER, JETSTREAM, KEYS, OWN_KEYS, SECTIONS, STREAMING_NAME, TLS
 from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
 from .lexer import Position
 from .nats_adapted import adapted
-from .nats_keys import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS
-from .option_error import OptionError
 from .streaming_section import Settings, converted, error_at, find_section, type_of
 from .units import quote
 from .unknown_keys import TOP, suggestion

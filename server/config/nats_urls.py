@@ -9,7 +9,7 @@ import ipaddress
 import re
 from typing import Final, Literal
 
-from .option_error import OptionError
+from server.errors import OptionError
 
 QueueGroupMode = Literal["auto", "always", "never"]
 """The values of `nats_queue_groups`."""

@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from .option_error import OptionError
+from server.errors import OptionError
+
 from .units import format_duration, parse_duration, parse_integer, parse_size
 
 

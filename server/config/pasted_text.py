@@ -1,4 +1,4 @@
-"""Normalises characters that web pages, word processors and terminals add to pasted configuration text. Pure.
+"""Repairs or rejects the characters that web pages, word processors and terminals add to pasted settings. Pure.
 
 Such text looks correct but is parsed differently. No-break spaces, zero-width characters, ANSI colour codes and
 Markdown fences become spaces. Curly quotes, long dashes before a number and full-width colons become their ASCII
@@ -9,6 +9,10 @@ unchanged, and `odd_character` detects them in option values.
 import re
 import unicodedata
 from typing import Final
+
+from server.errors import OptionError
+
+from .units import quote
 
 _INVISIBLE: Final = r"(?:[\xa0\u2000-\u200f\u202f\u2060\u3000\ufeff]|\x1b\[[0-9;]*m)+"
 _DOUBLE: Final = "\u201c\u201d\u201e\u201f"
@@ -50,6 +54,8 @@ These are invisible characters (except joiners between non-ASCII letters, which 
 curly quote at either end of the value, and a value that consists only of full-width characters.
 """
 
+_HOME: Final = re.compile(r"~[^/]*")
+
 
 def plain_text(text: str) -> str:
     """Return `text` with pasted characters replaced by their ASCII equivalents. The length does not change."""
@@ -63,6 +69,32 @@ def odd_character(text: str) -> str:
     """
     match = _ODD.search(text)
     return "" if match is None else describe_character(match[0])
+
+
+def reject_odd_characters(text: str, name: str, shown: str = "") -> None:
+    """Raise OptionError if `text`, the value of the option `name`, contains a likely paste error.
+
+    That is a character that is invisible or only resembles ASCII, such as a typographic quote.
+
+    If `text` may be a secret, pass `shown`, which replaces it in the message.
+    """
+    if odd := odd_character(text):
+        raise OptionError(f"option {name} has {odd} in {shown or quote(text)}: retype the value", option=name)
+
+
+def check_path(path: str, name: str) -> None:
+    """Raise OptionError if `path`, the value of the option `name`, has an odd character or an unexpanded `~`.
+
+    The server would create a directory that is literally named `~`, where the operator would not find the data.
+    """
+    reject_odd_characters(path, name)
+    unexpanded = _HOME.match(path)
+    if unexpanded is not None:
+        raise OptionError(
+            f"option {name} cannot be {quote(path)}: {unexpanded[0]} was not expanded; use an absolute path, "
+            f"or {quote('./' + path)} if you mean this literal name",
+            option=name,
+        )
 
 
 def describe_character(char: str) -> str:

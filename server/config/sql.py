@@ -4,11 +4,11 @@ from typing import Final
 
 from pydantic import SecretStr, field_validator
 
+from server.errors import OptionError
 from store.errors import SourceError
 from store.sql.source import DRIVERS, Source, parse_source
 
 from .checks import Frozen
-from .option_error import OptionError
 from .option_table import default
 
 SOURCE_VARIABLE: Final = "STAN_SQL_SOURCE"

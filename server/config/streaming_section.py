@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
+from server.errors import OptionError
+
 from . import unknown_keys
 from .file_keys import (
     CHANNEL_KEYS,
@@ -31,7 +33,6 @@ from .file_keys import (
 from .grammar import ConfigBlock, ConfigValue
 from .lexer import BOOLEANS, Position
 from .nats_urls import split_urls
-from .option_error import OptionError
 from .option_table import CLUSTERED_TARGET
 from .units import DURATION_ALLOWED, parse_duration, parse_size, quote
 

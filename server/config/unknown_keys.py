@@ -3,8 +3,19 @@
 from collections.abc import Iterable
 from typing import Final
 
-from .file_keys import CHANNEL_KEYS, CHANNELS_NAMES, KEYS, LIMITS, SECTIONS, STREAMING_NAME, Key, Section
-from .nats_keys import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS
+from .file_keys import (
+    ADDRESS_KEYS,
+    CHANNEL_KEYS,
+    CHANNELS_NAMES,
+    CHILD_KEYS,
+    KEYS,
+    LIMITS,
+    OWN_KEYS,
+    SECTIONS,
+    STREAMING_NAME,
+    Key,
+    Section,
+)
 from .spelling import nearest
 from .units import quote
 

@@ -22,7 +22,7 @@ from server.broker.requests.transfer import ChannelTransfer
 from server.broker.shell import Shell
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint

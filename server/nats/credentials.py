@@ -15,7 +15,7 @@ from typing import Final
 
 import nkeys  # type: ignore[import-untyped]  # nkeys has no type hints
 
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 from . import files
 

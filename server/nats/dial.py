@@ -16,12 +16,13 @@ from typing import Any, Final
 import nats.aio.client
 from nats.aio.errors import ErrAuthorization, NatsError
 
-from server.errors import ConfigError, NatsUnavailableError
+from server.config.client_tls import ClientTls
+from server.errors import ConfigError, NatsUnavailableError, OptionError
 
 from . import compat, tls
 from .address import Address, Login
-from .credentials import KeyFile, UserKey
-from .handshake import STEP_TIMEOUT_S, connect_line
+from .control import STEP_TIMEOUT_S, connect_line
+from .credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile, UserKey
 
 NO_SERVERS: Final = "nats: no servers available for connection"
 """Error message for when every address refuses the connection (O241)."""
@@ -58,6 +59,44 @@ class Security:
     """The name that the NATS server's certificate must have. If empty, the name comes from its address (O171)."""
     tls_first: bool = False
     """Whether the NATS server expects the TLS handshake before it sends INFO."""
+
+
+def build_security(
+    *,
+    login: Login,
+    client_tls: ClientTls,
+    credentials_file: str,
+    nkey_seed_file: str,
+    own_server: tls.EmbeddedServerTls | None,
+) -> Security:
+    """Return the settings for all NATS connections of this process. An empty file name means "not configured".
+
+    The options are specified in O73-O76, O160-O163, O171 and O240-O246. Every file is read now, so that an invalid one
+    prevents the server from starting (O162), and changes are picked up at each connection attempt. Raises OptionError
+    for an unusable file. The message never contains the file's content.
+    """
+    if credentials_file and nkey_seed_file:
+        raise OptionError(
+            f"{CREDENTIALS_KEY} cannot be combined with {SEED_KEY}: a connection authenticates with only one key",
+            option=SEED_KEY,
+        )
+    key_file = None
+    if credentials_file:
+        key_file = KeyFile(credentials_file, CREDENTIALS_KEY)
+    elif nkey_seed_file:
+        key_file = KeyFile(nkey_seed_file, SEED_KEY)
+    if key_file is not None:
+        key_file.read()
+    tls_files = tls.TlsFiles(client_tls, own_server)
+    tls_files.context()
+    return Security(
+        login=login,
+        key_file=key_file,
+        tls_context=tls_files.context,
+        tls_required=client_tls.is_required,
+        server_name=client_tls.server_name,
+        tls_first=own_server is not None and own_server.awaits_tls,
+    )
 
 
 class DialError(NatsUnavailableError):

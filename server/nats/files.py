@@ -2,9 +2,8 @@
 
 from typing import Final
 
-from server.config.option_error import OptionError
 from server.config.units import quote
-from server.errors import os_reason
+from server.errors import OptionError, os_reason
 
 FILE_MAX_BYTES: Final = 4 * 1024 * 1024
 """Maximum size of a credential, key or certificate file. A system's CA bundle is about a twentieth of this."""

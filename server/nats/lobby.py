@@ -27,7 +27,7 @@ from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
 from . import control
 from .address import Address, Login
-from .handshake import STEP_TIMEOUT_S, connect_line
+from .control import STEP_TIMEOUT_S, connect_line
 from .lines import frame, pub_head, sub_line
 from .reader import Reader, Received
 

@@ -42,6 +42,20 @@ class Received:
     """
 
 
+class Message:
+    """A client request, a reply to a server request, or a NATS status message.
+
+    Publishes and acks are parsed without creating a `Message`, for speed.
+    """
+
+    def __init__(self, sid: int, subject: bytes, reply: bytes, headers: bytes, payload: bytes) -> None:
+        self.sid: int = sid
+        self.subject: bytes = subject
+        self.reply: bytes = reply
+        self.headers: bytes = headers
+        self.payload: bytes = payload
+
+
 def status_of(headers: bytes) -> str:
     """Return the status in a header block, such as `409 Consumer Deleted`, or "" if it has none."""
     return headers.partition(b"\r\n")[0].partition(b" ")[2].strip().decode(errors="replace")

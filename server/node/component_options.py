@@ -8,10 +8,9 @@ from server.config.model import Options
 from server.config.nats_jetstream import NatsJetStream, default_server_name
 from server.config.nats_urls import PORT_RANDOM, QueueGroupMode
 from server.nats.address import Login
-from server.nats.dial import Security
+from server.nats.dial import Security, build_security
 from server.nats.embedded.command import PORT_OFF, ChildConfig
 from server.nats.lobby import Lobby
-from server.nats.security import build_security
 from server.nats.tls import own_server
 from server.node.stream_storage import StreamStorage
 from server.runtime.logs.output import LogOptions

@@ -10,8 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.config.model import Evaluation, Options
-from server.config.option_error import OptionError
-from server.errors import ConfigError
+from server.errors import ConfigError, OptionError
 from server.nats.dial import Security
 from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import child_config, log_options, security

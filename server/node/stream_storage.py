@@ -12,9 +12,8 @@ from pathlib import Path
 
 from server.config.model import Options
 from server.config.nats_jetstream import Identity, NatsJetStream
-from server.config.option_error import OptionError
 from server.config.units import quote
-from server.errors import ChildError, DataError
+from server.errors import ChildError, DataError, OptionError
 from server.nats.embedded import binary
 from server.nats.embedded.supervisor import keep_private
 from server.storage.streams.identity import check_identity, record_identity

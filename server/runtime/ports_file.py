@@ -14,8 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from server.config.option_error import OptionError
-from server.errors import os_reason
+from server.errors import OptionError, os_reason
 from store.files.system import open_file, try_lock
 from store.files.temporary import is_abandoned
 

@@ -30,7 +30,7 @@ from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel, stored_byte
 from server.broker.ingest.parser import IngestParser, Observer
 from server.errors import ProtocolError, RequestError
 from server.nats import frames
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol.stan_pb2 import Ack, MsgProto, PubMsg
 from store.compiled import IS_COMPILED
 from store.entries import block, entry_pb2, message, packing

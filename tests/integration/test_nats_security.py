@@ -16,8 +16,7 @@ import trustme
 from server.config.client_tls import ClientTls
 from server.errors import NatsUnavailableError
 from server.nats.address import Login
-from server.nats.dial import NO_CLIENT_CERTIFICATE, NO_TLS, Security
-from server.nats.security import build_security
+from server.nats.dial import NO_CLIENT_CERTIFICATE, NO_TLS, Security, build_security
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
 from tests.support.certificates import (
     CertificateFiles,

@@ -17,8 +17,7 @@ from server.admin.main import app
 from server.cli.flag_table import FLAGS
 from server.commands import bench, pub, sub
 from server.commands.command_line import Command
-from server.config.file_keys import CHANNEL_KEYS, KEYS, SECTIONS
-from server.config.nats_keys import ADDRESS_KEYS, OWN_KEYS
+from server.config.file_keys import ADDRESS_KEYS, CHANNEL_KEYS, KEYS, OWN_KEYS, SECTIONS
 from tests.support.admin_process import in_process
 from tests.support.pages import fetch
 from tests.support.raw_client import RawClient

@@ -2,7 +2,7 @@
 
 import re
 
-from server.nats.message import Message
+from server.nats.reader import Message
 from tests.support.nats_wire import Frame
 
 PROBE_OR_RECEIPT = re.compile(rb"PUB (\S+) (_INBOX\.\w+\.([pd])[\d-]+) ")

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from server.cli.flag_table import FLAGS
-from server.config import grammar, nats_keys
+from server.config import file_keys, grammar
 from server.config.file_keys import CHANNEL_KEYS, CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
 from server.config.model import Options
 from server.config.option_table import BY_TARGET
@@ -182,12 +182,12 @@ _SETTINGS: Final = {
 """Descriptions for the settings that have no user-visible name."""
 
 
-def page(child_keys: Iterable[str] = nats_keys.CHILD_KEYS) -> str:
+def page(child_keys: Iterable[str] = file_keys.CHILD_KEYS) -> str:
     """Render the page. Raises FaultError if an effect of a reload has no description."""
     address_rows = [
-        (code(name), "string or integer", meaning, "") for name, (_, _, meaning) in nats_keys.ADDRESS_KEYS.items()
+        (code(name), "string or integer", meaning, "") for name, (_, _, meaning) in file_keys.ADDRESS_KEYS.items()
     ]
-    own_rows = [(codes(key.names), _TYPES[key.type], key.meaning, _option(key.target)) for key in nats_keys.OWN_KEYS]
+    own_rows = [(codes(key.names), _TYPES[key.type], key.meaning, _option(key.target)) for key in file_keys.OWN_KEYS]
     return "\n".join(
         (
             head("Configuration files", "server/config/ and server/node/reload_plan.py"),

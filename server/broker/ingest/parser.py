@@ -23,7 +23,7 @@ from server.broker.ingest.control_lines import (
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
 from server.errors import ProtocolError, RequestError
 from server.nats.lines import frame, pub_head_or_log
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
 from store.compiled import IS_COMPILED

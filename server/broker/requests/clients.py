@@ -16,8 +16,8 @@ from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.marks import Marks, suspect, unproven
 from server.broker.unapplied import Unapplied
-from server.nats.message import Message
 from server.nats.output_buffer import OutputBuffer
+from server.nats.reader import Message
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import (
     CloseRequest,

@@ -19,7 +19,7 @@ from server.broker.ingest.parser import IngestParser
 from server.broker.publish_gate import PublishGate, UnknownClientError
 from server.broker.requests.early_requests import EarlyRequests
 from server.config.units import quote
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg
 from server.protocol.subjects import OUTBOX_PREFIX

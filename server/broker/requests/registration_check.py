@@ -21,7 +21,7 @@ from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
 from server.broker.requests.early_requests import REFUSED_KEY_MAX, EarlyRequests, Key
 from server.broker.requests.marks import unproven
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import names
 from store.machine import subscribers
 from store.machine import subscribers_pb2 as pb

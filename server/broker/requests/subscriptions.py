@@ -22,8 +22,8 @@ from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.errors import RequestError
-from server.nats.message import Message
 from server.nats.output_buffer import OutputBuffer
+from server.nats.reader import Message
 from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
 from server.protocol.tokens import new_token

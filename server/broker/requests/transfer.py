@@ -31,7 +31,7 @@ from server.broker.requests.partition import (
 )
 from server.broker.requests.subscriptions import Subscriptions
 from server.errors import RequestError
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
 from store.entries.operations import AdoptChannel, GroupProgress, ReleaseChannel

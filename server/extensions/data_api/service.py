@@ -13,7 +13,7 @@ from server.config.units import quote
 from server.errors import RequestError
 from server.extensions.data_api import channels, clients, durables, groups, messages, republishing
 from server.extensions.port import BrokerPort, Extension, Handlers, Respond
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
 from server.protocol.data_requests import (

@@ -14,7 +14,7 @@ from server.extensions.moves.donor import MARKER, Donor
 from server.extensions.moves.protocol import VERSION, Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
 from server.extensions.port import BrokerPort, Extension
-from server.nats.message import Message
+from server.nats.reader import Message
 
 FAILURE_TTL_S: Final = 1.0
 """Time for which the error of a failed move is kept for the operator's next poll, in seconds."""

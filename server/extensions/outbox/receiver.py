@@ -10,7 +10,7 @@ from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Position, Receipt
 from server.extensions.outbox.protocol import VERSION, advance, count_stored, subject_prefix
 from server.extensions.port import BrokerPort
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import names
 from server.protocol.stan_pb2 import MsgProto
 from server.protocol.subjects import OUTBOX_PREFIX

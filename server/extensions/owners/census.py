@@ -19,7 +19,7 @@ from server.errors import NatsUnavailableError, PartitioningError
 from server.extensions.owners.owners_pb2 import Query, Report
 from server.extensions.port import BrokerPort
 from server.nats.link import new_inbox
-from server.nats.message import Message
+from server.nats.reader import Message
 
 logger = logging.getLogger(__name__)
 

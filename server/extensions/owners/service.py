@@ -27,7 +27,7 @@ from server.extensions.owners.claims import View
 from server.extensions.owners.lost_subscriptions import LostSubscriptions
 from server.extensions.owners.owners_pb2 import Claim, Query, Report
 from server.extensions.port import BrokerPort, Extension
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.names import is_channel
 from server.protocol.stan_pb2 import PubAck, PubMsg, SubscriptionResponse

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from server.config.file_keys import JETSTREAM_KEY_NAMES
 from server.config.grammar import PlainValue
 from server.config.nats_adapted import WRITE_DEADLINE_S
 from server.config.nats_checks import MAX_PENDING_BYTES
-from server.config.nats_keys import JETSTREAM_KEY_NAMES
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ANY_HOST
 from server.config.render import INDENT, Reference, render

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from server.broker.ingest.parser import IngestParser
 from server.errors import SubjectError
 from server.nats.lobby import Lobby, Request
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.node.leader.components import Components
 from server.node.leader.queue_group_check import QueueGroupCheck
 from server.node.leader.shell import LeaderShell

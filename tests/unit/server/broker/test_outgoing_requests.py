@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.outgoing_requests import OutgoingRequests
-from server.nats.message import Message
+from server.nats.reader import Message
 from tests.support.bare_shell import BareShell
 from tests.support.leader_harness import parse_frames
 

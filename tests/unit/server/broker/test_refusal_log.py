@@ -6,7 +6,7 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.nats.message import Message
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import CLUSTER_ID, Client, leading

@@ -9,8 +9,10 @@ from server.cli.flag_table import FLAGS, is_enabled
 from server.cli.flags import FlagError, parse
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.config.option_error import OptionError
 from server.config.option_table import HELP_TARGET
+from server.errors import OptionError
+
+SQL = "--sql_driver postgres --sql_source host=h"
 
 
 def options(words: str, **environ: str) -> Options:
@@ -280,3 +282,25 @@ def test_routes_need_an_own_address(listen: str) -> None:
 def test_help_is_asked_for(words: str, asked: bool) -> None:
     """The last occurrence of help decides (O7)."""
     assert is_enabled(parse(words.split(), FLAGS).given, HELP_TARGET) is asked
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("--dir d", ["with --store MEMORY, which loses all data on exit: --dir"]),
+        (SQL, ["with --store MEMORY, which loses all data on exit: --sql_driver --sql_source"]),
+        (f"--store FILE --dir d {SQL}", ["with --store FILE: --sql_driver --sql_source"]),
+        (f"--store SQL {SQL} --dir d --file_sync=false", ["with --store SQL: --dir --file_sync"]),
+        (f"--store SQL {SQL} --dir d --clustered", []),
+        ("--store FILE --dir d --file_read_buffer_size 1k", []),
+        (
+            f"--store SQL {SQL} --file_sync --cluster_node_id a",
+            ["with --store SQL: --file_sync", "unless --clustered is given: --cluster_node_id"],
+        ),
+        ("", []),
+    ],
+)
+def test_options_of_another_server_are_named(words: str, expected: list[str]) -> None:
+    """O40, O67: a forgotten `--store` or `--clustered` shows; no value does, since sources hold passwords."""
+    found = evaluate(parse(words.split(), FLAGS).given, {}).warnings
+    assert found == tuple(f"Options without effect {text}" for text in expected)

@@ -9,7 +9,7 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.model import Evaluation
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from tests.support.server_process import REPOSITORY
 
 

@@ -10,12 +10,11 @@ from server.cli.flags import Flag
 from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
-from server.config.file_keys import CHANNELS_TARGET, KEYS
+from server.config.file_keys import CHANNELS_TARGET, KEYS, OWN_KEYS
 from server.config.file_keys import SECTIONS as FILE_SECTIONS
 from server.config.file_store import FileOptions
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Options, StoreLimits
-from server.config.nats_keys import OWN_KEYS
 from server.config.option import FlagKind
 from server.config.option_table import (
     CHILD_PREFIX,

@@ -13,8 +13,7 @@ from server.admin.monitoring_client import Monitor
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.config.option_error import OptionError
-from server.errors import ServerError
+from server.errors import OptionError, ServerError
 from server.nats import address
 from store.errors import SourceError
 from store.sql.source import DRIVERS, parse_source

@@ -22,7 +22,7 @@ from server.cli.signal_command import (
     running_servers,
     servers_among,
 )
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from tests.support.tiers import slow
 
 ROOT = Path(__file__).parents[4]

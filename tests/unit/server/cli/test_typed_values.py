@@ -8,8 +8,8 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.model import Evaluation
-from server.config.option_error import OptionError
 from server.config.units import quote
+from server.errors import OptionError
 
 QUOTE = "U+201C LEFT DOUBLE QUOTATION MARK"
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRules, is_pattern
 from server.config.model import StoreLimits
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from tests.support.effort import examples
 
 MINUTE_NS = 60 * 10**9

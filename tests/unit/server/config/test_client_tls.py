@@ -3,7 +3,7 @@
 import pytest
 
 from server.config.client_tls import ClientTls
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 
 def refusal(**fields: object) -> OptionError:

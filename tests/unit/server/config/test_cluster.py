@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from raft.constants import MEMBERS_MAX
 from raft.engine import Timing
 from server.config.cluster import ClusterOptions, check_cluster_id
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 MS = 1_000_000
 SECOND = 1_000 * MS

@@ -5,7 +5,7 @@ import platform
 import pytest
 
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE, EncryptionOptions, take_keys
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from store.encryption.ciphers import Cipher
 
 

@@ -7,7 +7,7 @@ import pytest
 from server.cli.evaluate import evaluate
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Evaluation
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,8 @@ from pydantic import SecretStr, ValidationError
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
-from server.config.option_error import OptionError
 from server.config.sql import SqlOptions
-from server.errors import ConfigError
+from server.errors import ConfigError, OptionError
 
 
 def refusal(**fields: object) -> str:

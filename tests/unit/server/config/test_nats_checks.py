@@ -5,7 +5,7 @@ import pytest
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.nats_checks import check_nats_settings
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 
 @pytest.mark.parametrize(

@@ -5,11 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from server.config.file_keys import KeyType
+from server.config.file_keys import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS, KeyType
 from server.config.grammar import parse_file
-from server.config.nats_keys import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS
 from server.config.nats_section import NatsSettings, read
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 KNOWN = (
     "\n"

@@ -3,7 +3,7 @@
 import pytest
 
 from server.config.nats_urls import ESCAPES, complete
-from server.config.option_error import OptionError
+from server.errors import OptionError
 
 
 @pytest.mark.parametrize(

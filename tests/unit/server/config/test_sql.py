@@ -3,8 +3,8 @@
 import pytest
 from pydantic import SecretStr
 
-from server.config.option_error import OptionError
 from server.config.sql import SqlOptions
+from server.errors import OptionError
 
 SECRET = "s3cret"
 

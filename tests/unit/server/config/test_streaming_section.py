@@ -4,8 +4,8 @@ import pytest
 
 from server.config.file_keys import CHANNEL_KEYS, CHANNELS_NAMES, KEYS, LIMITS, SECTIONS, Key, KeyType
 from server.config.grammar import parse_file
-from server.config.option_error import OptionError
 from server.config.streaming_section import Settings, read
+from server.errors import OptionError
 
 SAMPLES = {
     KeyType.STRING: ('"text"', "text"),

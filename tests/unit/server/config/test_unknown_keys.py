@@ -4,9 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from server.config.file_keys import CHANNEL_KEYS, KEYS, SECTIONS
+from server.config.file_keys import CHANNEL_KEYS, KEYS, OWN_KEYS, SECTIONS
 from server.config.files import read_files
-from server.config.nats_keys import OWN_KEYS
 from server.config.unknown_keys import CHANNEL, STREAMING, TOP, place_of, suggestion
 
 

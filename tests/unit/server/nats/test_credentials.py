@@ -9,7 +9,7 @@ from pathlib import Path
 import nkeys
 import pytest
 
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from server.nats.credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile, UserKey
 from tests.support.nats_jwt import Key, Operator, user_key
 

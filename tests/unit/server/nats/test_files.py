@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from server.nats import files
 
 

@@ -11,8 +11,8 @@ import pytest_asyncio
 from server.config.client_tls import ClientTls
 from server.nats import lobby as lobby_module
 from server.nats.address import Login, parse
+from server.nats.dial import build_security
 from server.nats.lobby import HELD_MAX, HELD_MAX_NS, PUBLISHES_MAX_BYTES, Lobby, Request
-from server.nats.security import build_security
 from server.nats.tls import own_server
 from tests.support.certificates import write_weak_certificate
 from tests.support.nats_jwt import user_key

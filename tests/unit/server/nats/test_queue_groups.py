@@ -5,7 +5,7 @@ import pytest
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.nats_urls import QueueGroupMode
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from server.nats.queue_groups import QueueGroups
 from server.node.component_options import queue_groups
 

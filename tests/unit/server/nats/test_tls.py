@@ -12,7 +12,7 @@ import trustme
 from cryptography.hazmat.primitives import serialization
 
 from server.config.client_tls import ClientTls
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from server.nats import tls
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
 from tests.support.certificates import CertificateFiles, write_authority, write_certificate

@@ -13,8 +13,7 @@ from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.model import Evaluation
-from server.config.option_error import OptionError
-from server.errors import DataError
+from server.errors import DataError, OptionError
 from server.nats.embedded import binary
 from server.node.component_options import child_config
 from server.node.stream_storage import StreamStorage, check_reload, prepare

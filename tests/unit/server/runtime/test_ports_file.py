@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from server.config.option_error import OptionError
+from server.errors import OptionError
 from server.nats.embedded.readiness import ChildPorts, parse_ports
 from server.runtime.ports_file import PortsFile
 

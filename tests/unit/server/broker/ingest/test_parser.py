@@ -11,8 +11,8 @@ from server.broker.ingest.control_lines import Line
 from server.broker.ingest.open_batch import LiveChannel, stored_bytes
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.errors import ProtocolError, RequestError
-from server.nats.message import Message
 from server.nats.output_buffer import delivery_frames
+from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, MsgProto, PubAck, PubMsg
 

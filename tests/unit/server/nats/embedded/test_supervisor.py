@@ -21,10 +21,19 @@ import pytest_asyncio
 from server.errors import ChildError, ChildStartError
 from server.nats.address import Login, parse
 from server.nats.dial import DialError, Security, dial
-from server.nats.embedded import backoff, supervisor
+from server.nats.embedded import supervisor
 from server.nats.embedded.binary import find
 from server.nats.embedded.command import ChildConfig
-from server.nats.embedded.supervisor import Supervisor, keep_private, write_private
+from server.nats.embedded.supervisor import (
+    DELAY_MAX_NS,
+    DELAY_MIN_NS,
+    QUICK_FAILURES_MAX,
+    STABLE_NS,
+    Backoff,
+    Supervisor,
+    keep_private,
+    write_private,
+)
 from tests.support.ports import HOST, is_served, wait_served
 from tests.support.raw_nats import RawNats
 from tests.support.steady_loop import steady_loop
@@ -283,7 +292,7 @@ async def test_killed_child_comes_back_on_its_ports() -> None:
 @pytest.mark.asyncio
 async def test_child_that_fails_again_and_again_is_fatal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Restarting is given up after the bound, once, naming the port."""
-    monkeypatch.setattr(backoff, "DELAY_MIN_NS", 1_000_000)
+    monkeypatch.setattr(supervisor, "DELAY_MIN_NS", 1_000_000)
     real = find()
     flag = tmp_path / "started"
     once = script(tmp_path / "once", f'[ -e "{flag}" ] && exit 3; touch "{flag}"; exec "{real}" "$@"')
@@ -293,7 +302,7 @@ async def test_child_that_fails_again_and_again_is_fatal(tmp_path: Path, monkeyp
     await watched.until(lambda: watched.fatal)
     (error,) = watched.fatal
     assert str(error) == f"nats-server on {HOST}:{watched.supervisor.port} keeps exiting, giving up"
-    assert len(watched.exits) == 1 + backoff.QUICK_FAILURES_MAX
+    assert len(watched.exits) == 1 + QUICK_FAILURES_MAX
     assert all("failed to restart" in text for text in watched.exits[1:])
     assert watched.supervisor.statistics().last_exit == "exit status 3"
     await watched.supervisor.stop()
@@ -510,3 +519,20 @@ async def test_reload_before_the_start() -> None:
         await dialled.close()
     finally:
         await watched.supervisor.stop()
+
+
+def test_pauses_grow_to_their_bound_and_end() -> None:
+    """Each quick failure doubles the pause up to a bound; after the last one restarting is given up, and stays so."""
+    backoff = Backoff()
+    delays = [backoff.next_delay_ns(0) for _ in range(QUICK_FAILURES_MAX)]
+    assert delays == [min(DELAY_MIN_NS * 2**number, DELAY_MAX_NS) for number in range(QUICK_FAILURES_MAX)]
+    assert delays[-1] == DELAY_MAX_NS
+    assert backoff.next_delay_ns(0) is None
+    assert backoff.next_delay_ns(STABLE_NS - 1) is None
+
+
+def test_stable_run_begins_a_new_story() -> None:
+    """A child that ran long enough is restarted soon, whatever was before."""
+    backoff = Backoff(failures=QUICK_FAILURES_MAX)
+    assert backoff.next_delay_ns(STABLE_NS) == DELAY_MIN_NS
+    assert backoff.next_delay_ns(STABLE_NS - 1) == 2 * DELAY_MIN_NS

@@ -11,8 +11,7 @@ import pytest
 from raft.membership import Member, decode_configuration
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.config.option_error import OptionError
-from server.errors import BackupError, DataError
+from server.errors import BackupError, DataError, OptionError
 from server.extensions.jetstream.binding import BINDING_KEY
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify

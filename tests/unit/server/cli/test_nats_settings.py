@@ -2,9 +2,9 @@
 
 import pytest
 
+from server.cli.nats_settings import complete_routes, parse_listen
 from server.config.nats_urls import ESCAPES
-from server.config.option_error import OptionError
-from server.config.route_urls import complete_routes, parse_listen
+from server.errors import OptionError
 
 
 @pytest.mark.parametrize(

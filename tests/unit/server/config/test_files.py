@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from server.config.option_error import OptionError
-from server.config.secret_file import read_secret
+from server.config.files import read_secret
+from server.errors import OptionError
 
 
 @pytest.fixture
