@@ -11,7 +11,6 @@ from typing import NamedTuple
 from server.broker import removal_steps
 from server.broker.ingest.batches import Batches, Creation
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.ingest.parser import IngestParser
 from server.broker.refusal_log import RefusalLog
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.errors import RequestError
@@ -83,7 +82,7 @@ class Feed:
     refuses_publishes: bool = False
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Channels:
     """The leader's channels by name, including those whose creation is not applied yet.
 
@@ -91,14 +90,11 @@ class Channels:
     """
 
     state: State
-    parser: IngestParser
     batches: Batches
     rules: LimitRules
     max_channels: int
     message_overhead: int
     """Bytes that count towards max_bytes for each message, in addition to its encoded size (O511)."""
-    on_removed: Callable[[int], None]
-    """Called with the ID of each subscription and queue group that was deleted together with its channel."""
     refusal_log: RefusalLog
     group: str = ""
     """Name of this node's cluster group, one of several Raft clusters that divide the channels among themselves.
@@ -114,6 +110,13 @@ class Channels:
     unexpiring: set[str] = field(default_factory=set)
     """The names of the channels in which an extension keeps its own data, which must not expire."""
     copier: Copier = field(default_factory=Copier)
+    observers: list[Callable[[int], None]] = field(default_factory=list)
+    """The extensions' callbacks that receive the ID of each channel that has new messages to read."""
+    offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
+    """The redelivery counts of offline durables, and of the subscriptions of moving channels (B271).
+
+    The keys are the subscription or queue group ID, and then the sequence. The counts are deleted with their channel.
+    """
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The effective limits of each channel in `by_name`."""
     _next_id: int = 0
@@ -260,7 +263,7 @@ class Channels:
     def close(self, name: str) -> None:
         """Freeze the channel: refuse its requests until its deletion is applied or refused (B339)."""
         self.frozen.add(name)
-        self.parser.channel_changed(name)
+        self.batches.parser.channel_changed(name)
 
     def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
         """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result.
@@ -288,7 +291,7 @@ class Channels:
     def _forget(self, name: str) -> None:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):
             known.pop(key, None)
-        self.parser.channel_changed(name)
+        self.batches.parser.channel_changed(name)
 
     def created(self, creations: list[Creation], results: list[Result]) -> None:
         """Handle the results of channel creations: log the new channels and unregister the refused ones."""
@@ -317,5 +320,5 @@ class Channels:
             return
         self._forget(name)
         for key in keys:
-            self.on_removed(key)
+            self.offline_counts.pop(key, None)
         logger.info('Channel "%s" has been deleted', name)

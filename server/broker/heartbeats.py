@@ -5,15 +5,15 @@
 
 import heapq
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.shell import Cancellable, Shell
+from server.broker.unapplied import Unapplied
 from server.runtime.time_slices import TIME_SLICE_NS
-from store.machine.state import Client, State
 
 EXPEDITED_DELAY_NS: Final = 1_000_000
 """Nanoseconds until the next heartbeat is sent to a client that has missed heartbeats but has just pinged (B74)."""
@@ -121,27 +121,36 @@ class Heartbeats:
         heapq.heappush(self._heap, (due_ns, session.client_id))
 
 
+class HeartbeatOwner(Protocol):
+    """Knows the registered clients, and receives the outcomes of their heartbeats. `Clients` implements it."""
+
+    unapplied: Unapplied
+
+    def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None: ...
+    def time_out(self, client_id: str) -> None: ...
+
+
 @dataclass(slots=True)
 class HeartbeatSender:
     """Sends the heartbeats of all clients, using one timer that is set to the earliest due time."""
 
+    owner: HeartbeatOwner
     heartbeats: Heartbeats
-    state: State
     requests: OutgoingRequests
-    shell: Shell
     timeout_s: float
-    on_timed_out: Callable[[str], None]
-    on_ended: Callable[[str, bool], None]
-    """Called after each heartbeat with the client ID and whether the client replied."""
+    shell: Shell = field(init=False)
     _timer: Cancellable | None = None
     _timer_due_ns: int = 0
     _failed: deque[ClientHeartbeats] = field(default_factory=deque)
     """Clients that have missed too many heartbeats and are waiting to be closed."""
 
-    def recover(self, find: Callable[[str], Client | None]) -> Iterator[None]:
-        """Start heartbeats for every stored client that `find` returns (B344), yielding after each client."""
-        for client_id in tuple(self.state.clients):
-            if find(client_id) is not None:
+    def __post_init__(self) -> None:
+        self.shell = self.requests.shell
+
+    def recover(self) -> Iterator[None]:
+        """Start heartbeats for every registered client (B344), yielding after each client."""
+        for client_id in tuple(self.owner.unapplied.state.clients):
+            if self.owner.unapplied.client(client_id) is not None:
                 self.start(client_id)
             yield
 
@@ -159,7 +168,7 @@ class HeartbeatSender:
         now_ns = self.shell.monotonic_ns()
         pause_ns = now_ns + TIME_SLICE_NS
         for session in self.heartbeats.take_due(now_ns):
-            client = self.state.clients[session.client_id]
+            client = self.owner.unapplied.state.clients[session.client_id]
             self.requests.send(client.heartbeat_inbox, b"", self.timeout_s, partial(self._finished, session))
             if self.shell.monotonic_ns() >= pause_ns:
                 break
@@ -168,7 +177,7 @@ class HeartbeatSender:
     def _finished(self, session: ClientHeartbeats, answer: bytes | None) -> None:
         if self.heartbeats.sessions.get(session.client_id) is not session:
             return  # the client was closed or replaced in the meantime
-        self.on_ended(session.client_id, answer is not None)
+        self.owner.heartbeat_ended(session.client_id, is_answered=answer is not None)
         if answer is not None:
             self.heartbeats.answered(session, self.shell.monotonic_ns())
         elif self.heartbeats.failed(session, self.shell.monotonic_ns()):
@@ -183,7 +192,7 @@ class HeartbeatSender:
         while self._failed:
             session = self._failed.popleft()
             if self.heartbeats.sessions.get(session.client_id) is session:
-                self.on_timed_out(session.client_id)
+                self.owner.time_out(session.client_id)
             yield
 
     def _arm(self) -> None:

@@ -1,6 +1,5 @@
 """Sends the server's requests to clients, such as liveness checks, and receives the replies on one wildcard inbox."""
 
-import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,22 +13,19 @@ OnReply = Callable[[bytes | None], None]
 
 
 class UnmatchedReplyHandler(Protocol):
-    """Callback for messages on the inbox that match no pending request."""
+    """Receives the messages on the inbox that match no pending request. `Probes` implements it."""
 
-    def __call__(self, token: bytes, *, is_no_responders: bool) -> None:
+    def handle(self, token: bytes, *, is_no_responders: bool) -> None:
         """Handle one unmatched message. `token` is the last token of its subject."""
 
 
 @dataclass(slots=True)
 class OutgoingRequests:
-    """The server's requests to clients that are waiting for a reply.
-
-    Each instance has a new inbox, so it gets no replies to requests from this node's earlier terms as leader.
-    """
+    """The server's requests that are waiting for a reply."""
 
     shell: Shell
-    inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
-    on_unmatched: UnmatchedReplyHandler | None = None
+    inbox_prefix: str
+    unmatched: UnmatchedReplyHandler
     _pending: dict[bytes, tuple[OnReply, Cancellable]] = field(default_factory=dict)
     _count: int = 0
 
@@ -53,8 +49,8 @@ class OutgoingRequests:
             on_reply, timer = request
             timer.cancel()
             on_reply(None if is_status else message.payload)
-        elif self.on_unmatched is not None:
-            self.on_unmatched(message.subject.rpartition(b".")[2], is_no_responders=is_status)
+        else:
+            self.unmatched.handle(message.subject.rpartition(b".")[2], is_no_responders=is_status)
 
     def _expired(self, reply: bytes) -> None:
         on_reply, _ = self._pending.pop(reply)

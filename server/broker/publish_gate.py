@@ -1,11 +1,12 @@
-"""Decides whether to accept a publish (B90 to B94).
+"""Decides whether to accept a publish (B90 to B94), and where the server stores what it publishes itself.
 
-For speed, the parser remembers the client and the channel of an accepted publish, and a later publish skips these
-checks if both its client and its channel are remembered. No check here may depend on the combination of the two.
+For speed, the parser remembers the client and the channel of an accepted publish, and a later publish skips the checks
+if both its client and its channel are remembered. No check here may depend on the combination of the two.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from typing import Protocol
 
 from server.broker.channels import Channels
 from server.broker.ingest.control_lines import Line
@@ -13,6 +14,7 @@ from server.broker.ingest.open_batch import LiveChannel, stored_bytes
 from server.broker.ingest.parser import IngestParser
 from server.broker.refusal_log import RefusalLog
 from server.broker.unapplied import Unapplied
+from server.config.units import quote
 from server.errors import RequestError
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import PubMsg
@@ -23,7 +25,7 @@ class UnknownClientError(RequestError):
     """The publisher is not a registered client (B91)."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class PublishGate:
     """Checks that a publish is valid and its client registered (B90), and that it can be stored (B93, B97)."""
 
@@ -114,3 +116,49 @@ class PublishGate:
         if message.connID:
             return self.unapplied.client_of_connection(message.connID) is not None
         return self.unapplied.client(message.clientID) is not None
+
+
+class ChannelList(Protocol):
+    """With partitioning, the channels that this server is responsible for. `Ownership` implements it."""
+
+    @property
+    def entries(self) -> Sequence[str]:
+        """The channel names and wildcard patterns in the list. No entry is fully covered by another."""
+
+    def entry_of(self, channel: str) -> str | None:
+        """Return the list entry that `channel` belongs to, or None if no entry matches."""
+
+    def has(self, channel: str) -> bool: ...
+
+
+@dataclass(slots=True)
+class Destinations:
+    """Maps the target of a dead letter, a replay or a copy to the local channel to which it must be appended."""
+
+    own_channels: ChannelList | None
+    """The channels that this server owns. None without partitioning, when it owns all."""
+    route: Callable[[str, int], str | None] | None = None
+    """Replaces the default of `resolve`. An extension that reaches the channels of other servers sets it."""
+    probe: Callable[[str], Awaitable[str]] | None = None
+    """Replaces the default of `trouble`. It is set together with `route`."""
+
+    async def trouble(self, name: str) -> str:
+        """Return why messages cannot reach the channel `name` now, or "". This changes nothing."""
+        return self._refusal(name) if self.probe is None else await self.probe(name)
+
+    def is_local(self, name: str) -> bool:
+        return self.own_channels is None or self.own_channels.has(name)
+
+    def _refusal(self, name: str) -> str:
+        return "" if self.is_local(name) else f"channel {quote(name)} belongs to another server"
+
+    def resolve(self, name: str, reply: str, data: bytes) -> str | None:
+        """Return the channel to append to without yielding, or None if the caller must ask again later.
+
+        Raises RequestError if the message cannot reach the channel `name`.
+        """
+        if self.route is not None:
+            return self.route(name, len(reply.encode()) + len(data))
+        if refusal := self._refusal(name):
+            raise RequestError(refusal, field="channel", value=name)
+        return name

@@ -5,10 +5,11 @@ subscription that is being registered does. An ending subscription is identified
 durable keeps its ID but gets a new ack inbox.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 
+from server.broker.ingest.parser import IngestParser
 from store.entries.operations import Subscribe
 from store.machine.state import Channel, Client, DurableKey, Group, GroupKey, State, Subscription, group_key
 
@@ -26,8 +27,7 @@ class Unapplied:
 
     state: State
     """The replicated state (clients, channels and subscriptions) as of the last applied log entry."""
-    on_client_closing: Callable[[str, bytes], None]
-    """Called with the client ID and the connection ID of each client that stops counting as registered."""
+    parser: IngestParser
     _closing: set[str] = field(default_factory=set)
     """IDs of the clients that are being closed. They already count as unregistered (B345)."""
     contested: set[str] = field(default_factory=set)
@@ -57,7 +57,7 @@ class Unapplied:
         self.unconfirmed.discard(client_id)
         self.accepted_ns.pop(client_id, None)
         self.heard_ns.pop(client_id, None)
-        self.on_client_closing(client_id, self.state.clients[client_id].conn_id)
+        self.parser.client_closed(client_id, self.state.clients[client_id].conn_id)
 
     def finish_client_close(self, client_id: str) -> None:
         """Record that the client's close was applied, refused or lost."""

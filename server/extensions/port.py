@@ -4,24 +4,22 @@ An extension exists for one leadership. The broker and the leader's life cycle k
 knows them only as a `BrokerPort`.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from server.broker.channels import Channels, Copier, Feed
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.open_batch import stored_bytes
-from server.broker.ingest.parser import IngestParser
 from server.broker.outgoing_requests import OutgoingRequests
-from server.broker.publish_gate import PublishGate
+from server.broker.publish_gate import Destinations, PublishGate
 from server.broker.requests.administration import Administration
-from server.broker.requests.destinations import Destinations
-from server.broker.requests.partition import Partition
-from server.broker.requests.transfer import ChannelTransfer
+from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.shell import Shell
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
+from server.nats.connection import NatsConnection
 from server.nats.reader import Message
 from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
@@ -66,7 +64,7 @@ class Extension:
         return iter(())
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerPort:
     """Everything that an extension may do: read the state, propose, append, listen, and observe applied entries."""
 
@@ -78,27 +76,25 @@ class BrokerPort:
     """The changes that involve more than a log entry, such as deleting a channel or closing a client."""
     transfer: ChannelTransfer | None
     """The broker's operations for giving up a channel and taking one over. None without partitioning."""
-    _parser: IngestParser
+    destinations: Destinations
+    """Resolves the channel to which `append` must write a message that may be meant for another cluster group."""
     _batches: Batches
     _channels: Channels
     _publish_gate: PublishGate
-    _partition: Partition | None
     _requests: OutgoingRequests
-    listen: Callable[[str, Callable[[Message], None]], object]
-    """Passes the NATS messages on a subject to a handler until the leadership ends, but only under a valid lease."""
-    barrier: Callable[[], Awaitable[None]]
-    """Waits until NATS has processed all earlier subscriptions. Raises NatsUnavailableError."""
-    observe: Callable[[Callable[[int], None]], None]
-    """Registers a callback for applied entries. It receives the ID of each channel that has new messages to read."""
-    destinations: Destinations = field(kw_only=True)
-    """Resolves the channel to which `append` must write a message that may be meant for another cluster group."""
+    _listener: SubjectListener
+    _connection: NatsConnection
 
     # ---- reading
+
+    def observe(self, observer: Callable[[int], None]) -> None:
+        """Call `observer` with the ID of each channel that has new messages to read."""
+        self._channels.observers.append(observer)
 
     @property
     def max_payload(self) -> int:
         """The size limit of a message or a reply, in bytes."""
-        return self._parser.max_payload
+        return self._batches.parser.max_payload
 
     @property
     def has_ended(self) -> bool:
@@ -109,7 +105,7 @@ class BrokerPort:
         """Return whether this server is responsible for the channel. Without partitioning, it always is."""
         if self._channels.is_outbox(name):
             return name in self._channels.by_name
-        return self._partition is None or self._partition.has(name)
+        return self.destinations.is_local(name)
 
     def is_frozen(self, name: str) -> bool:
         """Return whether the channel is stored but not served, because it is moving or being deleted."""
@@ -159,7 +155,7 @@ class BrokerPort:
 
         Call this before appending messages that must not be stored without an operation of that level.
         """
-        return self._batches.claim_level(level)
+        return self._batches.feature_level.claim(level)
 
     def propose(self, operation: Operation, done: Done | None = None) -> None:
         """Add `operation` to the log, after everything proposed or appended so far. `done` receives its result."""
@@ -186,6 +182,14 @@ class BrokerPort:
         return channel.channel_id, channel.seq
 
     # ---- NATS
+
+    def listen(self, subject: str, handler: Callable[[Message], None]) -> None:
+        """Pass the NATS messages on a subject to `handler` until the leadership ends, but only under a valid lease."""
+        self._listener.listen(subject, handler)
+
+    async def barrier(self) -> None:
+        """Wait until NATS has processed all earlier subscriptions. Raises NatsUnavailableError."""
+        await self._connection.barrier()
 
     def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
         """Send a NATS message. Does nothing if `subject` is empty."""

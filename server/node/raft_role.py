@@ -25,6 +25,7 @@ from server.node import banner
 from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
+from server.node.leader.shell import FtLease
 from server.node.reload_plan import ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
@@ -108,7 +109,7 @@ class RaftRole:
         )
         self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
         self.space = SpaceGuard(data, self.raft, router, loop, options())
-        self._gate = CommitGate(self.raft.propose, data.store.durable_index, self.raft.fail)
+        self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
         self._apply_limits()
 
@@ -186,7 +187,7 @@ class RaftRole:
         self._promotion = self._loop.create_task(self._promote(term))
 
     async def _promote(self, term: int) -> None:
-        store, ft_group, check_lease = self._data.store, self._ft_group, self.raft.check_lease
+        store, ft_group = self._data.store, self._ft_group
         wall_ns, monotonic_ns = clock_functions()
         try:
             self.space.leading()
@@ -198,14 +199,14 @@ class RaftRole:
                     connection=self._router.connection,
                     loop=self._loop,
                     follow_ups=self.raft.follow_ups,
-                    propose=self._gate.propose if store.is_commit_point else self.raft.propose,
+                    raft=self._gate if store.is_commit_point else self.raft,
                     limit_warnings=self._limit_warnings,
                     extensions=self._extensions,
-                    claim_level=self.level.claim,
+                    feature_level=self.level,
                     lobby=self._lobby,
                     missed=None if self._exchange is None else self._exchange.missed,
                     is_clustered=self._cluster is not None,
-                    is_confirmed=check_lease if ft_group is None else lambda: check_lease() and ft_group.is_certain,
+                    lease=self.raft if ft_group is None else FtLease(self.raft, ft_group),
                     wall_ns=wall_ns,
                     monotonic_ns=monotonic_ns,
                     on_fatal=self.raft.fail,

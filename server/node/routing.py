@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from server.broker.ingest.parser import IngestParser, admit_nothing, handle_nothing
+from server.broker.ingest.parser import IngestParser
 from server.clock import clock_functions
 from server.config.nats_urls import QueueGroupMode
 from server.monitoring.source import Traffic
@@ -45,7 +45,7 @@ class ClientRouter:
         self._earlier_traffic = Traffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
         self._earlier_silent = 0
-        self.parser = IngestParser(admit_nothing, handle_nothing, DEFAULT_MAX_PAYLOAD)
+        self.parser = IngestParser(DEFAULT_MAX_PAYLOAD)
         self.connection = NatsConnection(
             name=f"_NSS-{cluster_id}-general",
             on_data=self._received,

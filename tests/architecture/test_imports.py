@@ -36,7 +36,7 @@ def test_only_the_shell_checks_the_lease() -> None:
         path.relative_to(ROOT / "server").as_posix()
         for package in ("broker", "extensions", "node")
         for path in (ROOT / "server" / package).rglob("*.py")
-        if re.search(r"\bis_confirmed\(|\.confirm\b|shell\.answer\b", path.read_text(encoding="utf-8"))
+        if re.search(r"\bcheck_lease\b|\.confirm\b|shell\.answer\b", path.read_text(encoding="utf-8"))
     }
     assert users == {"node/leader/shell.py", "node/leader/applied.py", "node/routing.py"}
 

@@ -27,7 +27,7 @@ from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Line
 from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel, stored_bytes
-from server.broker.ingest.parser import IngestParser, Observer
+from server.broker.ingest.parser import Observer
 from server.errors import ProtocolError, RequestError
 from server.nats import frames
 from server.nats.reader import Message
@@ -36,6 +36,7 @@ from store.compiled import IS_COMPILED
 from store.entries import block, entry_pb2, message, packing
 from store.entries.message import varint
 from store.errors import CorruptionError
+from tests.support.bare_parser import bare_parser
 
 NOW_NS = 1_700_000_000_123_456_789
 AHEAD_NS = NOW_NS + 10**16
@@ -60,7 +61,7 @@ class Harness:
     def __init__(self, first_seq: int, max_payload: int) -> None:
         self.requests: list[Message] = []
         self.checked_count = 0
-        self.parser = IngestParser(self._admit, self.requests.append, max_payload)
+        self.parser = bare_parser(self._admit, self.requests.append, max_payload)
         self.parser.add_publish_sids([1])
         self.parser.add_ack_sids([2])
         self.channels = {name: LiveChannel(name, 1, first_seq - 1) for name in CHANNELS}

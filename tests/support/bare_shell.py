@@ -19,13 +19,28 @@ class BareShell:
         self.changes: list[bool] = []
         """The value of `is_suspended` at each change of the lease."""
         self.shell = LeaderShell(
-            self.loop, self.nats, lambda *_: 0, lambda: self.is_confirmed, self._now_ns, self._now_ns,
-            self.fatal.append, self._finish, lambda: self.changes.append(self.shell.is_suspended),
-            FollowUps(self.loop),
-        )  # fmt: skip
+            owner=self,
+            loop=self.loop,
+            connection=self.nats,
+            raft=self,
+            lease=self,
+            monotonic_ns=self._now_ns,
+            wall_ns=self._now_ns,
+            on_fatal=self.fatal.append,
+            follow_ups=FollowUps(self.loop),
+        )
+
+    def propose(self, *_entry: object) -> int:
+        return 0
+
+    def check_lease(self) -> bool:
+        return self.is_confirmed
+
+    def on_lease_changed(self) -> None:
+        self.changes.append(self.shell.is_suspended)
 
     def _now_ns(self) -> int:
         return self.loop.now_ns
 
-    def _finish(self) -> None:
+    def on_finish(self) -> None:
         self.finished += 1

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import NamedTuple, TypeVar
 
 from google.protobuf.message import Message
@@ -20,7 +20,7 @@ from raft.errors import NotLeaderError
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
 from server.broker.delivery.router import DeliveryStatistics
-from server.broker.ingest.parser import IngestParser, admit_nothing, handle_nothing
+from server.broker.ingest.parser import IngestParser
 from server.config.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
 from server.node.extensions import build_extensions
@@ -355,7 +355,7 @@ class Leader:
                 on_fatal=self.fatal.append,
             ),
         )
-        self.parser = IngestParser(admit_nothing, handle_nothing, MAX_PAYLOAD)
+        self.parser = IngestParser(MAX_PAYLOAD)
         self.log = FakeLog(self.loop, self.store, self.events, self._deliver)
         self.frames_read: list[Frame] = []
         self.leadership: Leadership
@@ -379,7 +379,7 @@ class Leader:
                 connection=self.nats,  # type: ignore[arg-type]
                 loop=self.loop,
                 follow_ups=FollowUps(self.loop),
-                propose=self.log.propose,
+                raft=self.log,
                 wall_ns=self.wall_ns,
                 monotonic_ns=self.monotonic_ns,
                 on_fatal=self._fail,
@@ -387,7 +387,8 @@ class Leader:
                 extensions=build_extensions,
                 refusal=self.refusal,
                 is_clustered=self.is_clustered,
-                is_confirmed=self._confirm,
+                lease=self,
+                feature_level=SimpleNamespace(claim=lambda _level: ""),
             )
         )
 
@@ -426,13 +427,13 @@ class Leader:
         """Begin the next leadership from the applied state."""
         self.log.term += 1
         self.nats.subjects.clear()
-        self.parser = IngestParser(admit_nothing, handle_nothing, self.nats.max_payload)
+        self.parser = IngestParser(self.nats.max_payload)
         self.begin()
 
     def other_node(self) -> tuple[IngestParser, RecordingConnection]:
         """Create the private state of another cluster node. Its store and log are the same as this node's."""
         nats = RecordingConnection(self.events)
-        return IngestParser(admit_nothing, handle_nothing, MAX_PAYLOAD), nats
+        return IngestParser(MAX_PAYLOAD), nats
 
     def swap(self, other: tuple[IngestParser, RecordingConnection]) -> tuple[IngestParser, RecordingConnection]:
         """Make `other` the leader, and return the private state of the previous leader."""
@@ -458,7 +459,7 @@ class Leader:
         if not isinstance(error, InvariantError):  # some tests provoke these
             self.loop.errors.append({"exception": error})
 
-    def _confirm(self) -> bool:
+    def check_lease(self) -> bool:
         self.confirm_count += 1
         return self.is_confirmed
 

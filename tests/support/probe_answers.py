@@ -24,7 +24,7 @@ def answer_probes(leader, data: bytes) -> bytes:
 
 
 def _is_failing(leader, inbox: str) -> bool:
-    return leader.leadership.components.heartbeat_sender.heartbeats.is_failing(inbox.removeprefix("hb."))
+    return leader.leadership.components.heartbeats.is_failing(inbox.removeprefix("hb."))
 
 
 def _answer_probe(leader, frame: Frame, status: str) -> None:

@@ -4,13 +4,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from server.broker.channels import Channels
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace
 from server.broker.recent_counts import GivenUpCounts
-from server.config.channel_limits import EffectiveLimits
 from server.nats.output_buffer import OutputBuffer
 from store.errors import CorruptionError
 from store.machine.state import Channel
@@ -21,7 +21,7 @@ FLUSH_BYTES: Final = 4 * 1024 * 1024
 can apply backpressure."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class DeliveryContext:
     """The components and counters that all message dispatchers share while this node is the leader."""
 
@@ -36,10 +36,8 @@ class DeliveryContext:
     on_unreadable: Callable[[CorruptionError], None]
     read_max_bytes: int
     """The configured maximum size of one store read, in bytes. 0 means one message per read (O545)."""
-    limits_of: Callable[[str], EffectiveLimits] = field(init=False)
-    """Returns the limits in effect for the named channel. It is assigned after construction, once the channel registry
-    (`Channels`) exists, as is the next field."""
-    dead_letter_channels: DeadLetterChannels = field(init=False)
+    channels: Channels
+    dead_letter_channels: DeadLetterChannels
     trace: Trace | None = None
     delivered: int = 0
     redelivered: int = 0

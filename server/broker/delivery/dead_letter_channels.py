@@ -1,13 +1,12 @@
 """Appends messages that exceeded `max_deliveries` to dead-letter channels, with the checks of a publish (B277)."""
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.open_batch import LiveChannel
+from server.broker.publish_gate import Destinations, PublishGate
 from server.broker.recent_counts import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.errors import RequestError
@@ -27,11 +26,8 @@ class DeadLetterChannels:
     """Writes messages that exceeded `max_deliveries` to dead-letter channels, and logs the outcome. Leader only."""
 
     batches: Batches
-    storable: Callable[[PubMsg, str], LiveChannel]
-    """Returns the named channel if the message could be published there now. Otherwise raises RequestError."""
-    resolve: Callable[[str, str, bytes], str | None]
-    """`Destinations.resolve`, which knows how to reach the channels of other cluster groups (O796)."""
-    monotonic_ns: Callable[[], int]
+    publish_gate: PublishGate
+    destinations: Destinations
     refusals: RecentRefusals = field(default_factory=RecentRefusals)
     _limit: RateLimit = field(default_factory=lambda: RateLimit(LOG_INTERVAL_NS))
 
@@ -57,9 +53,9 @@ class DeadLetterChannels:
             self._refused(name, letter, "the channel name is invalid")
             return False
         try:
-            if (local := self.resolve(name, reply, data)) is None:
+            if (local := self.destinations.resolve(name, reply, data)) is None:
                 return None
-            channel = self.storable(PubMsg(subject=local, reply=reply, data=data), local)
+            channel = self.publish_gate.storable(PubMsg(subject=local, reply=reply, data=data), local)
         except RequestError as error:
             self._refused(name, letter, error.wire_text)
             return False
@@ -70,7 +66,7 @@ class DeadLetterChannels:
     def log_outcome(self, letter: DeadLetter, outcome: str) -> None:
         """Log that a message reached `max_deliveries` and was moved or dropped. The line is rate-limited."""
         subscriber = quote(letter.durable or letter.group) if letter.durable or letter.group else "a subscription"
-        if self._limit.admit(f"{letter.channel} {subscriber}", self.monotonic_ns()) is not None:
+        if self._limit.admit(f"{letter.channel} {subscriber}", self.batches.shell.monotonic_ns()) is not None:
             logger.info(
                 'Message %d of channel "%s" was not acknowledged by %s after %d deliveries, and %s',
                 letter.sequence, letter.channel, subscriber, letter.deliveries, outcome,
@@ -78,6 +74,6 @@ class DeadLetterChannels:
 
     def _refused(self, name: str, letter: DeadLetter, reason: str) -> None:
         refusal = RefusedWrite("dead_letters_refused", letter.channel, f'{reason} (dead-letter channel "{name}")')
-        self.refusals.count(refusal, self.monotonic_ns())
-        if self._limit.admit(f"{letter.channel} {reason}", self.monotonic_ns()) is not None:
+        self.refusals.count(refusal, self.batches.shell.monotonic_ns())
+        if self._limit.admit(f"{letter.channel} {reason}", self.batches.shell.monotonic_ns()) is not None:
             logger.error('Dead letters of channel "%s" cannot be moved to "%s": %s', letter.channel, name, reason)

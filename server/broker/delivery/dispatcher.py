@@ -16,7 +16,6 @@ from typing import Final
 from server.broker.delivery.alarms import NEVER_NS, Alarm
 from server.broker.delivery.attempts import Attempts
 from server.broker.delivery.context import DeliveryContext
-from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.delivery.queue_group_schedule import Deadline
 from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, backoff_ns, next_periodic_deadline
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
@@ -68,7 +67,7 @@ class Dispatcher(ABC):
         """The ID of the subscription or queue group."""
         self.channel = channel
         self.context = context
-        self.limits = context.limits_of(channel.name)
+        self.limits = context.channels.limits_of(channel.name)
         self.subscribers: dict[int, Subscriber] = {}
         """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
         self.triage: Triage | None = None
@@ -262,7 +261,7 @@ class Dispatcher(ABC):
         if self.triage is None:
             record = self.record
             attempts = Attempts(lambda seq: record.tallies.at(seq), self.counts)  # noqa: PLW0108  the field may be replaced
-            self.triage = Triage(self, attempts, self.context.probes, DeadLettering(self, attempts).give_up)
+            self.triage = Triage(self, attempts, self.context.probes)
             self.window.forget = self.triage.forget
         return self.triage
 

@@ -6,13 +6,15 @@ is answered. Clients answer in order, so an answer that skips a probe shows that
 a client that was only busy answers all of them.
 """
 
+import secrets
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.broker.delivery.alarms import Alarm, Alarms
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Subscriber
+from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Shell
 from server.nats.lines import pub_head, pub_head_or_log
@@ -66,20 +68,18 @@ class Dispatchers(Protocol):
         ...
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Probes:
     """Tracks whether online subscribers are reachable, by sending liveness probes (extra heartbeats) to clients."""
 
     shell: Shell
     parser: IngestParser
     alarms: Alarms
-    inbox_prefix: str
+    heartbeats: Heartbeats
+    dispatchers: Dispatchers
     timeout_ns: int
-    is_failing: Callable[[str], bool]
-    """Returns whether the client with the given ID missed its last heartbeat."""
-    on_answer: Callable[[str], None]
-    """Called with the client ID when a client answers a liveness probe."""
-    dispatchers: Dispatchers = field(init=False)
+    inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
+    """The inbox for all replies to this leader. It is new for each leadership, so no earlier one's replies arrive."""
     reconnected_ns: int = LONG_AGO_NS
     """The time at which this server last reconnected to NATS. Earlier deliveries may have been lost."""
     subscribers: dict[int, Subscriber] = field(default_factory=dict)
@@ -107,7 +107,10 @@ class Probes:
         if contact is None:
             self._contact_count += 1
             contact = self._contacts[client.client_id] = Contact(
-                self._contact_count, client.client_id, client.heartbeat_inbox, self.is_failing(client.client_id)
+                self._contact_count,
+                client.client_id,
+                client.heartbeat_inbox,
+                self.heartbeats.is_failing(client.client_id),
             )
         ack_wait_ns = record.ack_wait_s * 1_000_000_000
         subscriber = Subscriber(record, contact, ack_wait_ns, self.shell.monotonic_ns())
@@ -250,7 +253,7 @@ class Probes:
         contact.is_silent = contact.is_absent = False
         contact.first_unanswered = 0
         del self._unanswered[contact.number]
-        self.on_answer(contact.client_id)
+        self.heartbeats.probe_answered(contact.client_id)
         waiting, contact.waiting = contact.waiting, {}
         self._notify(contact.subscribers if has_changed else waiting)
 

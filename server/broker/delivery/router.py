@@ -6,18 +6,24 @@ survive are replicated through the Raft log. The router never sends a message di
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from server.broker.delivery.context import DeliveryContext
+from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
 from server.broker.delivery.plain import PlainDispatcher
+from server.broker.delivery.probes import Probes
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
+from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
+from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.ingest.parser import IngestParser
+from server.broker.retention.sweeper import Sweeper
+from server.config.model import Options
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import GroupProgress, Progress, Subscribe
+from store.errors import CorruptionError
 from store.machine.state import Channel, GroupKey, Subscription, group_key
 
 AnyProgress = Progress | GroupProgress
@@ -39,36 +45,63 @@ class DeliveryStatistics:
     """
 
 
-@dataclass(slots=True)
 class DeliveryRouter:
     """Creates and removes the dispatchers of all online subscriptions, and routes events to them."""
 
-    context: DeliveryContext
-    parser: IngestParser
-    dispatchers: dict[int, Dispatcher] = field(default_factory=dict)
-    """The dispatchers by subscription ID or queue group ID."""
-    _by_subscription: dict[int, tuple[Subscription, Dispatcher]] = field(default_factory=dict)
-    """The subscriptions that are being delivered to. Each has one ack window in `parser` and one current dispatcher."""
-    _groups: dict[GroupKey, QueueGroupDispatcher] = field(default_factory=dict)
-    _by_channel: dict[int, dict[int, Dispatcher]] = field(default_factory=dict)
-    offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
-    """The redelivery counts of subscriptions and queue groups that have no dispatcher, by ID and sequence (B271).
+    def __init__(
+        self,
+        *,
+        options: Options,
+        sweeper: Sweeper,
+        heartbeats: Heartbeats,
+        dead_letter_channels: DeadLetterChannels,
+        max_payload: int,
+        on_unreadable: Callable[[CorruptionError], None],
+    ) -> None:
+        shell, batches = sweeper.shell, sweeper.batches
+        self.parser = batches.parser
+        self.sweeper = sweeper
+        self.offline_counts = sweeper.channels.offline_counts
+        scheduler: Scheduler[Dispatcher] = Scheduler(shell)
+        probes = Probes(
+            shell=shell,
+            parser=self.parser,
+            alarms=scheduler.alarms,
+            heartbeats=heartbeats,
+            dispatchers=self,
+            timeout_ns=options.hb_timeout_ns,
+        )
+        self.context = DeliveryContext(
+            store=sweeper.store,
+            output=shell.output,
+            batches=batches,
+            scheduler=scheduler,
+            probes=probes,
+            monotonic_ns=shell.monotonic_ns,
+            wall_ns=shell.wall_ns,
+            max_payload=max_payload,
+            on_unreadable=on_unreadable,
+            read_max_bytes=options.file.read_buffer_size,
+            channels=sweeper.channels,
+            dead_letter_channels=dead_letter_channels,
+        )
+        self.dispatchers: dict[int, Dispatcher] = {}
+        """The dispatchers by subscription ID or queue group ID."""
+        self._by_subscription: dict[int, tuple[Subscription, Dispatcher]] = {}
+        """The online subscriptions by ID. Each has one ack window in the parser, and one dispatcher."""
+        self._groups: dict[GroupKey, QueueGroupDispatcher] = {}
+        self._by_channel: dict[int, dict[int, Dispatcher]] = {}
+        self._reporting: list[Dispatcher] = []
+        """The subscriptions and queue groups whose deliveries and acks are next in line to be replicated.
 
-    They are offline durables, or belong to a channel that is moving.
-    """
-    _reporting: list[Dispatcher] = field(default_factory=list)
-    """The subscriptions and queue groups whose deliveries and acks are next in line to be replicated.
+        `take_progress` removes them from the end of the list.
+        """
+        self._losing_members: dict[int, Dispatcher] = {}
+        """The queue groups from which a member is being removed.
 
-    `take_progress` removes them from the end of the list.
-    """
-    _losing_members: dict[int, Dispatcher] = field(default_factory=dict)
-    """The queue groups from which a member is being removed.
-
-    Their deliveries and acks are always replicated in the next log entry, so that they precede the removal.
-    """
-
-    def __post_init__(self) -> None:
-        self.context.scheduler.shell.at_end(self.stop_all)
+        Their deliveries and acks are always replicated in the next log entry, so that they precede the removal.
+        """
+        shell.at_end(self.stop_all)
 
     # ---- subscription life cycle
 
@@ -91,18 +124,17 @@ class DeliveryRouter:
         if not is_busy:  # a queue group that is already queued gets no additional step
             self.context.scheduler.serve_now(dispatcher)  # the first messages leave with the response (B80)
 
-    def recover(self, find: Callable[[str], LiveChannel | None]) -> Iterator[None]:
-        """Rebuild the delivery state of all online subscriptions when this node becomes leader, yielding after each.
+    def recover(self) -> Iterator[None]:
+        """Rebuild the dispatchers of all online subscriptions on a new leader, one subscription per step.
 
-        Delivery starts later, with `resume_all`, and unacknowledged messages go first (B363). `find` returns the
-        channel with a given name, or None if another Raft cluster serves it (O476).
+        Delivery starts with `resume_all`, and pending messages go first (B363). Frozen channels are skipped (O476).
         """
         state = self.context.store.state
         for record in tuple(state.subscriptions.values()):
             exists = record.subscription_id in state.subscriptions  # its channel may have been deleted between steps
             if not (record.is_online and exists):
                 continue
-            channel = find(state.channels_by_id[record.channel_id].name)
+            channel = self.context.channels.get(state.channels_by_id[record.channel_id].name)
             if channel is None:
                 continue
             dispatcher, is_new = self._add(record, channel)
@@ -151,17 +183,19 @@ class DeliveryRouter:
         """Start delivery, or resume it after the NATS connection has become writable again."""
         self.context.scheduler.resume()
 
-    def cost_of_ending(self, subscription_id: int) -> int:
-        """Estimate the extra time that applying this subscription's removal takes, as a multiple of one request.
+    def begin_ending(self, subscription: Subscription | Subscribe) -> int:
+        """Stop delivery to a subscription whose end is about to be proposed, and queue its final progress for the log.
 
-        The extra work is the reassignment of a queue member's pending messages. Call this before `stop`.
+        Return the cost (see `Batches.add`) of reassigning its pending messages to other queue members.
         """
-        record, dispatcher = self._by_subscription.get(subscription_id, (None, None))
-        return (
-            dispatcher.cost_of_leaving(record.slot)
-            if record is not None and type(dispatcher) is QueueGroupDispatcher
-            else 0
-        )
+        self.sweeper.note_activity(subscription.channel_id)
+        record, dispatcher = self._by_subscription.get(subscription.subscription_id, (None, None))
+        cost = 0
+        if record is not None and type(dispatcher) is QueueGroupDispatcher:
+            cost = dispatcher.cost_of_leaving(record.slot)
+        if (progress := self.stop(subscription.subscription_id)) is not None:
+            self.context.batches.add(progress)
+        return cost
 
     def overloaded_by(self, subscription_ids: Iterable[int]) -> list[QueueGroupDispatcher]:
         """Return the queue groups for which removing all these subscriptions in one log entry would be too much work.
@@ -264,7 +298,7 @@ class DeliveryRouter:
         """Apply reloaded channel limits to all dispatchers, in steps."""
         for dispatcher in tuple(self.dispatchers.values()):
             if self._is_current(dispatcher) and not self.context.scheduler.is_stopped:
-                for _ in dispatcher.adopt_limits(self.context.limits_of(dispatcher.channel.name)):
+                for _ in dispatcher.adopt_limits(self.context.channels.limits_of(dispatcher.channel.name)):
                     yield
                     if not self._is_current(dispatcher):
                         break

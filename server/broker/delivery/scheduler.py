@@ -129,6 +129,11 @@ class Scheduler(Generic[S]):
         for waiting in (self.changed, self._acked, self._backlog, self._loading):
             waiting.pop(dispatcher.key, None)
 
+    @property
+    def has_jobs(self) -> bool:
+        """Whether any applied entry still has messages to deliver or PubAcks to send."""
+        return bool(self._jobs)
+
     def is_waiting(self, dispatcher: S) -> bool:
         """Return whether the dispatcher, which sends one subscription's or queue group's messages, is queued to run."""
         return dispatcher.key in self._backlog or dispatcher.key in self._acked or dispatcher.key in self._loading

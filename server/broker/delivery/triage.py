@@ -11,17 +11,17 @@ here. The queues may also contain stale entries, which are skipped.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from heapq import heappop, heappush
 from typing import Final, Protocol
 
 from server.broker.delivery.alarms import NEVER_NS
 from server.broker.delivery.attempts import IN_FLIGHT, SUSPECT_AT, Attempts, History
+from server.broker.delivery.dead_lettering import DeadLettering, DeadLetterOrigin
 from server.broker.delivery.probes import QUIET_NS, Probes
 from server.broker.delivery.queue_group_schedule import Deadline
 from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
-from server.config.channel_limits import EffectiveLimits
 
 WIDEN_INTERVAL_NS: Final = 1_000_000_000
 """The interval, in nanoseconds, at which a subscriber's allowance of suspected poison messages doubles. Messages
@@ -42,10 +42,9 @@ WIDTH_MAX: Final = 2**31
 subscribers may be in flight at once."""
 
 
-class TriageTarget(Protocol):
+class TriageTarget(DeadLetterOrigin, Protocol):
     """The part of `Dispatcher` that `Triage` needs to enforce `max_deliveries`. The methods are documented there."""
 
-    limits: EffectiveLimits
     subscribers: dict[int, Subscriber]
     """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
     has_acks: bool
@@ -65,8 +64,6 @@ class TriageTarget(Protocol):
 
     def refresh(self, subscriber: Subscriber) -> None: ...
 
-    def postpone(self, seqs: list[int], due_ns: int) -> None: ...
-
     def send_to(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> None: ...
 
 
@@ -76,19 +73,8 @@ class Triage:
     Each call does a bounded amount of work.
     """
 
-    def __init__(
-        self,
-        dispatcher: TriageTarget,
-        attempts: Attempts,
-        probes: Probes,
-        give_up: Callable[[list[int], int, int], list[int]],
-    ) -> None:
-        """Create the `max_deliveries` enforcement for `dispatcher`.
-
-        `give_up(seqs, due_ns, now_ns)` is called with the messages that have reached the limit. It drops or
-        dead-letters them, and returns any that must be redelivered instead.
-        """
-        self._give_up = give_up
+    def __init__(self, dispatcher: TriageTarget, attempts: Attempts, probes: Probes) -> None:
+        self._dead_lettering = DeadLettering(dispatcher, attempts)
         self.attempts = attempts
         self._dispatcher = dispatcher
         self._probes = probes
@@ -135,7 +121,7 @@ class Triage:
         if exhausted := {seq: due_ns for seq, _, due_ns in due if histories[seq].attempts >= max_deliveries}:
             for seq in exhausted:
                 self.clear_suspicion(seq)
-            kept = set(self._give_up(list(exhausted), min(exhausted.values()), now_ns))
+            kept = set(self._dead_lettering.give_up(list(exhausted), min(exhausted.values()), now_ns))
             due = [one for one in due if one[0] in kept or one[0] not in exhausted]
         if not self.attempts.idle_suspects and dispatcher.has_available():
             return due

@@ -6,7 +6,6 @@ dispatchers, so its cost does not grow with the number of subscriptions.
 """
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,11 +34,6 @@ class Watchdog:
 
     delivery: DeliveryRouter
     shell: Shell
-    is_behind: Callable[[], bool]
-    """Returns whether delivery is still catching up with newly applied Raft entries.
-
-    In that case a subscription with undelivered messages is not considered stuck.
-    """
     found: int = 0
     """The number of times so far that delivery to a subscription was found stuck and had to be woken."""
     pending: int = 0
@@ -73,7 +67,7 @@ class Watchdog:
         self.start()
         dispatchers = self.delivery.dispatchers
         suspects, self._suspects = self._suspects, {}
-        is_behind = self.is_behind()
+        is_behind = self.delivery.context.scheduler.has_jobs  # undelivered messages are then no sign of a bug
         if not self._keys:
             self._keys = list(dispatchers)
         seen, self._keys = self._keys[:CHECK_MAX], self._keys[CHECK_MAX:]

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Final
+from typing import Final, Protocol
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.open_batch import ChannelMessages, LiveChannel
@@ -62,6 +62,13 @@ Creation = CreateChannel | ReceiveChannel
 """An operation that adds a channel. Such operations precede the channel's messages and are in channel ID order."""
 
 
+class LevelClaims(Protocol):
+    """The part of `server.cluster.feature_level.FeatureLevel` that the broker uses."""
+
+    def claim(self, level: int) -> str:
+        """Return "" if operations of this feature level may be proposed from now on, and otherwise the refusal."""
+
+
 @dataclass(slots=True)
 class PendingOperation:
     """An operation that has not been proposed yet."""
@@ -92,8 +99,7 @@ class Batches:
 
     parser: IngestParser
     shell: Shell
-    claim_level: Callable[[int], str]
-    """Returns "" if operations of the given feature level may be proposed from now on, and otherwise the refusal."""
+    feature_level: LevelClaims
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
@@ -145,7 +151,7 @@ class Batches:
             if done is not None and not self.is_failed:
                 done(Refusal(responses.NOT_LEADER))
             return
-        if refusal := self.claim_level(operation.level):
+        if refusal := self.feature_level.claim(operation.level):
             if done is not None:
                 done(Refusal(refusal))
             return

@@ -2,11 +2,11 @@
 
 `feed` passes each socket read to `scan`, the *fast path*, which processes ordinary publishes and acks in bulk. Any
 frame at which `scan` stops takes the *general path* in this module, which uses the protobuf runtime, makes all
-decisions, and caches them for `scan`. Messages that are neither publishes nor acks are passed to a callback.
+decisions, and caches them for `scan`. Messages that are neither publishes nor acks go to a `RequestHandler`.
 """
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
@@ -60,13 +60,31 @@ class Observer:
         """Observe a subscriber's ack for tracing. `channel` is empty if the ack could not be decoded."""
 
 
-def admit_nothing(message: PubMsg, _line: Line, _payload: bytes) -> LiveChannel:
-    """Refuse a publish that arrives after this node's leadership has ended."""
-    raise RequestError(responses.NOT_LEADER, field="subject", value=message.subject)
+class PublishCheck(Protocol):
+    """Decides about each publish on the general path. It is `PublishGate` or, with partitioning, `Partition`."""
+
+    def admit(self, message: PubMsg, line: Line, payload: bytes, /) -> LiveChannel:
+        """Return the channel to store the message in, or NO_CHANNEL to skip it without replying or counting it.
+
+        Raises RequestError to refuse the publish.
+        """
 
 
-def handle_nothing(_message: Message) -> None:
-    """Ignore a request while this node is not the leader. The actual leader may have received it too (B401)."""
+class RequestHandler(Protocol):
+    """Receives every message that is neither a publish nor an ack. The leader's `Listener` implements it."""
+
+    def handle(self, message: Message, /) -> None:
+        """Handle a message, in order of arrival relative to publishes and acks (B127). It must not raise."""
+
+
+class _NotLeader:
+    """Refuses publishes and ignores requests while this node is not the leader."""
+
+    def admit(self, message: PubMsg, _line: Line, _payload: bytes) -> LiveChannel:
+        raise RequestError(responses.NOT_LEADER, field="subject", value=message.subject)
+
+    def handle(self, _message: Message) -> None:
+        """Send no reply, because the actual leader may have received the request too (B401)."""
 
 
 class IngestParser(LineParser):
@@ -76,26 +94,14 @@ class IngestParser(LineParser):
     outside this package may read the public fields, but changes them only through methods.
     """
 
-    def __init__(
-        self, admit: Callable[[PubMsg, Line, bytes], LiveChannel], handle: Callable[[Message], None], max_payload: int
-    ) -> None:
-        """Create a parser without subscriptions.
-
-        Args:
-            admit: called with the message, control line and payload of each publish on the general path. It returns the
-                channel to store the message in, raises RequestError to refuse the publish, or returns NO_CHANNEL to
-                skip it without replying or counting it.
-            handle: called for every message that is neither a publish nor an ack, in order of arrival relative to them
-                (B127). It must not raise.
-            max_payload: the largest payload that the NATS server accepts, in bytes.
-
-        """
+    def __init__(self, max_payload: int) -> None:
         super().__init__()
-        self._admit: Callable[[PubMsg, Line, bytes], LiveChannel] = admit
-        self._handle: Callable[[Message], None] = handle
+        self._publish_check: PublishCheck = _NotLeader()
+        self._request_handler: RequestHandler = _NotLeader()
         self._observer: Observer = Observer()
         self._is_traced: bool = False
         self.max_payload: int = max_payload
+        """The size limit of a publish or a reply, in bytes."""
         self.batch: Final = OpenBatch()
         # Unparsed input: `_rest` starts at a control line, and `_chunks` hold a message that lacks `_missing_bytes`.
         self._rest: bytes = b""
@@ -133,18 +139,14 @@ class IngestParser(LineParser):
         self._clear_cache()
 
     def begin_leadership(
-        self,
-        admit: Callable[[PubMsg, Line, bytes], LiveChannel],
-        handle: Callable[[Message], None],
-        observer: Observer,
+        self, publish_check: PublishCheck, request_handler: RequestHandler, observer: Observer
     ) -> None:
-        """Install the callbacks of a new leadership."""
         self.end_leadership()
-        self._admit, self._handle, self._observer = admit, handle, observer
+        self._publish_check, self._request_handler, self._observer = publish_check, request_handler, observer
 
     def end_leadership(self) -> None:
         """Discard the leadership's state. A partly read message is kept, because the NATS connection stays open."""
-        self._admit, self._handle = admit_nothing, handle_nothing
+        self._publish_check = self._request_handler = _NotLeader()
         self.observe(Observer())
         self._clear_routes()
         self.batch.take()
@@ -253,7 +255,7 @@ class IngestParser(LineParser):
         body = start + line.header_bytes  # STAN ignores the NATS headers of publishes and acks
         if line.kind == KIND_OTHER:
             self.work_left -= REQUEST_WORK
-            self._handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
+            self._request_handler.handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
         elif line.kind == KIND_PUBLISH:
             self.general_publish(line, data[body:stop])
         elif line.kind == KIND_ACK:
@@ -275,7 +277,7 @@ class IngestParser(LineParser):
             self._observer.published(message)
         guid, invalidations = message.guid, self._invalidations
         try:
-            channel = self._admit(message, line, payload)
+            channel = self._publish_check.admit(message, line, payload)
         except RequestError as error:
             if is_decoded:
                 self.count_publish(payload)

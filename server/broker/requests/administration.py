@@ -8,18 +8,12 @@ entry connects and closes a temporary client with its ID, so that client is neve
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.channels import Channels
-from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.batches import Batches, Done
+from server.broker.ingest.batches import Done
 from server.broker.requests.clients import Clients
-from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST, Disconnects
+from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.subscriptions import Subscriptions
-from server.broker.retention.sweeper import Sweeper
-from server.broker.shell import Shell
-from server.broker.unapplied import Unapplied
 from server.errors import RequestError
 from server.protocol import responses
 from server.protocol.data_api import format_value
@@ -34,7 +28,7 @@ from store.entries.operations import (
     Subscribe,
     Unsubscribe,
 )
-from store.machine.state import Channel, Client, Group, GroupKey, Refusal, Result, State, Subscription, group_key
+from store.machine.state import Channel, Client, Group, GroupKey, Refusal, Result, Subscription, group_key
 
 NAMED_CLIENTS_MAX: Final = 5
 """Maximum number of client IDs listed in the error that a durable queue group is online."""
@@ -42,24 +36,21 @@ NAMED_CLIENTS_MAX: Final = 5
 Durable = Subscription | Group
 
 
-@dataclass(slots=True)
 class Administration:
     """Carries out an operator's changes, and keeps delivery, retention and client requests consistent with them."""
 
-    _state: State
-    _shell: Shell
-    _batches: Batches
-    _channels: Channels
-    _clients: Clients
-    _disconnects: Disconnects
-    _delivery: DeliveryRouter
-    _subscriptions: Subscriptions
-    _sweeper: Sweeper
-    _unapplied: Unapplied
-    _unproposed: dict[str, Done] = field(default_factory=dict)
-    """The callback of each channel deletion that still waits for a copy, or is stopping subscriptions."""
-
-    def __post_init__(self) -> None:
+    def __init__(self, clients: Clients, subscriptions: Subscriptions) -> None:
+        self._clients = clients
+        self._subscriptions = subscriptions
+        self._state = subscriptions.store.state
+        self._batches = subscriptions.batches
+        self._channels = subscriptions.channels
+        self._delivery = subscriptions.delivery
+        self._unapplied = subscriptions.unapplied
+        self._sweeper = self._delivery.sweeper
+        self._shell = self._batches.shell
+        self._unproposed: dict[str, Done] = {}
+        """The callback of each channel deletion that still waits for a copy, or is stopping subscriptions."""
         self._shell.at_end(self._refuse_unproposed)
 
     def _refuse_unproposed(self) -> None:
@@ -116,7 +107,7 @@ class Administration:
         def steps() -> Iterator[None]:
             for one in ending:
                 if one is not None:
-                    self._subscriptions.stop(one)
+                    self._delivery.begin_ending(one)
                     if one.queue_group:
                         queue_groups[group_key(one)] = None
                 yield
@@ -150,7 +141,7 @@ class Administration:
 
     def close_client(self, client: Client, done: Done) -> None:
         """Disconnect a client as if it had missed its heartbeats (B341)."""
-        self._disconnects.begin(client.client_id, done)
+        self._clients.disconnects.begin(client.client_id, done)
 
     def close_if_connected(self, client: Client) -> None:
         """Disconnect a client, unless it is closing or a later connection has its client ID."""

@@ -2,21 +2,19 @@
 
 import logging
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
 from server.broker.heartbeats import HeartbeatSender
-from server.broker.ingest.batches import Batches, Done
+from server.broker.ingest.batches import Done
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.refusal_log import RefusalLog
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.marks import Marks, suspect, unproven
-from server.broker.unapplied import Unapplied
-from server.nats.output_buffer import OutputBuffer
+from server.config.model import Options
 from server.nats.reader import Message
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import (
@@ -67,38 +65,40 @@ class MissedConnectSource(Protocol):
         ...
 
 
-@dataclass(slots=True)
 class Clients:
     """Handles the connect, close and ping requests of clients on the leader.
 
     It tracks only the connects in progress. Registered clients are part of the replicated state.
     """
 
-    batches: Batches
-    output: OutputBuffer
-    requests: OutgoingRequests
-    heartbeat_sender: HeartbeatSender
-    disconnects: Disconnects
-    subjects: Subjects
-    refusal_log: RefusalLog
-    unapplied: Unapplied
-    early_requests: EarlyRequests | None = None
-    """With channel partitioning, the buffer for requests that arrive before their client is registered here (B143)."""
-    missed: MissedConnectSource | None = None
-    """Recorded connect requests that this leader may have missed, so that it can still register those clients.
+    def __init__(
+        self,
+        *,
+        options: Options,
+        disconnects: Disconnects,
+        requests: OutgoingRequests,
+        subjects: Subjects,
+        refusal_log: RefusalLog,
+        missed: MissedConnectSource | None,
+    ) -> None:
+        self.disconnects = disconnects
+        self.requests = requests
+        self.subjects = subjects
+        self.refusal_log = refusal_log
+        self.missed = missed
+        self.batches = disconnects.batches
+        self.unapplied = disconnects.unapplied
+        self.probes = disconnects.delivery.context.probes
+        self.output = requests.shell.output
+        self.heartbeat_sender = HeartbeatSender(self, disconnects.heartbeats, requests, options.hb_timeout_ns / 1e9)
+        self.early_requests = EarlyRequests(requests.shell) if options.partitioning else None
+        self.connecting: dict[str, bytes] = {}
+        """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
+        self._probing: dict[str, bytes] = {}
+        """The reply subjects of connect requests whose client ID is already in use, by client ID.
 
-    With channel partitioning, another Raft cluster that shares the cluster ID may have answered them.
-    """
-    connecting: dict[str, bytes] = field(default_factory=dict)
-    """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
-    marks: Marks = field(init=False)
-    _probing: dict[str, bytes] = field(default_factory=dict)
-    """The reply subjects of connect requests whose client ID is already in use, by client ID.
-
-    Each request waits while the server checks whether the client that has the ID is still alive.
-    """
-
-    def __post_init__(self) -> None:
+        Each request waits while the server checks whether the client that has the ID is still alive.
+        """
         self.marks = Marks(self.unapplied.state, self.batches)
         self.requests.shell.at_end(self._refuse_probing)
 
@@ -289,34 +289,41 @@ class Clients:
         self.requests.send(client.heartbeat_inbox, b"", self.heartbeat_sender.timeout_s, replied)
 
     def ping(self, message: Message) -> None:
-        """Reply to a client's ping immediately, without a Raft log entry (B70 to B76).
+        """Reply to a client's ping immediately, without a log entry (B70 to B76)."""
+        if self.ping_if_registered(message):
+            self.refuse_ping(message)
 
-        With channel partitioning, a ping can arrive before this node has registered the client. A ping from an unknown
-        connection is then buffered until the client's connect request has been handled.
-        """
+    def ping_if_registered(self, message: Message) -> bytes | None:
+        """Reply to a ping, or ignore it if it is malformed. If its connection is unknown, return that ID instead."""
         try:
             conn_id = Ping.FromString(message.payload).connID
         except DecodeError:
-            return
+            return None
         if not conn_id:
-            return
+            return None
         client = self.unapplied.client_of_connection(conn_id)
-        if client is not None and self._may_lack_subscriptions(client):
-            self.disconnects.begin(client.client_id, lambda _result: None)
-            client = None
         if client is None:
-
-            def refuse() -> None:
-                error = PingResponse(error=responses.CLIENT_REPLACED)
-                self.output.send(message.reply, error.SerializeToString())
-
-            if self.early_requests is None:
-                refuse()
-            else:
-                self.early_requests.hold(conn_id, len(message.payload), retry=lambda: self.ping(message), refuse=refuse)
-            return
+            return conn_id
+        if self._may_lack_subscriptions(client):
+            self.disconnects.begin(client.client_id, lambda _result: None)
+            return conn_id
         self.output.send(message.reply, b"")
         self.heartbeat_sender.expedite(client.client_id)
+        return None
+
+    def refuse_ping(self, message: Message) -> None:
+        self.output.send(message.reply, PingResponse(error=responses.CLIENT_REPLACED).SerializeToString())
+
+    def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None:
+        self.probes.heartbeat_ended(client_id, is_answered=is_answered)
+        if is_answered:
+            self.note_heard(client_id)
+
+    def time_out(self, client_id: str) -> None:
+        """Close a client that has missed too many consecutive heartbeats (B341)."""
+        if self.unapplied.client(client_id) is not None:
+            logger.error("[Client:%s] Timed out on heartbeats", client_id)
+            self.disconnects.begin(client_id, lambda _result: None)
 
     def _may_lack_subscriptions(self, client: Client) -> bool:
         is_from_backup = client.number < self.unapplied.state.restored_clients

@@ -9,7 +9,7 @@ This is done for one client at a time, and clients that need no reassignment are
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -18,12 +18,11 @@ from server.broker.delivery.router import DeliveryRouter
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.batches import Batches
 from server.broker.requests import subscription_log
-from server.broker.requests.subscriptions import Subscriptions
 from server.broker.shell import Shell
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.runtime.time_slices import run_slice
 from store.entries.operations import CloseClient
-from store.machine.state import Refusal, Result, State, group_key
+from store.machine.state import Client, Refusal, Result, State, group_key
 
 logger = logging.getLogger(__name__)
 
@@ -33,14 +32,13 @@ estimate the cost of closing a client, so that a log entry stays quick to apply:
 an entry."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Disconnects:
     """The queue of clients that are being closed, which are processed one at a time."""
 
     state: State
     batches: Batches
     heartbeats: Heartbeats
-    subscriptions: Subscriptions
     delivery: DeliveryRouter
     unapplied: Unapplied
     shell: Shell
@@ -84,12 +82,6 @@ class Disconnects:
             self.steps = self._stop_and_propose()
             self._run_slice()
 
-    def time_out(self, client_id: str) -> None:
-        """Close a client that has missed too many consecutive heartbeats (B341)."""
-        if self.unapplied.client(client_id) is not None:
-            logger.error("[Client:%s] Timed out on heartbeats", client_id)
-            self.begin(client_id, lambda _result: None)
-
     def connect_after_close(self, client_id: str, connect: Callable[[], None]) -> None:
         """Call `connect` now, or, if a client with this ID is being closed, once that close is proposed."""
         if client_id in self._waiting:
@@ -122,7 +114,7 @@ class Disconnects:
             cost = 1 + len(client.subscription_ids) // SUBSCRIPTIONS_PER_REQUEST
             ending: list[AnySubscription] = []
             try:
-                ending, extra_cost = yield from self.subscriptions.stop_all_of(client)
+                ending, extra_cost = yield from self._stop_all_of(client)
                 cost += extra_cost
             except Exception:  # a bug must not block the close of this client or of the following ones
                 logger.exception("failed to stop the subscriptions of a closing client: client=%s", client_id)
@@ -136,6 +128,15 @@ class Disconnects:
             if cost > 1 and not self.shell.is_suspended:
                 # This normally happens after a socket read, but clients that time out are closed without one.
                 self.batches.close_if_full()
+
+    def _stop_all_of(self, client: Client) -> Generator[None, None, tuple[list[AnySubscription], int]]:
+        """Stop delivery to the client's subscriptions, one per step. Return them, and the cost of their removal."""
+        ending = self.unapplied.subscriptions_of(client)
+        cost = 0
+        for subscription in ending:
+            cost += self.delivery.begin_ending(subscription)
+            yield
+        return ending, cost
 
     def _reassigned(self, client_id: str, ending: list[AnySubscription], cost: int, _result: Result) -> None:
         """Continue closing a client once the unacknowledged messages of its queue subscriptions have been reassigned.

@@ -51,8 +51,6 @@ class EarlyRequests:
     """Buffers requests that arrive before their client's connect has been applied, in order of arrival."""
 
     shell: Shell
-    on_unknown: Callable[[Key], None] = lambda _key: None
-    """Called with the key of each request, other than a close, that cannot be handled yet."""
     _held: OrderedDict[int, _Held] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
     _numbers: dict[Key, dict[int, None]] = field(default_factory=dict)
@@ -80,8 +78,6 @@ class EarlyRequests:
         not a close.
         """
         size = payload_bytes + REQUEST_BYTES
-        if not is_close:
-            self.on_unknown(key)
         if (key in self._refused and not is_close) or self._bytes + size > HELD_MAX_BYTES:
             refuse()
             return

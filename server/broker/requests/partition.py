@@ -9,15 +9,14 @@ the client's connect.
 
 import logging
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.broker.ingest.control_lines import KIND_PUBLISH, Line
 from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel
-from server.broker.ingest.parser import IngestParser
-from server.broker.publish_gate import PublishGate, UnknownClientError
-from server.broker.requests.early_requests import EarlyRequests
+from server.broker.publish_gate import ChannelList, PublishGate, UnknownClientError
+from server.broker.requests.registration_check import RegistrationCheck
 from server.config.units import quote
 from server.nats.reader import Message
 from server.protocol import responses
@@ -81,22 +80,6 @@ class Diversion(Protocol):
         """
 
 
-class ChannelList(Protocol):
-    """The channels that this server is responsible for, when several servers divide the channels among them."""
-
-    @property
-    def entries(self) -> Sequence[str]:
-        """The channel names and wildcard patterns in the list. No entry is fully covered by another."""
-        ...
-
-    def entry_of(self, channel: str) -> str | None:
-        """Return the list entry that `channel` belongs to, or None if no entry matches."""
-        ...
-
-    def has(self, channel: str) -> bool: ...
-
-
-@dataclass(slots=True)
 class Partition:
     """Routes client requests on a server that owns only some of the channels.
 
@@ -104,24 +87,26 @@ class Partition:
     passed to its channel's diversion.
     """
 
-    channels: ChannelList
-    publish_gate: PublishGate
-    early_requests: EarlyRequests
-    parser: IngestParser
-    _diversions: dict[str, Diversion] = field(default_factory=dict)
-    connect_if_missed: Callable[[str], None] = lambda _client_id: None
-    """Called with a subscribing client's ID, to register the client if this leader missed its connect request."""
-    _sids: dict[str, int] = field(default_factory=dict)
-    """The IDs of the NATS subscriptions that receive publishes, by channel name or wildcard pattern.
+    def __init__(self, channels: ChannelList, publish_gate: PublishGate, registration_check: RegistrationCheck) -> None:
+        self.channels = channels
+        self.publish_gate = publish_gate
+        self.parser = publish_gate.parser
+        self.clients = registration_check.clients
+        self.registration_check = registration_check
+        self.early_requests = registration_check.early_requests
+        self.abandoned = AbandonedInboxes()
+        self._diversions: dict[str, Diversion] = {}
+        self._sids: dict[str, int] = {}
+        """The IDs of the NATS subscriptions that receive publishes, by channel name or wildcard pattern.
 
-    There is one for each entry in this server's channel list, and one for each channel that `open_one` added.
-    """
-    _settled: dict[str, set[bytes]] = field(default_factory=dict)
-    """For each channel that has arrived under this leader, the guids of the publishes to drop."""
-    _is_handed_back: bool = False
-    """Whether the current request comes from a diversion, so that it must not be diverted again."""
-    was_registered: bool = False
-    """Whether the diversion knows that the current request's client was registered when it sent the request."""
+        There is one for each entry in this server's channel list, and one for each channel that `open_one` added.
+        """
+        self._settled: dict[str, set[bytes]] = {}
+        """For each channel that has arrived under this leader, the guids of the publishes to drop."""
+        self._is_handed_back: bool = False
+        """Whether the current request comes from a diversion, so that it must not be diverted again."""
+        self.was_registered: bool = False
+        """Whether the diversion knows that the current request's client was registered when it sent the request."""
 
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
@@ -254,8 +239,10 @@ class Partition:
                 message, line, payload, may_be_early=True, was_registered=self.was_registered
             )
         except UnknownClientError:
+            key = message.connID or message.clientID
+            self.registration_check.look_up_soon(key)
             self.early_requests.hold(
-                message.connID or message.clientID,
+                key,
                 len(payload),
                 retry=lambda: self.parser.general_publish(line, payload),
                 refuse=lambda: self._refuse(message, line, payload),

@@ -10,16 +10,14 @@ therefore never registers a connection whose subscriptions this cluster group ma
 """
 
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.delivery.probes import Probes
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
-from server.broker.requests.early_requests import REFUSED_KEY_MAX, EarlyRequests, Key
+from server.broker.requests.early_requests import REFUSED_KEY_MAX, Key
 from server.broker.requests.marks import unproven
 from server.nats.reader import Message
 from server.protocol import names
@@ -47,22 +45,23 @@ LOOKUPS_MAX: Final = 1000
 """Maximum number of lookups that are started within `LOOKUP_DELAY_S`."""
 
 
-@dataclass(slots=True)
 class RegistrationCheck:
     """Checks registrations for subscribe requests, and exchanges them with other cluster groups."""
 
-    _clients: Clients
-    _early_requests: EarlyRequests
-    _probes: Probes
-    _merge: ClientMerge
-    subject_prefix: str
-    """The beginning of the subject of a lookup. The name of the cluster group that asks follows it, and, if that one
-    has ever been restored, a token with the milliseconds since then. Only a younger connection is then returned."""
-    group: str
-    """The name of this cluster group. Without one, there is nobody to ask."""
-    _probing: set[int] = field(default_factory=set)
-    """The numbers of the clients whose heartbeat reply is awaited."""
-    _wanted: set[Key] = field(default_factory=set)
+    def __init__(self, clients: Clients, subject_prefix: str, group: str) -> None:
+        assert clients.early_requests is not None
+        self.early_requests = clients.early_requests
+        self.clients = clients
+        self._shell = clients.requests.shell
+        self._merge = ClientMerge(clients.unapplied.state, self._shell, clients, is_move=False)
+        self.subject_prefix = subject_prefix
+        """The beginning of a lookup's subject. The name of the asking cluster group follows it, and, if that has ever
+        been restored, a token with the milliseconds since then. Only a younger connection is then returned."""
+        self.group = group
+        """The name of this cluster group. If it is empty, no lookups are sent."""
+        self._probing: set[int] = set()
+        """The numbers of the clients whose heartbeat reply is awaited."""
+        self._wanted: set[Key] = set()
 
     def is_current(self, client: Client) -> bool:
         """Return whether a connection is known to be current. If not, send it a heartbeat.
@@ -70,14 +69,14 @@ class RegistrationCheck:
         The requests that wait for the client ID are retried when it replies. Silence, as opposed to "no responders",
         is accepted too, but only from a connection that has been heard since this leader last connected to NATS.
         """
-        clients, shell = self._clients, self._early_requests.shell
+        clients, shell = self.clients, self._shell
         heard_ns = clients.unapplied.heard_ns.get(client.client_id)
-        is_doubted = heard_ns is None or heard_ns < self._probes.reconnected_ns
+        is_doubted = heard_ns is None or heard_ns < clients.probes.reconnected_ns
         if not is_doubted and shell.monotonic_ns() - (heard_ns or 0) < FRESH_NS:
             return True
         if client.number not in self._probing:
             self._probing.add(client.number)
-            is_doubted |= clients.heartbeat_sender.heartbeats.is_failing(client.client_id)
+            is_doubted |= clients.probes.heartbeats.is_failing(client.client_id)
             timer = (
                 None if is_doubted else shell.set_timeout(SILENCE_S, partial(self._confirmed, client, is_assumed=True))
             )
@@ -93,12 +92,19 @@ class RegistrationCheck:
         return False
 
     def _confirmed(self, client: Client, *, is_assumed: bool = False) -> None:
-        clients = self._clients
+        clients = self.clients
         self._probing.discard(client.number)
         if clients.unapplied.client(client.client_id) is client:
             clients.note_heard(client.client_id, is_assumed=is_assumed)
             if client.client_id not in clients.connecting:
-                self._early_requests.registered(client.client_id, client.conn_id)
+                self.early_requests.registered(client.client_id, client.conn_id)
+
+    def ping(self, message: Message) -> None:
+        """Answer a client's ping. If its connection is unknown, the ping first waits for the connect or a lookup."""
+        if conn_id := self.clients.ping_if_registered(message):
+            self.look_up_soon(conn_id)
+            refuse = partial(self.clients.refuse_ping, message)
+            self.early_requests.hold(conn_id, len(message.payload), retry=partial(self.ping, message), refuse=refuse)
 
     # ---- lookups
 
@@ -106,24 +112,24 @@ class RegistrationCheck:
         """Ask the other cluster groups for a client ID or connection ID, unless its requests are served soon."""
         if self.group and key not in self._wanted and len(key) <= REFUSED_KEY_MAX and len(self._wanted) < LOOKUPS_MAX:
             self._wanted.add(key)
-            self._early_requests.shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
+            self._shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
 
     def _look_up(self, key: Key) -> None:
         self._wanted.discard(key)
-        if self._early_requests.is_wanted(key):
+        if self.early_requests.is_wanted(key):
             question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
-            subject, state = self.subject_prefix + self.group, self._clients.unapplied.state
+            subject, state = self.subject_prefix + self.group, self.clients.unapplied.state
             if state.is_restored:
                 subject += ".0"
             elif state.reopened_ns:
-                subject += f".{max(self._early_requests.shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
-            self._clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found)
+                subject += f".{max(self._shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
+            self.clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found)
 
     def _found(self, answer: bytes | None) -> None:
         with suppress(DecodeError):
             client = subscribers.decode_client(0, answer or b"")
             is_valid = names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox)
-            if is_valid and unproven(client.client_id) not in self._clients.marks:
+            if is_valid and unproven(client.client_id) not in self.clients.marks:
                 self._merge.settle(client, lambda _result: None)
 
     def answer(self, message: Message) -> None:
@@ -132,7 +138,7 @@ class RegistrationCheck:
             question = pb.Client.FromString(message.payload)
         except DecodeError:
             return
-        clients = self._clients
+        clients = self.clients
         client = clients.unapplied.client(question.client_id) or clients.unapplied.client_of_connection(
             question.conn_id
         )
@@ -149,7 +155,7 @@ class RegistrationCheck:
         clients.requests.send(client.heartbeat_inbox, b"", LOOKUP_TIMEOUT_S, replied)
 
     def _is_younger(self, client: Client, age_ms: bytes) -> bool:
-        accepted_ns = self._clients.unapplied.accepted_ns.get(client.client_id)
+        accepted_ns = self.clients.unapplied.accepted_ns.get(client.client_id)
         if accepted_ns is None or not age_ms.isdigit() or len(age_ms) > AGE_MAX_DIGITS:
             return False
-        return self._early_requests.shell.monotonic_ns() - accepted_ns < int(age_ms) * 1_000_000
+        return self._shell.monotonic_ns() - accepted_ns < int(age_ms) * 1_000_000

@@ -2,27 +2,20 @@
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Generator, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.channels import Channels
 from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.ingest.parser import IngestParser
 from server.broker.loading import after_load
-from server.broker.refusal_log import RefusalLog
 from server.broker.requests import subscription_log
 from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, AbandonedInboxes, ChannelRequest, Partition
 from server.broker.requests.start_position import last_sent_for
-from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.errors import RequestError
-from server.nats.output_buffer import OutputBuffer
 from server.nats.reader import Message
 from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
@@ -30,8 +23,7 @@ from server.protocol.tokens import new_token
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseSubscription, Subscribe, Unsubscribe
 from store.errors import CorruptionError, Load, NotLoadedError
-from store.machine.state import Client, DurableKey, Refusal, Result, State
-from store.store import Store
+from store.machine.state import DurableKey, Refusal, Result, State
 
 logger = logging.getLogger(__name__)
 
@@ -44,31 +36,30 @@ WAIT_MAX_S: Final = 2.0
 _START_POSITIONS = frozenset(stan_pb2.StartPosition.values())
 
 
-@dataclass(slots=True)
 class Subscriptions:
     """Handles subscription requests. The store and the delivery router hold the subscriptions themselves."""
 
-    store: Store
-    parser: IngestParser
-    channels: Channels
-    batches: Batches
-    delivery: DeliveryRouter
-    output: OutputBuffer
-    refusal_log: RefusalLog
-    unapplied: Unapplied
-    sweeper: Sweeper
-    wall_ns: Callable[[], int]
-    replace_durable: bool
-    partition: Partition | None = None
-    """The request filter for partitioning, or None if this server serves all channels (B140)."""
-    is_current: Callable[[Client], bool] = lambda _client: True
-    """With partitioning, `RegistrationCheck.is_current`."""
-    ack_inbox_prefix: str = ""
-    """The prefix of the subjects to which subscribers send acks, `_INBOX.<token>` (B17). The token is a part of the
-    replicated state, so the prefix is the same under every leader."""
-    _abandoned: AbandonedInboxes = field(default_factory=AbandonedInboxes)
-    _searching: dict[tuple[str, str], Cancellable] = field(default_factory=dict)
-    """The timeouts of the requests whose start position an SQL store is searching for, by client ID and inbox."""
+    def __init__(
+        self, delivery: DeliveryRouter, unapplied: Unapplied, partition: Partition | None, *, replace_durable: bool
+    ) -> None:
+        self.delivery = delivery
+        self.unapplied = unapplied
+        self.partition = partition
+        self.replace_durable = replace_durable
+        self.parser = delivery.parser
+        self.store = delivery.context.store
+        self.channels = delivery.context.channels
+        self.batches = delivery.context.batches
+        self.output = delivery.context.output
+        self.wall_ns = delivery.context.wall_ns
+        self.refusal_log = self.channels.refusal_log
+        self._searching: dict[tuple[str, str], Cancellable] = {}
+        """The timeouts of the requests whose start position an SQL store is searching for, by client ID and inbox."""
+
+    @property
+    def ack_inbox_prefix(self) -> str:
+        """The prefix of the subjects to which subscribers send acks. It is the same under every leader (B17)."""
+        return f"_INBOX.{self.store.state.ack_inbox_token}"
 
     # ---- subscribe
 
@@ -111,37 +102,39 @@ class Subscriptions:
 
     def _subscribe(self, message: Message, received_ns: int) -> None:
         request = _validated(message.payload, self.store.state)
-        if not self._handles(message, request):
-            return
-        is_contested = self.partition is not None and request.clientID in self.unapplied.contested
-        client = self.unapplied.client(request.clientID)
-        is_identified = self.partition is not None and self.partition.was_registered
-        if is_contested or client is None or not (is_identified or self.is_current(client)):
-            if self.partition is not None:
-                later = message if is_contested or client is None else self._with_fixed_start(message, request)
-                self.partition.early_requests.hold(
-                    request.clientID,
-                    len(message.payload),
-                    retry=lambda: self.subscribe(later),
-                    refuse=lambda: self._refuse_early(message, request),
-                    channel=request.subject,
-                )
-                return
+        if self.partition is not None:
+            self._subscribe_in(self.partition, message, request, received_ns)
+        elif self.unapplied.client(request.clientID) is None:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
-        channel = self.channels.find_or_create(request.subject)
-        if not self._is_late_copy(request, client, channel):
-            self._admit(request, message, channel, received_ns)
+        else:
+            self._admit(request, message, self.channels.find_or_create(request.subject), received_ns)
 
-    def _is_late_copy(self, request: SubscriptionRequest, client: Client, channel: LiveChannel) -> bool:
-        """Return whether another copy of the request has created a subscription during a channel move (O770)."""
-        return (
-            self.partition is not None
-            and self.partition.has_arrived(channel.name)
-            and any(
-                (one.inbox, one.channel_id) == (request.inbox, channel.channel_id)
-                for one in self.unapplied.subscriptions_of(client)
+    def _subscribe_in(
+        self, partition: Partition, message: Message, request: SubscriptionRequest, received_ns: int
+    ) -> None:
+        """With partitioning, serve a request if its channel is here, once its client's registration is current."""
+        if not partition.handles_locally(request.subject, ChannelRequest(SUBSCRIBE, message.reply, message.payload)):
+            return
+        if partition.abandoned.has(request.clientID, request.inbox):
+            raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
+        partition.clients.connect_if_missed(request.clientID)
+        client = None if request.clientID in self.unapplied.contested else self.unapplied.client(request.clientID)
+        if client is None or not (partition.was_registered or partition.registration_check.is_current(client)):
+            later = message if client is None else self._with_fixed_start(message, request)
+            partition.registration_check.look_up_soon(request.clientID)
+            partition.early_requests.hold(
+                request.clientID,
+                len(message.payload),
+                retry=lambda: self.subscribe(later),
+                refuse=lambda: self._refuse_early(message, request),
+                channel=request.subject,
             )
-        )
+            return
+        channel = self.channels.find_or_create(request.subject)
+        # During a channel move, another copy of the request may have created the subscription (O770).
+        known = self.unapplied.subscriptions_of(client) if partition.has_arrived(channel.name) else []
+        if not any((other.inbox, other.channel_id) == (request.inbox, channel.channel_id) for other in known):
+            self._admit(request, message, channel, received_ns)
 
     def _admit(self, request: SubscriptionRequest, message: Message, channel: LiveChannel, received_ns: int) -> None:
         """Create or resume a subscription, if its durable name and the channel's limit allow it."""
@@ -161,18 +154,6 @@ class Subscriptions:
         is_joining = self.unapplied.will_exist((channel.channel_id, request.durableName, request.qGroup))
         last_sent = 0 if is_joining or durable is not None else self.resolve_start(request, channel, received_ns)
         self._register(request, message, channel, durable, last_sent)
-
-    def _handles(self, message: Message, request: SubscriptionRequest) -> bool:
-        """Return whether this server handles a subscribe request. Raises RequestError if its client has given it up."""
-        if self.partition is None:
-            return True
-        channel_request = ChannelRequest(SUBSCRIBE, message.reply, message.payload)
-        if not self.partition.handles_locally(request.subject, channel_request):
-            return False
-        if self._abandoned.has(request.clientID, request.inbox):
-            raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
-        self.partition.connect_if_missed(request.clientID)
-        return True
 
     def _with_fixed_start(self, message: Message, request: SubscriptionRequest) -> Message:
         """Return a request that starts where `request` would start now, although later publishes overtake it (B126)."""
@@ -254,7 +235,7 @@ class Subscriptions:
         def first_at_or_after(time_ns: int) -> int:
             applied = 0
             if record is not None:
-                found = self.sweeper.arrivals.first_at_or_after(record, time_ns)
+                found = self.delivery.sweeper.arrivals.first_at_or_after(record, time_ns)
                 if found <= record.last_seq:
                     return found
                 applied = record.last_seq
@@ -323,7 +304,7 @@ class Subscriptions:
         if self.partition is not None:
             is_local = self.partition.handles_locally(request.subject, channel_request)
             if kind == CLOSE and not message.reply:
-                self._abandoned.add(request.clientID, request.inbox)
+                self.partition.abandoned.add(request.clientID, request.inbox)
                 # A move need not decide which copy of this request counts.
                 is_local = self.partition.has(request.subject) and self.channels.get(request.subject) is not None
             if not is_local:
@@ -342,10 +323,10 @@ class Subscriptions:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
         return found
 
-    def close_abandoned(self, channel_id: int) -> Iterator[None]:
+    def close_abandoned(self, channel_id: int, abandoned: AbandonedInboxes) -> Iterator[None]:
         """Close the subscriptions of an adopted channel that their clients gave up while it was moving (O787)."""
         for one in self.unapplied.known_in(channel_id):
-            is_abandoned = one is not None and self._abandoned.has(one.client_id, one.inbox)
+            is_abandoned = one is not None and abandoned.has(one.client_id, one.inbox)
             if one is not None and is_abandoned and self._by_ack_inbox(channel_id, one.ack_inbox) is one:
                 self._end(one, CloseSubscription(one.subscription_id), lambda _result: None)
             yield
@@ -366,7 +347,7 @@ class Subscriptions:
         """Stop delivery now, and replicate the unsubscribe or close `operation` with the latest acks (B352)."""
         if isinstance(subscription, Subscribe):
             self.batches.keep(subscription)
-        cost = 1 + self.stop(subscription)
+        cost = 1 + self.delivery.begin_ending(subscription)
         ack_inbox = subscription.ack_inbox  # saved here, because resuming a durable replaces it
         is_removed = isinstance(operation, Unsubscribe) or not subscription.durable_name
         self.unapplied.end(ack_inbox, is_removed=is_removed)
@@ -381,32 +362,6 @@ class Subscriptions:
             done(result)
 
         self.batches.add(operation, applied, cost=cost)
-
-    def stop_all_of(self, client: Client) -> Generator[None, None, tuple[list[AnySubscription], int]]:
-        """Stop delivery to all subscriptions of a closing client (B345), yielding after each.
-
-        Returns the subscriptions, and the estimated cost of reassigning their unacknowledged messages to other queue
-        members, in units of the time that one ordinary request takes to apply.
-        """
-        ending = self.unapplied.subscriptions_of(client)
-        cost = 0
-        for subscription in ending:
-            cost += self.stop(subscription)
-            yield
-        return ending, cost
-
-    def stop(self, subscription: AnySubscription) -> int:
-        """Stop delivery to `subscription`, and submit its latest deliveries and acks for replication.
-
-        Returns the estimated cost of reassigning its unacknowledged messages to other queue members, in units of the
-        time that one ordinary request takes to apply.
-        """
-        self.sweeper.note_activity(subscription.channel_id)
-        cost = self.delivery.cost_of_ending(subscription.subscription_id)
-        progress = self.delivery.stop(subscription.subscription_id)
-        if progress is not None:
-            self.batches.add(progress)
-        return cost
 
     # ---- replies
 

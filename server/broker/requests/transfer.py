@@ -6,18 +6,13 @@ handler.
 """
 
 from collections.abc import Callable, Container, Iterator, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
-from server.broker.channels import Channels
-from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.batches import Batches, Done
-from server.broker.ingest.parser import IngestParser
+from server.broker.ingest.batches import Done
 from server.broker.requests.client_merge import ClientMerge
-from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.partition import (
     ACK,
@@ -36,7 +31,7 @@ from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
 from store.entries.operations import AdoptChannel, GroupProgress, ReleaseChannel
 from store.machine import channel_moves
-from store.machine.state import Channel, Client, Group, Refusal, Result, State
+from store.machine.state import Channel, Client, Group, Refusal, Result
 
 
 class Sender(NamedTuple):
@@ -60,7 +55,7 @@ def _sender(client: Client | None, conn_id: bytes = b"", guid: bytes = b"") -> S
 
 
 class SubjectListener(Protocol):
-    """Manages the NATS subscriptions that this node holds while it is the leader."""
+    """Manages the NATS subscriptions of a leadership. `Listener` implements it."""
 
     def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
         """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
@@ -72,26 +67,23 @@ class SubjectListener(Protocol):
         """Cancel the NATS subscription `sid`."""
 
 
-@dataclass(frozen=True, slots=True)
 class ChannelTransfer:
     """Releases and adopts channels on a server with partitioning."""
 
-    _state: State
-    _parser: IngestParser
-    _batches: Batches
-    _channels: Channels
-    _partition: Partition
-    _delivery: DeliveryRouter
-    _subscriptions: Subscriptions
-    _clients: Clients
-    _listener: SubjectListener
-    _note_messages: Callable[[int], None]
-    _note_first_seq: Callable[[Channel], None]
-    """Records that a channel's earlier messages were not removed by this server's limits, so that none is blamed."""
-    _diverted_acks: dict[str, list[bytes]] = field(default_factory=dict)
-    """The ack inboxes that `release` has diverted, by channel name."""
-    _ack_sids: dict[str, dict[str, int]] = field(default_factory=dict)
-    """The NATS subscriptions that `listen_for_acks` has made for frozen channels, by channel name and ack inbox."""
+    def __init__(self, partition: Partition, subscriptions: Subscriptions, listener: SubjectListener) -> None:
+        self._partition = partition
+        self._subscriptions = subscriptions
+        self._listener = listener
+        self._clients = partition.clients
+        self._state = subscriptions.store.state
+        self._parser = subscriptions.parser
+        self._batches = subscriptions.batches
+        self._channels = subscriptions.channels
+        self._delivery = subscriptions.delivery
+        self._diverted_acks: dict[str, list[bytes]] = {}
+        """The ack inboxes that `release` has diverted, by channel name."""
+        self._ack_sids: dict[str, dict[str, int]] = {}
+        """The NATS subscriptions that `listen_for_acks` has made for frozen channels, by channel name and ack inbox."""
 
     def is_frozen(self, name: str) -> bool:
         """Return whether clients cannot use the channel, because it is incomplete, released or being deleted."""
@@ -268,7 +260,7 @@ class ChannelTransfer:
     def adopt(self, channel: Channel, epoch: int, ids: int, subscriptions: bytes, done: Done) -> None:
         """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs."""
         first_id = self._subscriptions.unapplied.new_subscription_id(ids)
-        self._note_first_seq(channel)
+        self._delivery.sweeper.limit_warnings.note_first_seq(channel)  # the limits here removed nothing
 
         def adopted(result: Result) -> None:
             if not isinstance(result, Refusal):
@@ -283,5 +275,8 @@ class ChannelTransfer:
         live = self._channels.open(channel.name)
         self._ack_sids.pop(channel.name, None)
         yield from self._delivery.attach_channel(channel, live, self._subscriptions.unapplied.is_ending)
-        yield from self._subscriptions.close_abandoned(channel.channel_id)
-        self._note_messages(channel.channel_id)
+        yield from self._subscriptions.close_abandoned(channel.channel_id, self._partition.abandoned)
+        self._delivery.sweeper.note_messages(channel.channel_id)
+        if channel.channel_id in self._state.channels_by_id and channel.name not in self._state.arriving:
+            for observer in self._channels.observers:
+                observer(channel.channel_id)

@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from itertools import chain
-from typing import Final, Protocol
+from typing import Final
 
 from server.broker import removal_steps
-from server.broker.channels import Copier
+from server.broker.channels import Channels
 from server.broker.deadlines import DueChannels
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
@@ -17,7 +17,7 @@ from server.broker.loading import after_load
 from server.broker.retention.arrivals import AHEAD_MAX_NS, Arrivals
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.shell import Cancellable, Shell
-from server.config.channel_limits import EffectiveLimits
+from server.broker.unapplied import Unapplied
 from server.protocol.dead_letter import PREFIX, DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import run_slice
@@ -83,17 +83,7 @@ class DeadLetterSearch:
         self._next_seqs.pop(channel_id, None)
 
 
-class Channels(Protocol):
-    """What retention uses of `server.broker.channels.Channels`."""
-
-    copier: Copier
-
-    def get(self, name: str) -> LiveChannel | None: ...
-    def expiry_limits_of(self, name: str) -> EffectiveLimits: ...
-    def delete(self, name: str, done: Callable[[Result], None], /) -> None: ...
-
-
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Sweeper:
     """Enforces each channel's max_age and max_inactivity on the leader.
 
@@ -106,8 +96,7 @@ class Sweeper:
     batches: Batches
     shell: Shell
     channels: Channels
-    has_consumers: Callable[[Channel], bool]
-    """Returns whether the channel has a subscription that is online or being created, or an unfinished copy."""
+    unapplied: Unapplied
     arrivals: Arrivals = field(init=False)
     _ages: DueChannels = field(default_factory=DueChannels)
     _expiring: set[int] = field(default_factory=set)
@@ -337,6 +326,10 @@ class Sweeper:
             self.channels.copier.drain(channel, channel.last_seq, delete)
         else:  # an unfinished search is due again at once, so that every step repeats the checks above
             self._inactive.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
+
+    def has_consumers(self, channel: Channel) -> bool:
+        """Return whether the channel has a subscription that is online or being created, or an unfinished copy."""
+        return self.unapplied.has_online(channel) or self.channels.copier.is_behind(channel)
 
     def _activity_of(self, channel: Channel) -> tuple[int | None, ...]:
         """Return what must not change between the decision to delete a channel and its deletion."""

@@ -6,15 +6,17 @@ needs, and later entries wait.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.router import DeliveryRouter
+from server.broker.ingest.batches import Creation
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.retention.sweeper import Sweeper
-from server.node.leader.proposer import AppliedBatch
 from server.node.leader.shell import LeaderShell
 from server.protocol import responses
+from store.entries.operations import GroupProgress, Progress
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -33,6 +35,19 @@ STORE_PENDING_MAX_BYTES: Final = 64 * 1024 * 1024
 
 
 @dataclass(slots=True)
+class AppliedBatch:
+    """A summary of an applied log entry, from which the leader acknowledges publishes and delivers new messages."""
+
+    creations: list[Creation]
+    """The entry's operations that create channels, including those that were refused."""
+    channels: list[LiveChannel]
+    """The channels that have new messages."""
+    acks: list[bytes]
+    """Byte strings that concatenate to the NATS messages that acknowledge the batch's publishes (PubAcks)."""
+    progress: list[Progress | GroupProgress]
+
+
+@dataclass(slots=True)
 class AppliedEntries:
     """The queue of applied log entries whose deliveries and PubAcks are still outstanding, in log order."""
 
@@ -40,8 +55,6 @@ class AppliedEntries:
     delivery: DeliveryRouter
     sweeper: Sweeper
     shell: LeaderShell
-    observers: list[Callable[[int], None]] = field(default_factory=list)
-    """Each is called with a channel's ID when the channel has new messages."""
     _entries: deque[AppliedBatch] = field(default_factory=deque)
 
     def __post_init__(self) -> None:
@@ -53,11 +66,6 @@ class AppliedEntries:
         self.delivery.context.scheduler.submit(self._deliver_and_answer(batch))
         if self.shell.is_suspended or self.shell.is_ended:
             self.acknowledge_all()
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether any applied log entry has messages to deliver to subscribers or to acknowledge to publishers."""
-        return bool(self._entries)
 
     def is_behind(self) -> bool:
         """Return whether proposing should pause because delivery or the store's backend is lagging."""
@@ -106,7 +114,7 @@ class AppliedEntries:
             self.shell.on_fatal(error)
 
     def _note_appended(self, channel_id: int) -> None:
-        """Do what `note_messages` does, and log a warning if the channel has started to lose messages to its limits.
+        """Report a channel's new messages to retention and to extensions, and warn if its limits begin to drop some.
 
         The copy of another cluster group's channel starts at that channel's first sequence, which is not a loss.
         """
@@ -118,19 +126,10 @@ class AppliedEntries:
         if channel.name in state.arriving:
             sweeper.limit_warnings.note_first_seq(channel)
             return
-        for observer in self.observers:
+        for observer in sweeper.channels.observers:
             observer(channel_id)
         if channel.first_seq > 1 and (warning := sweeper.limit_warnings.appended(channel)) is not None:
             logger.warning("%s", warning)
-
-    def note_messages(self, channel_id: int) -> None:
-        """Report a channel's new messages to retention, and to the observers unless the channel is incomplete."""
-        self.sweeper.note_messages(channel_id)
-        state = self.store.state
-        channel = state.channels_by_id.get(channel_id)
-        if channel is not None and channel.name not in state.arriving:
-            for observer in self.observers:
-                observer(channel_id)
 
     def _acknowledge(self, batch: AppliedBatch) -> None:
         acks, batch.acks = batch.acks, []

@@ -5,21 +5,20 @@ a slow database receives larger entries.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from raft.node import RaftNode
 from raft.node.proposals import Applied, Done, Outcome, Unknown
+from store.store import Store
 
 
 @dataclass(slots=True)
 class CommitGate:
     """Wraps Raft's `propose` so that results are reported only once they are durable. Runs on the event loop."""
 
-    _propose: Callable[[Sequence[bytes], Done, object], int]
-    _durable_index: Callable[[], int]
-    """Returns the last log index that the store has committed."""
-    _on_fatal: Callable[[BaseException], None]
-    """Stops the node if a result callback raises an exception."""
+    _raft: RaftNode
+    _store: Store
     _held: deque[tuple[int, Outcome, Done]] = field(default_factory=deque)
 
     def propose(self, parts: Sequence[bytes], done: Done, encoded_from: object = None) -> int:
@@ -32,16 +31,16 @@ class CommitGate:
                 self.abandon()
                 done(outcome)
 
-        index = self._propose(parts, applied, encoded_from)
+        index = self._raft.propose(parts, applied, encoded_from)
         return index
 
     def report_durable(self) -> None:
         try:
-            while self._held and self._held[0][0] <= self._durable_index():
+            while self._held and self._held[0][0] <= self._store.durable_index():
                 _, outcome, done = self._held.popleft()
                 done(outcome)
         except Exception as error:  # noqa: BLE001  a failing callback is fatal, as it is in Raft
-            self._on_fatal(error)
+            self._raft.fail(error)
 
     def abandon(self) -> None:
         """Report the outcome of all waiting entries as unknown, because the leadership has ended."""

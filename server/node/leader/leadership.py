@@ -44,17 +44,15 @@ class Leadership:
 
     def __init__(self, services: NodeServices) -> None:
         self._services = services
-        parser = services.parser
         self.shell = LeaderShell(
-            services.loop,
-            services.connection,
-            services.propose,
-            services.is_confirmed,
-            services.monotonic_ns,
-            services.wall_ns,
-            services.on_fatal,
-            on_finish=self._on_finish,
-            on_lease_changed=self._on_lease_changed,
+            owner=self,
+            loop=services.loop,
+            connection=services.connection,
+            raft=services.raft,
+            lease=services.lease,
+            monotonic_ns=services.monotonic_ns,
+            wall_ns=services.wall_ns,
+            on_fatal=services.on_fatal,
             follow_ups=services.follow_ups,
         )
         self.shell.at_end(self._stop_serving)
@@ -72,8 +70,8 @@ class Leadership:
         They are applied once the entries that a new leader writes first have been applied.
         """
         self._connected = asyncio.Event()
-        admit = (self.components.partition or self.components.publish_gate).admit
-        parser.begin_leadership(admit, self.listener.handle, self.components.refusal_log)
+        publish_check = self.components.partition or self.components.publish_gate
+        services.parser.begin_leadership(publish_check, self.listener, self.components.refusal_log)
         self.adopt_trace()
         self._adopt_max_payload()
 
@@ -97,7 +95,6 @@ class Leadership:
         await write_preamble(
             state, channels, components.batches, options.cluster_id, is_clustered=services.is_clustered
         )
-        components.subscriptions.ack_inbox_prefix = f"_INBOX.{state.ack_inbox_token}"
         self._is_preamble_applied = True
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
@@ -117,21 +114,19 @@ class Leadership:
             await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
         held = [] if services.lobby is None else await services.lobby.take_publishes()
-        self.listener.open_publishes(services.parser, components)
+        self.listener.open_publishes(components)
         services.parser.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
-        await self.shell.run_in_slices(
-            components.delivery.recover(channels.get)
-        )  # slow, so publishes are accepted first
+        await self.shell.run_in_slices(components.delivery.recover())  # slow, so publishes are accepted first
         for extension in components.extensions:  # only now, or a request could remove a channel during its recovery
             extension.listen()
-        self.listener.open(services.parser, components)
+        self.listener.open(components)
         self._is_delivering = True
         if services.lobby is not None:
             serve_connects(services.lobby, self.listener, components.clients.connect)
         components.delivery.resume_all()  # do not wait for the PONG, which is slow with many publishers
         await self._until_listening()
         await self.shell.run_in_slices(components.clients.connect_missed())
-        await self.shell.run_in_slices(components.heartbeat_sender.recover(components.unapplied.client))
+        await self.shell.run_in_slices(components.clients.heartbeat_sender.recover())
         await self.shell.run_in_slices(chain.from_iterable(one.start() for one in components.extensions))
         self.is_serving = True
         self._connect_missed_soon()
@@ -194,7 +189,7 @@ class Leadership:
     def resume(self) -> None:
         self.shell.resume()
 
-    def _on_lease_changed(self) -> None:
+    def on_lease_changed(self) -> None:
         self.components.flow_control.update()
         if self.shell.is_suspended:
             self.components.delivery.context.scheduler.pause()
@@ -208,7 +203,7 @@ class Leadership:
         """Do the work that is batched until one read of the NATS socket, or one write of the store, is processed."""
         self.shell.finish_iteration()
 
-    def _on_finish(self) -> None:
+    def on_finish(self) -> None:
         """Queue the parser's replies, resume delivery to subscribers that sent acks, and propose the open batch."""
         parser, components = self._services.parser, self.components
         if parser.replies:

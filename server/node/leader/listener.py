@@ -13,7 +13,6 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.ingest.parser import IngestParser
 from server.errors import SubjectError
 from server.nats.lobby import Lobby, Request
 from server.nats.reader import Message
@@ -52,7 +51,8 @@ class Listener:
     def assign(self, sid: int, handler: Callable[[Message], None]) -> None:
         self._handlers[sid] = handler
 
-    def open_publishes(self, parser: IngestParser, components: Components) -> None:
+    def open_publishes(self, components: Components) -> None:
+        parser = components.parser
         subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:
             publishes = {f"{one.publish_prefix}.>" for one in components.served}
@@ -60,19 +60,20 @@ class Listener:
         else:
             parser.add_publish_sids(components.partition.open(subscribe))
 
-    def open(self, parser: IngestParser, components: Components) -> None:
+    def open(self, components: Components) -> None:
         """Subscribe to the NATS subjects on which clients send acks and requests.
 
         Acks come first and connect requests last (B80, B134). Each subject is served from one NATS subscription.
         """
         subjects, subscriptions, clients = components.subjects, components.subscriptions, components.clients
+        parser, partition = components.parser, components.partition
         prefix = f"{subscriptions.ack_inbox_prefix}."
         known = (*parser.ack_subjects, *parser.forwarded_acks)
         imported = [one.decode() for one in known if not one.startswith(prefix.encode())]
         ack_sids = [self.subscribe(one) for one in (f"{prefix}*", *imported)]
         parser.add_ack_sids(ack_sids)
-        if components.partition is not None:
-            self._handlers |= dict.fromkeys(ack_sids, components.partition.acked)
+        if partition is not None:
+            self._handlers |= dict.fromkeys(ack_sids, partition.acked)
         handlers: dict[str, Callable[[Message], None]] = {}
         for one in components.served:
             handlers |= {
@@ -81,9 +82,10 @@ class Listener:
                 one.close_subscription: subscriptions.close,
             }
         only_new = set(handlers)
+        ping = clients.ping if partition is None else partition.registration_check.ping
         for one in components.served:
-            handlers |= {one.close: clients.close, f"{one.connect}.pings": clients.ping}
-        if (registration_check := components.registration_check) is not None and registration_check.group:
+            handlers |= {one.close: clients.close, f"{one.connect}.pings": ping}
+        if partition is not None and (registration_check := partition.registration_check).group:
             handlers[f"{registration_check.subject_prefix}>"] = registration_check.answer
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
         sids = {one: self.listen(one, handler, only_new=one in only_new) for one, handler in handlers.items()}
@@ -92,7 +94,7 @@ class Listener:
             for subject in (subjects.connect, f"{subjects.connect}.pings"):
                 self._checked |= {sids[subject]: False, self.subscribe(subject, only_new=True): True}
         logger.debug("Discover subject: %s", subjects.connect)
-        if components.partition is None:
+        if partition is None:
             logger.debug("Publish subject: %s", subjects.publish)
         else:
             logger.debug("Publish subjects root: %s", subjects.publish_prefix)

@@ -9,7 +9,7 @@ the other operations in order of arrival. Publishes and acks therefore take effe
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
@@ -18,10 +18,14 @@ from typing import Final
 from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import NotLeaderError
 from raft.node.proposals import Applied, Outcome
+from server.broker.channels import Channels
+from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches, Creation, Done, EntryBatch, PendingOperation
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.shell import Shell
 from server.errors import InvariantError
+from server.node.leader.applied import AppliedBatch, AppliedEntries
+from server.node.leader.flow_control import FlowControl
+from server.node.leader.shell import LeaderShell
 from server.protocol import responses
 from store.entries import block as blocks
 from store.entries import entry
@@ -48,19 +52,6 @@ _LEVEL: Final = attrgetter("level")
 
 
 @dataclass(slots=True)
-class AppliedBatch:
-    """A summary of an applied log entry, from which the leader acknowledges publishes and delivers new messages."""
-
-    creations: list[Creation]
-    """The entry's operations that create channels, including those that were refused."""
-    channels: list[LiveChannel]
-    """The channels that have new messages."""
-    acks: list[bytes]
-    """Byte strings that concatenate to the NATS messages that acknowledge the batch's publishes (PubAcks)."""
-    progress: list[Progress | GroupProgress]
-
-
-@dataclass(slots=True)
 class _Sealed:
     """A batch whose operations are in their final order, with the callbacks that wait for their results."""
 
@@ -71,33 +62,16 @@ class _Sealed:
     batch: AppliedBatch
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Proposer:
     """Turns the batches of one leadership into log entries, one entry at a time."""
 
-    shell: Shell
+    shell: LeaderShell
     batches: Batches
-    propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], None]
-    """Proposes an entry. The arguments are its encoded parts, the outcome callback, and its operations, which the store
-    receives so that it need not decode them."""
-    must_wait: Callable[[], bool]
-    """Returns whether proposals must wait because storing or delivering earlier messages lags behind. If so, proposing
-    is restarted later by a call to `kick`."""
-    take_progress: Callable[[int], list[Progress | GroupProgress]]
-    """Returns operations that save the changed delivery and ack positions of at most the given number of subscriptions
-    and queue groups. If more remain, `want_progress` is called later to schedule another entry."""
-    on_created: Callable[[list[Creation], list[Result]], None]
-    """Called with channel creations and their results, after they are applied or refused."""
-    on_applied: Callable[[AppliedBatch], None]
-    on_refused: Callable[[list[bytes], str], None]
-    """Called to send an error to the publishers of refused messages, with their prepared PubAck frames and the error
-    text. It is called after the other operations of the same batches have been refused."""
-    on_lost: Callable[[], None]
-    """Called when Raft rejects or loses an entry, which ends the leadership."""
-    on_fatal: Callable[[BaseException], None]
-    on_backlog_changed: Callable[[], None]
-    """Called when the amount of client input that waits to be proposed may have changed by a whole batch, so that
-    backpressure can be updated."""
+    channels: Channels
+    delivery: DeliveryRouter
+    applied_entries: AppliedEntries
+    flow_control: FlowControl
     _in_flight: bool = False
     _on_idle: list[Callable[[None], None]] = field(default_factory=list)
     """The callbacks that wait until there is nothing to propose."""
@@ -119,13 +93,13 @@ class Proposer:
             is_backlog_changed = bool(self.batches.full)
             self._propose_next()
         if is_backlog_changed:
-            self.on_backlog_changed()
+            self.flow_control.update()
 
     def _propose_next(self) -> None:
         """Propose the oldest waiting batch that is not empty, unless the store or delivery must catch up first."""
         while self.batches.is_due:
-            if self.must_wait():
-                return
+            if self.applied_entries.is_behind():
+                return  # `kick` is called again when they have caught up
             sealed = self._seal(self.batches.take())
             if sealed.operations:
                 self._propose(sealed)
@@ -134,16 +108,16 @@ class Proposer:
 
     def _propose(self, sealed: _Sealed) -> None:
         # Every entry passes here, including the operations that `Batches.add` has not checked.
-        if refusal := self.batches.claim_level(max(map(_LEVEL, sealed.operations))):
+        if refusal := self.batches.feature_level.claim(max(map(_LEVEL, sealed.operations))):
             self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
             return
         parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns())
         self._in_flight = True
         try:
-            self.propose(parts, partial(self._finished, sealed), sealed.operations)
+            self.shell.propose(parts, partial(self._finished, sealed), sealed.operations)
         except NotLeaderError:
             self._in_flight = False
-            self.on_lost()
+            self.shell.end()
             self._refuse(
                 sealed.batch.creations, [done for _, done in sealed.waiters], sealed.batch.acks, responses.NOT_LEADER
             )
@@ -198,7 +172,7 @@ class Proposer:
                 seq += len(run)
         progress: list[Progress | GroupProgress] = []
         if self.batches.includes_progress(batch):
-            progress = self.take_progress(PROGRESS_MAX)
+            progress = self.delivery.take_progress(PROGRESS_MAX)
             operations += progress
             if progress:
                 self.batches.want_progress()
@@ -225,7 +199,7 @@ class Proposer:
         """Handle an entry that was applied or whose outcome is unknown. Raft calls this in log order while applying."""
         self._in_flight = False
         if not isinstance(outcome, Applied):
-            self.on_lost()
+            self.shell.end()
             waiting = [done for _, done in sealed.waiters]
             self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
             return
@@ -238,24 +212,24 @@ class Proposer:
         else:
             self.shell.finish_soon()
         if sealed.batch.creations:
-            self.on_created(sealed.batch.creations, results[: len(sealed.batch.creations)])
+            self.channels.created(sealed.batch.creations, results[: len(sealed.batch.creations)])
         for index, done in sealed.waiters:
             done(results[index])
-        self.on_applied(sealed.batch)
+        self.applied_entries.add(sealed.batch)
 
     def _fail(self, error: InvariantError) -> None:
         """Stop the node without further replies, because only a bug can explain an entry or its result."""
         self.batches.stop(is_failed=True)
         self._report_idle()
-        self.on_fatal(error)
+        self.shell.on_fatal(error)
 
     def _refuse(self, creations: list[Creation], waiting: list[Done], acks: list[bytes], text: str) -> None:
         """Fail the given channel creations, operations and publishes with the error `text` (B400, B402)."""
         refusal = Refusal(text)
-        self.on_created(creations, [refusal] * len(creations))
+        self.channels.created(creations, [refusal] * len(creations))
         for done in waiting:
             done(refusal)
-        self.on_refused(acks, text)
+        self.applied_entries.refuse(acks, text)
 
 
 def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:

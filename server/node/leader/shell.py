@@ -13,12 +13,15 @@ from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
+from raft.node import RaftNode
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
+from server.cluster.ft.group import FtGroup
 from server.nats.connection import NatsConnection
 from server.nats.output_buffer import OutputBuffer
+from server.node.leader.commit_gate import CommitGate
 from server.runtime.time_slices import TIME_SLICE_MAX_NS, run_slice
 
 logger = logging.getLogger(__name__)
@@ -35,6 +38,27 @@ CANCELLED_AT_ONCE_MAX: Final = 1000
 """The number of tasks that are cancelled as soon as the leadership stops. The others follow in time slices."""
 
 
+class ShellOwner(Protocol):
+    """What the shell calls in the broker. `Leadership` implements it."""
+
+    def on_finish(self) -> None:
+        """Do the end-of-iteration work, apart from the flush. This is called only while the lease is valid."""
+
+    def on_lease_changed(self) -> None:
+        """React to the start or the end of a suspension."""
+
+
+@dataclass(frozen=True, slots=True)
+class FtLease:
+    """The lease of an FT group's active server, which must also be sure that no standby has taken over."""
+
+    raft: RaftNode
+    ft_group: FtGroup
+
+    def check_lease(self) -> bool:
+        return self.raft.check_lease() and self.ft_group.is_certain
+
+
 @dataclass(slots=True, eq=False)
 class _Timer:
     """A timer that can still be cancelled while it is held."""
@@ -46,20 +70,18 @@ class _Timer:
             handle.cancel()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class LeaderShell:
     """The implementation of `Shell`, whose methods are documented there."""
 
     loop: asyncio.AbstractEventLoop
     connection: NatsConnection
-    propose_to_raft: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
-    is_confirmed: Callable[[], bool]
+    raft: RaftNode | CommitGate
+    lease: RaftNode | FtLease
     monotonic_ns: Callable[[], int]
     wall_ns: Callable[[], int]
     on_fatal: Callable[[BaseException], None]
-    on_finish: Callable[[], None]
-    """The end-of-iteration work, apart from the flush. It is called only while the lease is valid."""
-    on_lease_changed: Callable[[], None]
+    owner: ShellOwner
     follow_ups: FollowUps
     output: OutputBuffer = field(init=False)
     is_suspended: bool = False
@@ -85,7 +107,7 @@ class LeaderShell:
         """Return whether this node may act as the leader now. If its lease has lapsed, suspend the leadership."""
         if self.is_suspended or self.is_ended:
             return False
-        if self.is_confirmed():
+        if self.lease.check_lease():
             return True
         self.suspend()
         self._recheck = self.loop.call_later(RECHECK_S, self._check_again)
@@ -97,7 +119,7 @@ class LeaderShell:
         if not (self.is_suspended or self.is_ended):
             self.is_suspended = True
             self._unsent += self.output.take()
-            self.on_lease_changed()
+            self.owner.on_lease_changed()
 
     def resume(self) -> None:
         """Send the output and run the work that were held during the suspension."""
@@ -106,7 +128,7 @@ class LeaderShell:
             self.is_suspended = False
             self.resumed_ns = self.monotonic_ns()
             self.output.parts[:0], self._unsent = self._unsent, []
-            self.on_lease_changed()
+            self.owner.on_lease_changed()
             self._catch_up()
 
     @property
@@ -115,7 +137,7 @@ class LeaderShell:
         return bool(self._held) and not self.is_suspended
 
     def _check_again(self) -> None:
-        if self.is_confirmed():
+        if self.lease.check_lease():
             self.resume()
         else:
             self._recheck = self.loop.call_later(RECHECK_S, self._check_again)
@@ -171,7 +193,7 @@ class LeaderShell:
 
     def _finish(self) -> None:
         if not (self.is_suspended or self.is_ended):
-            self.on_finish()
+            self.owner.on_finish()
             if self.output.parts:
                 self._flush()
 
@@ -338,7 +360,7 @@ class LeaderShell:
 
     def propose(self, parts: Sequence[bytes], done: Callable[[Outcome], None], operations: object) -> None:
         """Propose a log entry. `done` is called even if the lease has lapsed or the leadership has ended by then."""
-        self.propose_to_raft(parts, partial(self._report, done), operations)
+        self.raft.propose(parts, partial(self._report, done), operations)
         self.confirm()  # writing the entry may have outlasted the lease
 
     def _report(self, done: Callable[[Outcome], None], outcome: Outcome) -> None:

@@ -96,18 +96,18 @@ def test_ids_are_never_used_again():
 
 
 def test_counts_of_durables_go_with_their_channel():
-    """B271, B336: the router is notified of the subscriptions and queue groups that were deleted with a channel."""
+    """B271, B336: the redelivery counts of subscriptions and queue groups are deleted with their channel."""
     with leading(limits=StoreLimits(max_inactivity_ns=10**9)) as leader:
         me = leader.client()
-        forgotten = []
-        leader.leadership.components.channels.on_removed = forgotten.append
         sub = me.subscribe("foo", "in", durable="d")
         member = me.subscribe("foo", "in2", durable="d", group="g")
         group_id = member.group_id
         me.end("subclose", "foo", "in")
         me.end("subclose", "foo", "in2")
+        counts = leader.leadership.components.delivery.offline_counts
+        counts.update({key: {1: 1} for key in (sub.subscription_id, group_id, 99)})
         leader.loop.move(1.3)
-        assert forgotten == [sub.subscription_id, group_id]
+        assert list(counts) == [99]
         assert leader.store.state.groups == {}
 
 

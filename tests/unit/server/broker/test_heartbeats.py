@@ -92,7 +92,7 @@ def test_closed_client_is_not_asked_and_not_closed_again(leader):
     Client(leader, "me", "hb.me").connect()
     leader.answer_request(frame, status="503")
     leader.loop.move(0.5)
-    assert not leader.leadership.components.heartbeat_sender.heartbeats.is_failing("me")
+    assert not leader.leadership.components.heartbeats.is_failing("me")
     assert heartbeats(leader) == []
 
 

@@ -1,17 +1,19 @@
 """Requests that the server sends: each gets one reply, the first to arrive before the timeout."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from server.broker.outgoing_requests import OutgoingRequests
 from server.nats.reader import Message
 from tests.support.bare_shell import BareShell
-from tests.support.leader_harness import parse_frames
+from tests.support.leader_harness import leading, parse_frames
 
 
 class Asked(BareShell):
     def __init__(self):
         super().__init__()
-        self.requests = OutgoingRequests(self.shell)
+        self.requests = OutgoingRequests(self.shell, "_INBOX.x", SimpleNamespace(handle=lambda *_, **__: None))
         self.answers = []
 
     def ask(self, timeout_s=1.0):
@@ -76,7 +78,8 @@ def test_answers_are_told_apart(asked):
 
 def test_answers_to_an_earlier_process_go_nowhere(asked):
     """The inbox is new at every start."""
-    assert Asked().requests.subject != asked.requests.subject
+    with leading() as first, leading() as second:
+        assert first.leadership.components.requests.subject != second.leadership.components.requests.subject
     asked.ask()
     asked.requests.handle(Message(1, b"_INBOX.other.1", b"", b"", b"x"))
     assert asked.answers == []

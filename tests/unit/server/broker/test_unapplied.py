@@ -2,6 +2,7 @@
 
 import pytest
 
+from server.broker.ingest.parser import IngestParser
 from server.broker.unapplied import Unapplied
 from store.entries.operations import CloseSubscription, Unsubscribe
 from store.machine.state import group_key
@@ -28,7 +29,7 @@ def machine():
 @pytest.fixture
 def unapplied(machine):
     """Nothing is decided yet."""
-    return Unapplied(machine.state, lambda _client_id, _conn_id: None)
+    return Unapplied(machine.state, IngestParser(1024))
 
 
 def applied(machine, subscription_id):

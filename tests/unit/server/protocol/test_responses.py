@@ -5,10 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.ingest.parser import IngestParser
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.message import varint
+from tests.support.bare_parser import bare_parser
 from tests.support.leader_harness import Frame, parse_frames
 
 MAX_PAYLOAD = 10_000
@@ -26,7 +26,7 @@ publishes = st.lists(st.tuples(replies, guids, st.integers(1, 5)), max_size=20)
 def acks_of(received):
     """Build a batch's PubAck frames, repeating each publish as specified with new GUIDs of the same length."""
     channel = LiveChannel("foo", 1, 0)
-    parser = IngestParser(lambda _message, _line, _payload: channel, lambda _message: None, MAX_PAYLOAD)
+    parser = bare_parser(lambda _message, _line, _payload: channel, lambda _message: None, MAX_PAYLOAD)
     parser.add_publish_sids([1])
     expected, data = [], b""
     for number, (reply, guid, count) in enumerate(received):

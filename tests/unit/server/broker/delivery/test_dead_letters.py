@@ -314,7 +314,7 @@ def test_detached_channel_reports_all_attempts(group, monkeypatch):
         me.publish("foo", 5)
         leader.loop.move(0.5)
         delivery = leader.leadership.components.delivery
-        leader.leadership.components.proposer.take_progress = lambda _max_count: []
+        delivery.take_progress = lambda _max_count: []
         leader.loop.move(1.0)
         reported = [pair for one in delivery.detach_channel(leader.channel("foo")) for pair in one.tallies]
         assert sorted(reported) == [(seq, 4) for seq in range(1, 6)]

@@ -227,7 +227,7 @@ def test_resumed_durable_comes_again_after_a_whole_ack_wait(leader):
     leader.take()
     me.subscribe("foo", "in", durable="d", ack_wait_s=3000)
     assert leader.seqs("in") == ["1r1"]
-    leader.leadership.components.heartbeat_sender.heartbeats.stop("me")
+    leader.leadership.components.heartbeats.stop("me")
     leader.loop.move(2999)
     assert leader.seqs("in") == []
     leader.loop.move(1)

@@ -15,6 +15,7 @@ from server.nats.output_buffer import delivery_frames
 from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, MsgProto, PubAck, PubMsg
+from tests.support.bare_parser import bare_parser
 
 NOW = 1_700_000_000_123_456_789
 PREFIX = b"_STAN.pub.c."
@@ -42,7 +43,7 @@ class Gate:
 
 def parser_and_gate(first_seq: int = 1, max_payload: int = 1024 * 1024) -> tuple[IngestParser, Gate]:
     gate = Gate(first_seq)
-    parser = IngestParser(gate.admit, gate.messages.append, max_payload)
+    parser = bare_parser(gate.admit, gate.messages.append, max_payload)
     parser.add_publish_sids([1])
     parser.add_ack_sids([2])
     parser.work_budget = 2**62
@@ -194,7 +195,7 @@ def test_a_refusal_that_begins_during_the_check_is_not_bypassed():
         parser.publishes_refused()
         return gate.admit(message, line, payload)
 
-    parser = IngestParser(admit, gate.messages.append, 1024)
+    parser = bare_parser(admit, gate.messages.append, 1024)
     parser.add_publish_sids([1])
     parser.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z")) * 2, NOW)
     assert gate.calls == 2
@@ -300,7 +301,7 @@ def test_requests_keep_their_place():
     """B127: a request between publishes sees what came before it, and nothing of what comes after."""
     seen: list[int] = []
     gate = Gate()
-    parser = IngestParser(gate.admit, lambda _message: seen.append(gate.channels["foo"].seq), 1024)
+    parser = bare_parser(gate.admit, lambda _message: seen.append(gate.channels["foo"].seq), 1024)
     parser.add_publish_sids([1])
     one = publish(PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z", connID=b"c" * 22))
     parser.feed(one * 3 + msg(b"_STAN.sub.c", 5, b"r", b"body") + one * 2 + msg(b"_STAN.sub.c", 5, b"r", b"body"), NOW)

@@ -44,7 +44,7 @@ def test_second_answer_to_a_heartbeat_changes_nothing(leader):
     leader.answer_request(beat)
     leader.loop.move(1)
     assert second.reply != beat.reply
-    assert leader.leadership.components.heartbeat_sender.heartbeats.is_failing("me")
+    assert leader.leadership.components.heartbeats.is_failing("me")
 
 
 # ---- marks

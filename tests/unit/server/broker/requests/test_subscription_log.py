@@ -94,7 +94,7 @@ def test_end_of_a_client(leader, lines, is_timed_out):
     me.subscribe("foo", "in.5", group="g")
     lines()
     if is_timed_out:
-        leader.leadership.components.disconnects.time_out("me")
+        leader.leadership.components.clients.time_out("me")
         leader.loop.run()
     else:
         me.close()

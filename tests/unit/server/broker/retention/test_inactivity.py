@@ -33,13 +33,15 @@ def restart_with(leader, **limits):
     leader.restart()
 
 
-def test_channel_in_use_is_looked_at_once_per_interval(idling):
+def test_channel_in_use_is_looked_at_once_per_interval(idling, monkeypatch):
     """B337: what keeps a channel costs little, however many publishes there are."""
     me = idling.client()
     me.subscribe("foo", "in")
     sweeper = idling.leadership.components.sweeper
     looks, has_consumers = [], sweeper.has_consumers
-    sweeper.has_consumers = lambda channel: looks.append(channel.name) or has_consumers(channel)
+    monkeypatch.setattr(
+        type(sweeper), "has_consumers", lambda _, channel: looks.append(channel.name) or has_consumers(channel)
+    )
     for _ in range(100):
         idling.loop.move(0.5)
         me.publish("foo")

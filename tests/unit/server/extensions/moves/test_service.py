@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from server.broker.channels import Channels
-from server.broker.ingest.open_batch import LiveChannel
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
@@ -186,18 +185,18 @@ def test_a_client_connects_while_deliveries_are_resumed(groups: Groups, monkeypa
 def test_the_feature_level_is_checked_at_the_offer_and_the_adoption(groups: Groups) -> None:
     """O702: otherwise the recipient could write an entry that some of its nodes cannot apply."""
     batches = groups.eu.leadership.components.batches
-    batches.claim_level = refuse = lambda level: "waiting" if level > 3 else ""
+    batches.feature_level.claim = refuse = lambda level: "waiting" if level > 3 else ""
     groups.command()
     groups.run(1)
     assert (groups.stored(), groups.us.store.state.offered) == ((True, False), {})
     groups.us.loop.move(2)
-    batches.claim_level = lambda _level: ""
+    batches.feature_level.claim = lambda _level: ""
     groups.command()
     groups.run(1, lambda event: event is not Event.HANDOVER)
-    batches.claim_level = refuse
+    batches.feature_level.claim = refuse
     groups.run(8)
     assert groups.eu.store.state.arriving
-    batches.claim_level = lambda _level: ""
+    batches.feature_level.claim = lambda _level: ""
     groups.run(8)
     assert groups.stored() == (False, True)
 
@@ -241,7 +240,7 @@ def test_a_channel_goes_while_the_next_leader_takes_up_subscriptions(groups: Gro
     leader.crash()
     roles, number = leader.build().components, leader.channel("foo").channel_id
     list(roles.channels.recover())
-    steps = roles.delivery.recover(lambda name: LiveChannel(name, number, 0))
+    steps = roles.delivery.recover()
     next(steps)
     channels.delete(leader.store.state, DeleteChannel(number))
     assert list(steps) == []

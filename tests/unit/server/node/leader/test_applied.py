@@ -27,7 +27,7 @@ def interrupted(leader, me):
         leader.loop.turn()
     served = [frame.subject for frame in leader.take()]
     assert 0 < len(served) < len(INBOXES)
-    assert leader.leadership.components.applied_entries.is_busy
+    assert leader.leadership.components.delivery.context.scheduler.has_jobs
     return served
 
 

@@ -363,7 +363,7 @@ def test_workers_that_all_leave_at_once_are_spread_over_entries(how: str) -> Non
             leader.feed(b"".join(one.close_bytes() for one in workers))
         else:
             for one in workers:
-                leader.leadership.components.disconnects.time_out(one.client_id)
+                leader.leadership.components.clients.time_out(one.client_id)
         leader.loop.run()
         members, passed_on = len(workers) + 1, []
         for entry in leader.log.applied:

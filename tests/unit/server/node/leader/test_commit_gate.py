@@ -1,5 +1,7 @@
 """Results wait until the store has their entries durably (O522)."""
 
+from types import SimpleNamespace
+
 from raft.node.proposals import Applied, Unknown
 from server.node.leader.commit_gate import CommitGate
 
@@ -12,7 +14,10 @@ class Log:
         self.waiting = []
         self.told = []
         self.fatal = []
-        self.gate = CommitGate(self.propose, lambda: self.durable, self.fatal.append)
+        self.gate = CommitGate(
+            SimpleNamespace(propose=self.propose, fail=self.fatal.append),
+            SimpleNamespace(durable_index=lambda: self.durable),
+        )
 
     def propose(self, parts, done, _made_of):
         self.waiting.append(done)

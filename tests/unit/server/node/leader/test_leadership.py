@@ -7,7 +7,6 @@ import pytest
 
 from raft.node.proposals import Applied
 from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.open_batch import LiveChannel
 from server.config.model import StoreLimits
 from server.errors import AnotherServerError, RequestError
 from server.node.leader import promotion
@@ -191,8 +190,8 @@ def test_publishers_do_not_wait_for_subscriptions(leader, monkeypatch):
     acks: list[int] = []
     recover = DeliveryRouter.recover
 
-    def publishing(delivery: DeliveryRouter, channels: dict[str, LiveChannel]) -> Iterator[None]:
-        for _ in recover(delivery, channels):
+    def publishing(delivery: DeliveryRouter) -> Iterator[None]:
+        for _ in recover(delivery):
             leader.feed(me.publish_bytes("foo"), runs=False)
             for _ in range(8):  # with one step in each loop iteration, an entry takes several
                 yield

@@ -350,13 +350,13 @@ def test_one_question_per_turn(leader):
 
 def slow_propose(leader):
     """Make every later proposal take so long that the lease lapses."""
-    propose = leader.leadership.shell.propose_to_raft
+    propose = leader.leadership.shell.raft.propose
 
     def slowly(parts, done, encoded_from):
         leader.is_confirmed = False
         return propose(parts, done, encoded_from)
 
-    leader.leadership.shell.propose_to_raft = slowly
+    leader.leadership.shell.raft = SimpleNamespace(propose=slowly)
 
 
 def test_what_was_decided_before_a_slow_write_does_not_leave_behind_it(leader):

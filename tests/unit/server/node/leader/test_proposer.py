@@ -533,7 +533,7 @@ def test_others_come_between_operations_that_wait_for_each_other(leader):
 def test_operation_above_the_feature_level_is_refused(leader):
     """O692: the operation is not logged, and other work continues."""
     batches, results = leader.leadership.components.batches, []
-    batches.claim_level = lambda level: "waiting" if level > 1 else ""
+    batches.feature_level.claim = lambda level: "waiting" if level > 1 else ""
     batches.add(OfferChannel(1, "us"), results.append)
     leader.client().publish("foo", 1)
     assert results == [Refusal("waiting")]
@@ -545,7 +545,7 @@ def test_operation_above_the_feature_level_is_refused(leader):
 def test_no_entry_above_the_feature_level_is_proposed(leader):
     """O692: an operation that cannot be refused stops the leader instead of the other members."""
     components = leader.leadership.components
-    components.batches.claim_level = lambda level: "waiting" if level > 1 else ""
+    components.batches.feature_level.claim = lambda level: "waiting" if level > 1 else ""
     leader.log.applied.clear()
     components.channels.receive("foo", 1, "us", lambda _result: None)
     leader.loop.move(1)

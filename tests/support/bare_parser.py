@@ -1,0 +1,13 @@
+"""A parser without a broker."""
+
+from collections.abc import Callable
+from types import SimpleNamespace
+
+from server.broker.ingest.parser import IngestParser, Observer
+
+
+def bare_parser(admit: Callable[..., object], handle: Callable[..., object], max_payload: int) -> IngestParser:
+    """Return a parser that passes publishes to `admit`, and requests to `handle`."""
+    parser = IngestParser(max_payload)
+    parser.begin_leadership(SimpleNamespace(admit=admit), SimpleNamespace(handle=handle), Observer())
+    return parser
