@@ -3,4 +3,7 @@
 It reads the monitoring endpoints over HTTP, and sends requests about cluster members and stored data over NATS. It
 modifies a data directory only while no server has it open. Access control is therefore left to NATS permissions and to
 the file system.
+
+`main.py` names the module of each command. The commands share `arguments` and `times` for their input, `output` and
+`columns` for their output, `connection`, `retries` and `data_requests` for NATS, and `monitoring_client` for HTTP.
 """

@@ -1,4 +1,4 @@
-"""Rejects empty and ambiguous arguments of the commands that destroy data (O670).
+"""Defines shared arguments, and rejects empty and ambiguous ones for the commands that destroy data (O670).
 
 The check reads the raw command line, because the parser discards the evidence: it keeps only the last value of a
 repeated option, converts `1.000` to an integer, and treats an empty environment variable as unset.
@@ -8,12 +8,18 @@ import inspect
 import os
 import re
 from collections.abc import Iterator
-from typing import Any, Final, get_args, get_type_hints
+from typing import Annotated, Any, Final, get_args, get_type_hints
 
+import typer
 from typer.core import TyperArgument, TyperGroup, TyperOption
 
 from server.admin.output import fail
-from server.errors import RequestError
+
+TIME_FORMS: Final = (
+    "a time such as 2026-01-31T08:30 (local, unless it ends with Z or +01:00), or how long ago, such as 90m; "
+    "a time must be later than 1970-01-01T00:00Z and not in the future"
+)
+"""The allowed values of an option that takes a time, as error messages describe them."""
 
 KEEPING_DATA: Final = frozenset(
     (
@@ -68,6 +74,7 @@ _FORMS: Final = {
     "ID": "an ID",
     "NAME": "a name",
     "SEQ": "a sequence",
+    "TIME": TIME_FORMS,
     "TO": "a channel name",
     "URL": "a URL",
     "URL[,URL]": "URLs separated by commas",
@@ -76,32 +83,30 @@ _FORMS: Final = {
 
 Parameter = TyperArgument | TyperOption
 
+Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
 
-class CheckedGroup(TyperGroup):
-    """The root of the command tree. It checks the arguments of all commands, so that none can omit the check."""
 
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Find the command that `args` names, and check its arguments before they are parsed."""
-        command: Any = self
-        words, path = list(args), []
-        while isinstance(command, TyperGroup) and words:
-            word = words.pop(0)
-            if word != "--":
-                command = command.commands.get(word)
-                path.append(word)
-        if command is not None and not ctx.resilient_parsing:
-            parameters = command.get_params(ctx)
-            if " ".join(path) not in KEEPING_DATA and any("--yes" in one.opts for one in parameters):
-                # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
-                _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
-        return super().resolve_command(ctx, args)
+def addresses(text: str) -> tuple[str, ...]:
+    """Split a list of URLs separated by commas or spaces. An empty list yields a single empty string."""
+    return tuple(text.replace(",", " ").split()) or ("",)
 
-    def invoke(self, ctx: Any) -> Any:
-        """Run the command, and report an argument that the model of a data API request rejects."""
-        try:
-            return super().invoke(ctx)
-        except RequestError as error:
-            fail(error.wire_text)
+
+def check_arguments(ctx: Any, args: list[str]) -> None:
+    """Exit with an error if the command line `args` would destroy data, and has an empty or ambiguous value.
+
+    `ctx` is the parser's context for the root of the command tree.
+    """
+    command, words, path = ctx.command, list(args), []
+    while isinstance(command, TyperGroup) and words:
+        word = words.pop(0)
+        if word != "--":
+            command = command.commands.get(word)
+            path.append(word)
+    if command is not None:
+        parameters = command.get_params(ctx)
+        if " ".join(path) not in KEEPING_DATA and any("--yes" in one.opts for one in parameters):
+            # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
+            _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
 
 
 def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str]) -> None:
@@ -169,10 +174,7 @@ def _check_value(parameter: Parameter, annotation: Any, label: str, value: str) 
 
 def _allowed(parameter: Parameter) -> str:
     """Describe a parameter's valid values for an error, based on its `--help` placeholder, such as `first|last|SEQ`."""
-    from server.admin.times import ALLOWED  # noqa: PLC0415  only needed for an error
-
-    forms = _FORMS | {"TIME": ALLOWED}
     return ", ".join(
-        form if form.islower() else forms.get(form, "a value that is not empty (see --help)")
+        form if form.islower() else _FORMS.get(form, "a value that is not empty (see --help)")
         for form in (parameter.metavar or "").split("|")
     )

@@ -5,6 +5,7 @@ number of lines is limited (`truncate`). If the table is still too wide, columns
 `rank`.
 """
 
+import re
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -30,6 +31,10 @@ ALIGNED_WIDTH_MAX: Final = 80
 """Width above which a cell does not widen its column in output of unlimited width, but shifts the rest of its row."""
 
 HEADING: Final = Style(bold=True)
+
+_UNITS: Final = ("", "K", "M", "G", "T", "P", "E")
+EXACT_MAX: Final = 99_999
+"""The largest number that is printed in full. Larger ones get a unit suffix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,3 +122,26 @@ def fit(columns: Sequence[tuple[Column, int]], available_width: int, *, narrowes
 def _padded(text: str, width: int, *, is_number: bool) -> str:
     padding = " " * (width - cell_len(text))
     return padding + text if is_number else text + padding
+
+
+def short(number: float, *, base: int = 1000) -> str:
+    """Format `number` in at most five characters, such as 99999 or 12.3M."""
+    if number <= EXACT_MAX:
+        return f"{number:.0f}"
+    unit = 0
+    while number >= base and unit < len(_UNITS) - 1:
+        number /= base
+        unit += 1
+    return f"{number:.1f}{_UNITS[unit]}" if number < 100 else f"{number:.0f}{_UNITS[unit]}"
+
+
+def rate(number: float | None) -> str:
+    """Format a per-second rate, or return a dash if it is None."""
+    if number is None:
+        return "-"
+    return f"{number:.1f}" if 0 < number < 10 else short(number)
+
+
+def uptime(text: str) -> str:
+    """Shorten an uptime in the server's format to its two largest units, such as `1y3d`, `2h5m` or `7s`."""
+    return "".join(re.findall(r"[0-9]+[a-z]", text)[:2]) or text

@@ -3,21 +3,27 @@
 import getpass
 import json
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from typing import Any, Final
 
-from server.admin.cluster_requests import refuse_original, request_all, request_once, run_connected
-from server.admin.connection_options import ClusterAddress
+from server.admin.connection import ClusterAddress, refuse_original, request_all, request_once, run_connected
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import Link
 from server.protocol import responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
-from server.protocol.data_requests import ReadLeader
+from server.protocol.data_requests import ReadLeader, ReadServer, ServerInfo
 from server.protocol.group_requests import CopyRequest
 
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout in seconds of a request that the caller repeats in a polling loop."""
+
+ROUND_S: Final = 1.0
+"""Time for which the replies to one request are collected, in seconds."""
+
+ROUNDS_MAX: Final = 5
+"""Number of requests after which a cluster group counts as not responding. They outlast an election."""
 
 
 class DataLink:
@@ -151,3 +157,29 @@ def _user() -> str:
         return getpass.getuser()
     except (ImportError, KeyError, OSError):  # in a container, the user ID may have no name
         return "unknown"
+
+
+async def find_servers(
+    data: DataLink, groups: Collection[str] = (), *, skips_old: bool = False
+) -> tuple[list[ServerInfo], list[str]]:
+    """Return the leaders and standalone servers that respond, and the names of the cluster groups that do not.
+
+    The expected cluster groups are `groups`, or else all that any responding server knows of. Raises
+    UnknownRequestError if a server is too old, unless `skips_old` is set: it then counts as not responding.
+    """
+    servers: dict[str, ServerInfo] = {}
+    with suppress(*([UnknownRequestError] if skips_old else [])):
+        first = await data.request(ReadServer())
+        if not first.is_partitioned:
+            if groups:
+                raise ServerError(f"--groups cannot be {','.join(groups)!r}: this cluster has no cluster groups")
+            return [first], []
+        servers[first.name] = first
+    silent: set[str] = set()
+    for _ in range(ROUNDS_MAX):
+        servers |= {one.name: one for one in await data.gather(ReadServer(), ROUND_S, skips_old=skips_old)}
+        expected = groups or [group for one in servers.values() for group in one.known_groups]
+        silent = set(expected) - {one.group for one in servers.values()}
+        if not silent:
+            break
+    return sorted(servers.values(), key=lambda one: one.name), sorted(silent)

@@ -1,18 +1,43 @@
-"""Reads channels, subscriptions and clients from a node's monitoring endpoints, and formats them as tables.
+"""The listings that need only a monitoring port: `channels ls`, `channels info`, `subs ls`, `clients ls`, `pending`.
+
+They are kept apart from the other commands of their nouns, so that they start without importing the NATS client.
 
 Each row is the endpoint's JSON object. Subscriptions get two additional fields: `channel`, and `lag`, the number of
 stored messages that have not been sent yet.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import as_completed, wait
+from functools import partial
+from itertools import islice
+from typing import Annotated, Final, TypeVar
 
+import typer
+from rich.console import Group
 from rich.style import Style
 
 from server.admin import original
-from server.admin.columns import Column, Columns
-from server.admin.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError
-from server.admin.numbers import short
+from server.admin.columns import Column, Columns, short
+from server.admin.monitoring_client import (
+    DEFAULT_URLS,
+    SERVER_PATH,
+    Entry,
+    Monitor,
+    MonitorError,
+    NotFoundError,
+    Urls,
+    open_monitors,
+)
+from server.admin.output import AsJson, show
+from server.admin.status import role_name
+from server.runtime.background import start_in_thread
+
+Result = TypeVar("Result")
+Offset = Annotated[int, typer.Option(min=0, help="Number of rows to skip.")]
+Limit = Annotated[int, typer.Option(min=0, help="Maximum number of rows to show, or 0 for all.")]
+
+STRAGGLER_S: Final = 1.0
+"""Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
 
 CHANNELS_PATH: Final = "/streaming/channelsz"
 CLIENTS_PATH: Final = "/streaming/clientsz"
@@ -39,6 +64,123 @@ SUBSCRIPTION_COLUMNS: Final = (
 LOST: Final = Style(color="red")
 STALLED: Final = Style(color="yellow")
 OFFLINE: Final = Style(dim=True)
+
+
+def list_channels(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
+    """List channels, sorted by name."""
+    channels = _read(urls, lambda monitor: list(read_channels(monitor, offset=offset, limit=limit)))
+    for channel in channels:
+        channel.pop("subscriptions", None)
+    show(channels, as_json=as_json, render=lambda: channels_table(channels))
+
+
+def show_channel(
+    name: Annotated[str, typer.Argument(help="Name of the channel.")],
+    urls: Urls = DEFAULT_URLS,
+    as_json: AsJson = False,
+) -> None:
+    """Show one channel with its subscriptions."""
+    channel = _read(urls, lambda monitor: read_channel(monitor, name))
+    subscriptions = subscriptions_of(channel)
+
+    def render() -> Group:
+        tables = Group(channels_table([channel]))
+        if subscriptions:
+            tables.renderables.extend(("", subscriptions_table(subscriptions)))
+        return tables
+
+    show(channel | {"subscriptions": subscriptions}, as_json=as_json, render=render)
+
+
+def list_subscriptions(
+    urls: Urls = DEFAULT_URLS,
+    channel: Annotated[str, typer.Option(help="List only the subscriptions of this channel.")] = "",
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List subscriptions, sorted by channel. Each queue member has its own row."""
+
+    def read(monitor: Monitor) -> list[Entry]:
+        channels = [read_channel(monitor, channel)] if channel else read_channels(monitor)
+        every = (one for found in channels for one in subscriptions_of(found))
+        return list(islice(every, offset, offset + limit if limit else None))
+
+    subscriptions = _read(urls, read)
+    show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
+
+
+def list_clients(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
+    """List connected clients, sorted by ID."""
+    clients = _read(urls, lambda monitor: list(read_clients(monitor, offset=offset, limit=limit)))
+    show(clients, as_json=as_json, render=lambda: clients_table(clients))
+
+
+def pending(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
+    """List the subscriptions that are falling behind, worst first.
+
+    A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
+    messages to the channel's limits.
+    """
+    found = _read(urls, lambda monitor: pending_of(read_channels(monitor)))[offset:][: limit or None]
+    show(found, as_json=as_json, render=lambda: subscriptions_table(found))
+
+
+def _read(urls: list[str], read: Callable[[Monitor], Result]) -> Result:
+    """Call `read` on one of the nodes, preferably the leader, and return its result."""
+    with open_monitors(urls) as monitors:
+        return read_from_best(monitors, read)
+
+
+def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
+    """Call `read` with the monitoring client of the leader, or else of a ready node, and return the result.
+
+    If that node fails, the call is retried on the best remaining one.
+    """
+    remaining = list(monitors)
+    while True:
+        monitor = best(remaining)
+        try:
+            return read(monitor)
+        except MonitorError as error:
+            remaining.remove(monitor)
+            if not remaining or isinstance(error, NotFoundError):
+                raise
+
+
+def best(monitors: Sequence[Monitor]) -> Monitor:
+    """Choose the node to query for lists of channels and clients.
+
+    The order of preference is a leader or active fault tolerance server, the first ready node, and any reachable node.
+    Raises MonitorError if no node is reachable, or if the channels are partitioned among several of the nodes' Raft
+    clusters, since no single node then has all channels.
+    """
+    if len(monitors) == 1:
+        return monitors[0]
+    futures = [start_in_thread(partial(_read_serverz, monitor)) for monitor in monitors]
+    if any(future.result() for future in as_completed(futures)):
+        wait(futures, STRAGGLER_S)
+    documents = [future.result() if future.done() else {} for future in futures]
+    groups = sorted({serverz["cluster_group"] for serverz in documents if "cluster_group" in serverz})
+    if len(groups) > 1:
+        raise MonitorError(
+            f"these nodes belong to several cluster groups, {', '.join(groups)}:"
+            " pass the nodes of only one to --monitor"
+        )
+    reached = {monitor: serverz for monitor, serverz in zip(monitors, documents, strict=True) if serverz}
+    if not reached:
+        raise MonitorError(f"no node can be reached at {', '.join(monitor.url for monitor in monitors)}")
+    return max(reached, key=lambda one: (role_name(reached[one]) in ("leader", "ft_active"), reached[one]["is_ready"]))
+
+
+def _read_serverz(monitor: Monitor) -> Entry:
+    """Return the node's `serverz` document with `is_ready` added, or an empty one if the node is unreachable."""
+    try:
+        serverz = monitor.get_json("/streaming/serverz")
+        health, _ = original.health(serverz) if original.is_original(serverz) else monitor.health()
+    except MonitorError:
+        return {}
+    return serverz | {"is_ready": health != "not ready"}
 
 
 def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:

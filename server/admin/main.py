@@ -1,22 +1,166 @@
-"""The entry point of `stan-admin`. Importing the `*_commands` modules registers their commands."""
+"""The entry point of `stan-admin`, and the table of its commands.
 
+A command's module is imported only when the command is looked up, so no command pays for the imports of another.
+"""
+
+import pkgutil
 import sys
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, Final
 
-import server.admin.backup_commands
-import server.admin.change_commands
-import server.admin.cluster_commands
-import server.admin.database_commands
-import server.admin.dead_letter_commands
-import server.admin.durable_commands
-import server.admin.group_commands
-import server.admin.jetstream_commands
-import server.admin.jetstream_move_commands
-import server.admin.message_commands
-import server.admin.owner_commands
-import server.admin.stream_key_command
-import server.admin.view_commands  # noqa: F401  these imports register the commands
-from server.admin.application import app
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from server.admin.arguments import check_arguments
+from server.admin.output import fail
+from server.errors import RequestError
 from server.runtime.standard_streams import prepare_streams
+from server.version import VERSION
+
+COMMANDS: Final = {
+    "backup": "backup:backup",
+    "verify": "backup:verify",
+    "restore": "backup:restore",
+    "encrypt": "backup:encrypt",
+    "status": "status:status",
+    "pending": "listings:pending",
+    "top": "top:top",
+    "tables": "tables:tables",
+    "cluster peers": "cluster:peers",
+    "cluster add": "cluster:add",
+    "cluster remove": "cluster:remove",
+    "cluster transfer": "cluster:transfer",
+    "channels ls": "listings:list_channels",
+    "channels info": "listings:show_channel",
+    "channels delete": "channels.removal:delete_channels",
+    "channels purge": "channels.removal:purge_channels",
+    "channels move": "channels.moves:move_channels",
+    "channels assign": "channels.owners:assign_channel",
+    "channels discard": "channels.owners:discard_copy",
+    "subs ls": "listings:list_subscriptions",
+    "clients ls": "listings:list_clients",
+    "clients close": "clients:close_client",
+    "messages ls": "messages:list_messages",
+    "messages get": "messages:get_message",
+    "messages copy": "messages:copy_messages",
+    "dead-letters ls": "dead_letters:list_dead_letters",
+    "dead-letters replay": "dead_letters:replay",
+    "durables rm": "durables:remove_durable",
+    "durables reset": "durables:reset_durable",
+    "groups ls": "groups.listing:list_groups",
+    "groups balance": "groups.balancing:balance",
+    "jetstream status": "jetstream.status:status",
+    "jetstream verify": "jetstream.verify:verify",
+    "jetstream move-durable": "jetstream.move_durable:move_durable",
+    "jetstream key": "encryption_key:show_key",
+}
+"""The module in this package and the function that implement each command, in the order of `--help`."""
+
+SUMMARIES: Final = {
+    "backup": "Write all acknowledged data to a backup file.",
+    "verify": "Check a backup or data directory for corruption.",
+    "restore": "Create a new data directory from a backup.",
+    "encrypt": "Encrypt, re-encrypt or decrypt all stored data.",
+    "status": "Show the role, health and totals of each node, and list the current problems.",
+    "pending": "List the subscriptions that are falling behind, worst first.",
+    "top": "Watch nodes, busy channels and lagging subscriptions.",
+    "tables": "Print the SQL that creates the SQL store's tables.",
+    "cluster": "List and change the members of a cluster.",
+    "channels": "Inspect, purge, delete and move channels.",
+    "subs": "List subscriptions.",
+    "clients": "List and close clients.",
+    "messages": "Show and copy stored messages.",
+    "dead-letters": "List and replay messages that reached max_deliveries.",
+    "durables": "Remove or reposition offline durables.",
+    "groups": "List the cluster groups and balance their load.",
+    "jetstream": "Monitor and complete a migration to JetStream.",
+}
+"""The texts that `stan-admin --help` lists. For a one-word command, it is the first sentence of its docstring."""
+
+
+class LazyCommands(Mapping[str, Any]):
+    """The commands whose names begin with `prefix`, by their next word. Each is built when it is first looked up."""
+
+    def __init__(self, prefix: str = "") -> None:
+        self._prefix = prefix
+        words = (name.removeprefix(prefix).split()[0] for name in COMMANDS if name.startswith(prefix))
+        self._built: dict[str, Any] = dict.fromkeys(words)
+
+    def __getitem__(self, word: str) -> Any:
+        if self._built[word] is None:
+            self._built[word] = self._build(word)
+        return self._built[word]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._built)
+
+    def __len__(self) -> int:
+        return len(self._built)
+
+    def _build(self, word: str) -> Any:
+        name = self._prefix + word
+        if name not in COMMANDS:
+            verbs: Any = LazyCommands(f"{name} ")
+            return TyperGroup(
+                name=word, commands=verbs, help=SUMMARIES[name], no_args_is_help=True, rich_markup_mode=None
+            )
+        single = typer.Typer(add_completion=False, rich_markup_mode=None)
+        single.command(word)(pkgutil.resolve_name(f"server.admin.{COMMANDS[name]}"))
+        return typer.main.get_command(single)
+
+
+class RootCommand(TyperGroup):
+    """The root of the command tree. It checks the arguments of all commands, so that none can omit the check."""
+
+    def __init__(self, **settings: Any) -> None:
+        settings["commands"] = LazyCommands()
+        super().__init__(**settings)
+
+    def list_commands(self, _ctx: Any) -> list[str]:
+        return list(self.commands)
+
+    def get_command(self, _ctx: Any, cmd_name: str) -> TyperCommand | None:
+        """Return a placeholder with the command's summary, so that `--help` and completion import no command."""
+        return TyperCommand(cmd_name, help=SUMMARIES[cmd_name]) if cmd_name in SUMMARIES else None
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Load the command that `args` names, and check its arguments before they are parsed."""
+        if not ctx.resilient_parsing:
+            check_arguments(ctx, args)
+        name, _, remaining = super().resolve_command(ctx, args)
+        return name, self.commands.get(args[0]), remaining
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the command, and report an argument that the model of a data API request rejects."""
+        try:
+            return super().invoke(ctx)
+        except RequestError as error:
+            fail(error.wire_text)
+
+
+app = typer.Typer(
+    name="stan-admin",
+    cls=RootCommand,
+    help="Inspect and manage streaming servers, their clusters, stored data and backups.",
+    no_args_is_help=True,
+    pretty_exceptions_enable=False,
+    rich_markup_mode=None,  # plain help is printed in half the time that Rich needs
+)
+
+
+def _show_version(is_requested: bool) -> None:
+    if is_requested:
+        print(f"{app.info.name} version {VERSION}")
+        raise typer.Exit
+
+
+@app.callback()
+def _global_options(
+    _: Annotated[
+        bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_show_version)
+    ] = False,
+) -> None:
+    """Declare the options that precede the command name."""
 
 
 def main() -> None:

@@ -6,9 +6,13 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 from urllib.parse import urlencode, urlsplit
 
+import typer
+
+from server.admin.arguments import addresses
+from server.admin.output import fail
 from server.config.nats_urls import redact_url
 from server.errors import ServerError
 from store.tls import system_context
@@ -29,6 +33,19 @@ Entry = dict[str, Any]
 
 
 _LABEL: Final = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
+
+Urls = Annotated[
+    list[str],
+    typer.Option(
+        "--monitor",
+        "-m",
+        metavar="URL[,URL]",
+        envvar="STAN_MONITOR",
+        help="Monitoring URLs of the nodes, separated by commas or spaces.",
+    ),
+]
+
+DEFAULT_URLS = ["http://127.0.0.1:8222"]
 
 
 class Sample(NamedTuple):
@@ -175,3 +192,12 @@ def _reason(error: Exception) -> str:
         return "this is a NATS server's client port, monitoring is usually 8222"
     reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
     return f"{reason[:1].lower()}{reason[1:]}"
+
+
+@contextmanager
+def open_monitors(urls: list[str]) -> Iterator[list[Monitor]]:
+    """Yield a client for each monitoring URL. A MonitorError within the block exits the command."""
+    try:
+        yield [Monitor(url) for text in urls for url in addresses(text)]
+    except MonitorError as error:
+        fail(str(error))

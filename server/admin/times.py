@@ -9,13 +9,14 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
-from server.clock import local_to_unix_times
+from server.admin.arguments import TIME_FORMS
+from server.admin.connection import ClusterAddress
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.output import fail
+from server.clock import local_to_unix_times, now_ns
 from server.config.units import SECOND_NS, parse_duration
-
-ALLOWED: Final = (
-    "a time such as 2026-01-31T08:30 (local, unless it ends with Z or +01:00), or how long ago, such as 90m; "
-    "a time must be later than 1970-01-01T00:00Z and not in the future"
-)
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import ReadLogTime
 
 Zone = Callable[[int], Sequence[int]]
 """A time zone: maps a wall-clock reading to the Unix times at which it occurred, as `local_to_unix_times` does."""
@@ -104,3 +105,36 @@ def _unique_instant(reading_s: int, found: Sequence[int]) -> int:
     offsets = [(reading_s - one) // 60 for one in found]
     texts = [f"{'-' if one < 0 else '+'}{abs(one) // 60:02}:{abs(one) % 60:02}" for one in offsets]
     raise AmbiguousError(f"a clock change made this local time occur twice: append {' or '.join(texts)}")
+
+
+def past_time_ns(
+    address: ClusterAddress, channel: str, option: str, text: str, other_forms: str = "", *, is_strict: bool = True
+) -> int:
+    """Parse the value of a command-line option that names a past time, and return it in Unix nanoseconds.
+
+    If it is invalid, the command exits with an error that lists `other_forms` and the allowed time formats. A timestamp
+    copied from the server's text log has no time zone, and is read in that of the server that has `channel`.
+    A command that destroys no data turns off `is_strict`, and accepts ambiguous values.
+    """
+
+    async def query_log_zone(data: DataLink, reading_s: int) -> list[int]:
+        try:
+            return await data.request(ReadLogTime(channel=channel, reading=reading_s))
+        except UnknownRequestError as error:
+            raise AmbiguousError(
+                "this server version does not report the time zone of its log: append the offset, such as Z or +01:00"
+            ) from error
+
+    now = now_ns()
+    try:
+        found = parse_time_ns(
+            text,
+            now,
+            lambda reading_s: run_requests(address, lambda data: query_log_zone(data, reading_s)),
+            is_strict=is_strict,
+        )
+    except AmbiguousError as error:
+        fail(f"{option} cannot be {text!r}, {error}")
+    if found is None or not 0 < found <= now:
+        fail(f"{option} cannot be {text!r}, allowed: {other_forms}{TIME_FORMS}")
+    return found

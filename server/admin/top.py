@@ -1,19 +1,20 @@
 """Implements `stan-admin top`, a periodically refreshed view of nodes, busy channels and lagging subscriptions."""
 
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Annotated, Final
 
+import typer
 from rich.console import Console, ConsoleOptions, Group, RenderResult
 from rich.text import Text
 
-from server.admin.columns import Column, Columns
-from server.admin.listings import pending_of, read_channels, subscriptions_of, subscriptions_table
-from server.admin.monitoring_client import Entry, Monitor, MonitorError
-from server.admin.nodes import NodeStatus, nodes_table, read_from_best, read_nodes
-from server.admin.numbers import rate, short
-from server.admin.output import clean, show
+from server.admin.columns import Column, Columns, rate, short
+from server.admin.listings import pending_of, read_channels, read_from_best, subscriptions_of, subscriptions_table
+from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, MonitorError, Urls, open_monitors
+from server.admin.output import AsJson, clean, show
+from server.admin.status import NodeStatus, nodes_table, read_nodes
 from server.runtime.background import start_in_thread
 
 ROWS_MAX: Final = 20
@@ -30,6 +31,23 @@ COLUMNS: Final = (
 
 Sent = dict[tuple[str, ...], int]
 """The last sequence sent to each queue group of a channel, and to each subscription outside a queue group."""
+
+
+def top(
+    urls: Urls = DEFAULT_URLS,
+    interval: Annotated[float, typer.Option(min=0.1, help="Seconds between refreshes.")] = 2.0,
+    count: Annotated[int, typer.Option(min=0, help="Exit after this many refreshes. 0 runs until q or Ctrl-C.")] = 0,
+    as_json: AsJson = False,
+) -> None:
+    """Watch nodes, busy channels and lagging subscriptions."""
+    with open_monitors(urls) as monitors:
+        sampler = RateSampler(monitors)
+        if sys.platform != "win32" and sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
+            from server.admin.screen import show_live  # noqa: PLC0415  cannot be imported on Windows
+
+            show_live(sampler.sample, interval_s=interval, count=count)
+        else:
+            print_views(sampler, interval_s=interval, count=count, as_json=as_json)
 
 
 @dataclass(frozen=True, slots=True)

@@ -483,7 +483,7 @@ Finding = Literal[
     "equal", "stream_only", "channel_only", "removed", "missing", "not_copied", "purged",
     "placeholder", "foreign", "misplaced", "shifted", "payload", "timestamp", "unreadable",
 ]  # fmt: skip
-"""What a comparison found for a message. `server/admin/stream_comparison.py` describes the values."""
+"""What a comparison found for a message. `server/admin/jetstream/verify.py` describes the values."""
 
 
 class CompareMessages(Request[list[Annotated[tuple[str, int, int], Strict(False)]]]):

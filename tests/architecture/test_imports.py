@@ -9,6 +9,7 @@ import tomllib
 import grimp
 import pytest
 
+from server.admin.main import COMMANDS
 from tests.architecture.checkout import PACKAGES, ROOT
 
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
@@ -18,6 +19,7 @@ ENTRY_POINTS = {
     "server.cli.alive_command",
     "server.nats.embedded.launcher",
     *(target.partition(":")[0] for target in SCRIPTS.values()),
+    *(f"server.admin.{target.partition(':')[0]}" for target in COMMANDS.values()),
 }
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from server.admin.cluster_requests import connected
+from server.admin.connection import connected
 from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb

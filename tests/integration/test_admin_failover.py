@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from server.admin.cluster_requests import connected
+from server.admin.connection import connected
 from server.admin.data_requests import DataLink
 from server.admin.retries import UnknownOutcomeError
 from server.nats.dial import Security

@@ -5,7 +5,8 @@ import json
 
 import pytest
 
-from server.admin import data_requests, group_survey, retries
+from server.admin import data_requests, retries
+from server.admin.groups import listing
 from server.protocol.responses import CLIENT_REPLACED
 from server.protocol.stan_pb2 import PingResponse
 from tests.support.admin_process import in_process
@@ -33,7 +34,7 @@ async def test_commands_that_need_this_server(monkeypatch):
     """O805: they say so, with or without a "no responders" status. A user who may not send the ping is not affected."""
     monkeypatch.setattr(retries, "NO_RESPONDERS_TIMEOUT_S", retries.REQUEST_TIMEOUT_S)
     monkeypatch.setattr(data_requests, "POLL_TIMEOUT_S", retries.REQUEST_TIMEOUT_S)
-    monkeypatch.setattr(group_survey, "ROUND_S", 0)
+    monkeypatch.setattr(listing, "ROUND_S", 0)
     with NatsProcess(configuration=USERS) as nats:
         async with await RawNats.connect(nats.url) as mock:
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from server.admin.cluster_requests import connected
+from server.admin.connection import connected
 from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb

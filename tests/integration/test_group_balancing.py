@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from server.admin import balancing, group_survey, servers
+from server.admin import data_requests
+from server.admin.groups import balancing, listing
 from server.protocol.group_requests import ChannelTraffic, Traffic
 from tests.integration.test_cluster_groups import CLUSTER_ID, configuration
 from tests.support.admin_process import Done, in_process
@@ -21,9 +22,9 @@ CHANNELS = ("eu.x", "eu.y", "eu.z")
 
 def test_list_and_balance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """O800, O801, O802: the measurement is real, but its result is replaced, because real load is not repeatable."""
-    monkeypatch.setattr(servers, "ROUNDS_MAX", 60)
-    monkeypatch.setattr(servers, "ROUND_S", 0.3)
-    monkeypatch.setattr(group_survey, "MACHINES_TIMEOUT_S", 60)
+    monkeypatch.setattr(data_requests, "ROUNDS_MAX", 60)
+    monkeypatch.setattr(data_requests, "ROUND_S", 0.3)
+    monkeypatch.setattr(listing, "MACHINES_TIMEOUT_S", 60)
     measure = balancing.measure
 
     async def overloaded(*arguments: Any) -> dict[str, Traffic]:
@@ -85,7 +86,7 @@ def test_list_and_balance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         assert 'Skipped moving channel "eu.y" to "us", which would be refused: too many channels.' in again["notes"]
 
         us.nodes["c"].kill()
-        monkeypatch.setattr(servers, "ROUNDS_MAX", 1)
+        monkeypatch.setattr(data_requests, "ROUNDS_MAX", 1)
         silent = admin("ls")
         assert silent.status == 1
         assert silent.out.splitlines()[-1].split()[:3] == ["us", "no", "response"]

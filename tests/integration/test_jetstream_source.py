@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from server.admin.connection_options import ClusterAddress
-from server.admin.stored_messages import fetch
+from server.admin.connection import ClusterAddress
+from server.admin.messages import fetch
 from server.protocol.stan_pb2 import MsgProto
 from tests.support.admin_process import Done, in_process
 from tests.support.nats_process import NatsProcess

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from server.admin.connection_options import ClusterAddress
+from server.admin.connection import ClusterAddress
 from server.admin.data_requests import send_request
 from server.protocol.data_requests import BeginComparison, CompareMessages, ReadJetStream
 from tests.support.admin_process import Done, in_process

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from server.admin.connection_options import ClusterAddress
-from server.admin.stored_messages import fetch
+from server.admin.connection import ClusterAddress
+from server.admin.messages import fetch
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.integration.test_jetstream_source import TIMEOUT_S, Application, configure

@@ -1,14 +1,10 @@
 """Does once in the fork server of `warm_python` what each server and each `stan-admin` would do when it starts."""
 
-import functools
 import importlib
 import pkgutil
 
-import typer.main
-
 import server
 from raft.journal import writer
-from server.admin.main import app
 
 PROGRAMS = ("__main__", "pub", "sub", "bench")
 """The modules that are run rather than imported."""
@@ -18,6 +14,4 @@ for name in (*(found.name for found in pkgutil.walk_packages(server.__path__, "s
     if name.rpartition(".")[2] not in PROGRAMS:
         importlib.import_module(name)
 
-typer.main.get_command = functools.cache(typer.main.get_command)  # building the commands takes longer than running one
-typer.main.get_command(app)
 writer.PREPARE_IDLE_S *= 1000  # most live for a few seconds: 128 MB of zeros for each would keep the disk busy

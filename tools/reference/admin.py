@@ -13,8 +13,7 @@ import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.models import ParameterInfo
 
-import server.admin.main  # noqa: F401  importing it registers every command
-from server.admin.application import app
+from server.admin.main import app
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.sql import SOURCE_VARIABLE
 

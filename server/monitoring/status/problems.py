@@ -5,11 +5,11 @@ not escaped here, because each display does that in its own way.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from server.config.units import SECOND_NS, format_duration
+from server.config.units import SECOND_NS, format_duration, quote
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.replication import NO_LEADER
 
@@ -268,3 +268,17 @@ def _at_node(node_id: str, kind: str, severity: str, text: str, advice: str) -> 
 def _at_channel(name: str, part: str, kind: str, severity: str, text: str, advice: str) -> Problem:
     place = f'channel "{name}", {part}' if part else f'channel "{name}"'
     return Problem(kind, severity, place, text, advice, channel=name)
+
+
+def lost_donor_warnings(recipient: str, donors: Mapping[str, str], responding: Container[str]) -> Iterator[str]:
+    """Yield a warning for each channel that is moving to `recipient` from a cluster group that is not `responding`.
+
+    `donors` holds the donor of each such channel. The caller may not have queried that cluster group at all.
+    """
+    for channel, donor in donors.items():
+        if donor not in responding:
+            yield (
+                f"channel {quote(channel)} is moving to {quote(recipient)} from {quote(donor)}, whose leader was not"
+                " found. While that cluster group is down, the channel is not served. If it is permanently down, see"
+                " `stan-admin channels assign`"
+            )

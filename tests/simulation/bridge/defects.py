@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from server.admin import jetstream_status
+from server.admin.jetstream import status
 from server.broker.channels import Copier
 from server.extensions.jetstream import position_channel, streams
 from server.extensions.jetstream.binding import Binding
@@ -66,7 +66,7 @@ DEFECTS |= {
     ),
     "unlisted_source": Defect(
         "the status lists only the sources that run",
-        lambda: [(jetstream_status, "not_running", lambda *_: ([], []))],
+        lambda: [(status, "not_running", lambda *_: ([], []))],
         "source_in_the_wrong_cluster_group",
         ("unlisted",),
     ),

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from server.admin.stream_comparison import Summary
+from server.admin.jetstream.verify import Summary
 from server.protocol.copy_status import CopyStatus
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block

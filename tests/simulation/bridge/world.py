@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any, Final, Self
 
 from server.admin.data_requests import DataLink
-from server.admin.jetstream_status import collect
-from server.admin.stream_comparison import compare
+from server.admin.jetstream.status import collect
+from server.admin.jetstream.verify import compare
 from server.config.channel_limits import ChannelLimits
 from server.config.jetstream import JetStreamOptions
 from server.config.model import StoreLimits

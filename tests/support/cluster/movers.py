@@ -8,9 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.admin.channel_moves import move
-from server.admin.cluster_requests import connected
-from server.admin.connection_options import ClusterAddress
+from server.admin.channels.moves import move
+from server.admin.connection import ClusterAddress, connected
 from server.admin.data_requests import DataLink
 from server.errors import ServerError
 from tests.support.cluster.sessions import RETRY_PAUSE_S

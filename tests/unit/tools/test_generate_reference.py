@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import pytest
 import typer
 
-from server.admin.application import app
+from server.admin.main import app
 from server.cli.flag_table import FLAGS
 from server.config import nats_section, streaming_section
 from server.config.channel_limits import ChannelLimits, EffectiveLimits

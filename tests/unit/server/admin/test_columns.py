@@ -7,7 +7,7 @@ import pytest
 from rich.cells import cell_len
 from rich.console import Console
 
-from server.admin.columns import Column, Columns
+from server.admin.columns import Column, Columns, rate, short, uptime
 
 COLUMNS = (Column("NAME"), Column("OTHER"), Column("NUMBER", is_number=True, rank=1), Column("LAST", rank=2))
 
@@ -77,3 +77,30 @@ def test_ten_thousand_rows_take_no_work_per_character():
     """Each text is measured, and copied, and that is all: rich's own tables need a hundred times as long."""
     found = lines([(f"orders.{number}", "x", "1", "") for number in range(10_000)], 80)
     assert len(found) == 10_001
+
+
+@pytest.mark.parametrize(
+    ("number", "base", "text"),
+    [
+        (0, 1000, "0"),
+        (99_999, 1000, "99999"),
+        (100_000, 1000, "100K"),
+        (12_345_678, 1000, "12.3M"),
+        (999_999, 1000, "1000K"),
+        (1024**3, 1024, "1.0G"),
+        (10**30, 1000, "1000000000000E"),
+    ],
+)
+def test_short(number, base, text):
+    """Exact as long as that is short."""
+    assert short(number, base=base) == text
+
+
+def test_rate():
+    """Slow ones have a digit more."""
+    assert [rate(one) for one in (None, 0, 0.25, 9.96, 12.4, 123_456)] == ["-", "0", "0.2", "10.0", "12", "123K"]
+
+
+def test_uptime():
+    """The two largest units."""
+    assert [uptime(one) for one in ("1y3d4h5m6s", "2h5m0s", "7s", "-")] == ["1y3d", "2h5m", "7s", "-"]

@@ -30,7 +30,7 @@ def server(monkeypatch):
 
     monkeypatch.setattr(data_requests, "request_all", request_all)
     link = SimpleNamespace(connection=SimpleNamespace(client=""))
-    monkeypatch.setattr("server.admin.cluster_requests.connected", lambda *_: nullcontext(link))
+    monkeypatch.setattr("server.admin.connection.connected", lambda *_: nullcontext(link))
     monkeypatch.setattr(data_requests, "request_once", request_once)
     return server
 
@@ -133,7 +133,7 @@ def test_removals_state_what_a_stream_has_not_confirmed(server, command, first_u
 
 def test_an_older_cluster_group_does_not_reply_for_the_others(server, monkeypatch):
     """O750, O784, O799: it refuses every request that it does not know, whichever server is named."""
-    monkeypatch.setattr("server.admin.owner_commands._require_group", lambda *_: None)
+    monkeypatch.setattr("server.admin.channels.owners.require_group", lambda *_: None)
     server.earlier_replies = ['{"error": "unknown request "}']
     server.results = {
         "read.server": SERVER | {"is_partitioned": True, "group": "n"},
@@ -167,8 +167,8 @@ def test_a_move_of_several_channels_says_what_has_moved(server, monkeypatch):
     def run(*names):
         return CliRunner().invoke(app, ["channels", "move", *names, "--to", "b"]).output
 
-    monkeypatch.setattr("server.admin.channel_moves.find", find)
-    monkeypatch.setattr("server.admin.channel_moves.move", move)
+    monkeypatch.setattr("server.admin.channels.moves.find", find)
+    monkeypatch.setattr("server.admin.channels.moves.move", move)
     assert (run("p", "typo"), moved) == ('stan-admin: nothing was moved, because of channel "typo": unknown\n', [])
     assert run("p", "full", "q") == 'stan-admin: moved "p" to group "b", but stopped at "full": refused\n'
     assert "nothing moved" in run("there")

@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from server.admin import monitoring_client, nodes
+from server.admin import listings, monitoring_client
 from tests.support.admin_process import in_process
 from tests.support.ports import HOST
 
@@ -95,7 +95,7 @@ def run(port, monkeypatch):
     """Runs a command against the named nodes."""
     monkeypatch.setattr(monitoring_client, "PAGE_ENTRIES", 1)
     monkeypatch.setattr(monitoring_client, "TIMEOUT_S", 60)
-    monkeypatch.setattr(nodes, "STRAGGLER_S", 60)
+    monkeypatch.setattr(listings, "STRAGGLER_S", 60)
     return lambda words, *names: in_process(*words.split(), "-m", ",".join(f"{HOST}:{port}/{one}" for one in names))
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.admin.findings import sentence
+from server.admin.status import sentence
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.replication import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import Copy, Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts

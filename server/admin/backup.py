@@ -1,0 +1,290 @@
+"""The commands that work directly on stored data: `stan-admin backup`, `verify`, `restore` and `encrypt`."""
+
+import dataclasses
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from pydantic import SecretStr
+from rich.table import Table
+
+from raft.errors import RaftError
+from server.admin.encryption_key import KeyOption, operator_key
+from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, progress, show
+from server.config.sql import SOURCE_VARIABLE, SqlOptions
+from server.errors import BackupError, ServerError
+from server.storage.backup.create import make_backup
+from server.storage.backup.directory import find_data_paths
+from server.storage.backup.report import Report
+from server.storage.backup.restore import Restored
+from server.storage.backup.restore import restore as restore_file
+from server.storage.backup.verify import verify as verify_path
+from server.storage.new_directory import Clustered
+from server.storage.streams.layout import SUBDIRECTORY, location_of, streams
+from store.errors import StoreError
+from store.files.temporary import TemporaryDirectory
+from store.sql.source import Driver
+
+STANDARD_STREAM: Final = Path("-")
+"""The file name that means standard input or standard output."""
+
+SIGTERM_STATUS: Final = 128 + signal.SIGTERM
+TEMPORARY_PREFIX: Final = "stan-backup-"
+
+UNCERTAIN_TEXT: Final = (
+    "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages,"
+    " from index {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
+)
+
+UNCOUNTED_TEXT: Final = (
+    "warning: the journal has entries up to index {0.journal_last_index:,}, but the store only up to {0.index:,}:"
+    " messages and other changes that are only in the journal were not counted. The server applies them, if they are"
+    " committed, when it starts"
+)
+
+OMITTED_TEXT: Final = (
+    "warning: the backup does not contain the embedded JetStream's streams ({0.omitted_streams:,}) and consumers"
+    " ({0.omitted_consumers:,}): back up and restore the JetStream directory separately"
+)
+
+MIRRORED_TEXT: Final = (
+    "warning: the backup has channels that were mirrored to JetStream ({0.mirrored_channels:,}). Messages that were"
+    " acknowledged after the backup survive only if they had reached the stream. The restored server cannot list the"
+    " others, so `stan-admin jetstream status` does not report them as lost"
+)
+
+
+def backup(  # noqa: PLR0913, PLR0917  options of a command
+    file: Annotated[Path, typer.Argument(help="Backup file to write, or - for standard output.")],
+    directory: Annotated[Path, typer.Option("--dir", help="Data directory of the server, running or stopped.")],
+    monitoring: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="URL",
+            help="Monitoring URL of a node, used to find out from the leader which data is acknowledged."
+            " Repeat it for each node.",
+        ),
+    ] = None,
+    wait: Annotated[
+        float,
+        typer.Option(
+            min=0, metavar="SECONDS", help="How long to wait for the server to write acknowledged data to its store."
+        ),
+    ] = 30,
+    survivor: Annotated[
+        bool,
+        typer.Option(
+            "--survivor",
+            help="Back up a stopped node whose cluster has lost its other nodes."
+            " Includes all readable data, whether acknowledged or not.",
+        ),
+    ] = False,
+    log_path: Annotated[
+        Path | None, typer.Option(help="With --survivor: the node's -cluster_log_path, if that directory has moved.")
+    ] = None,
+    key: KeyOption = "",
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Write all acknowledged data to a backup file. The server may be running or stopped."""
+    if survivor and monitoring:
+        fail("--monitoring cannot be used with --survivor: a surviving node has no leader to query")
+    if log_path is not None and not survivor:
+        fail("--log-path requires --survivor: otherwise the location of the log is read from the data directory")
+
+    def write_backup(target: Path) -> Report:
+        if survivor:
+            from server.storage.backup.salvage import back_up_survivor  # noqa: PLC0415  loads Raft
+
+            made = back_up_survivor(directory, target, log_path=log_path, operator_key=operator_key(key))
+            if made.uncertain_entries:
+                typer.echo(UNCERTAIN_TEXT.format(made), err=True)
+            _warn_of_streams(made)
+            return made
+        report = make_backup(directory, target, wait_s=wait, monitoring_urls=monitoring or ())
+        _warn_of_streams(report)
+        return report
+
+    with _exit_on_error():
+        if dry_run:
+            find_data_paths(directory, log_path)
+            replaces = file != STANDARD_STREAM and file.exists()
+            target = "standard output" if file == STANDARD_STREAM else f'"{file}"'
+            effect = f'Backing up "{directory}" {"replaces" if replaces else "writes to"} {target}'
+            finish_dry_run(effect, {"path": str(file), "replaces": replaces}, as_json=as_json)
+        if file != STANDARD_STREAM:
+            if file.exists() and not yes:
+                typer.confirm(f"Replace {file}?", abort=True, err=True)
+            _show(write_backup(file), as_json=as_json)
+            return
+        if sys.stdout.isatty():
+            fail("cannot write a backup to a terminal: redirect standard output, or pass a file name")
+        with TemporaryDirectory(TEMPORARY_PREFIX) as temporary:
+            made = temporary / "backup"
+            write_backup(made)
+            with made.open("rb") as source:
+                shutil.copyfileobj(source, sys.stdout.buffer)
+                sys.stdout.buffer.flush()
+
+
+def verify(
+    path: Annotated[
+        Path,
+        typer.Argument(help="Backup file, data directory of a stopped server, or - for standard input."),
+    ],
+    key: KeyOption = "",
+    as_json: AsJson = False,
+) -> None:
+    """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
+    with _exit_on_error(), _seekable(path) as source_path:
+        found = dataclasses.replace(verify_path(source_path, operator_key(key)), path=str(path))
+    _show(found, as_json=as_json)
+    if (found.journal_last_index or 0) > found.index:
+        typer.echo(UNCOUNTED_TEXT.format(found), err=True)
+
+
+def restore(  # noqa: PLR0913, PLR0917  options of a command
+    file: Annotated[Path, typer.Argument(help="Backup file, or - for standard input.")],
+    directory: Annotated[Path, typer.Option("--dir", help="Data directory to create. If it exists, it must be empty.")],
+    clustered: Annotated[
+        bool,
+        typer.Option("--clustered", help="Restore as the first node of a new cluster, which the others then join."),
+    ] = False,
+    node_id: Annotated[
+        str, typer.Option(help="With --clustered: the node ID. Defaults to the ID of the backed-up node.")
+    ] = "",
+    log_path: Annotated[
+        str, typer.Option(help="With --clustered: the node's -cluster_log_path, if it will not use the default.")
+    ] = "",
+    key: KeyOption = "",
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Create a new data directory from a backup. Start the server on it afterwards."""
+    if not clustered and (node_id or log_path):
+        fail("--node-id and --log-path require --clustered")
+    node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
+    with _exit_on_error(), _seekable(file) as source_path:
+        done = restore_file(source_path, directory, node, operator_key(key), dry_run=dry_run)
+    _warn_of_streams(done)
+    if done.mirrored_channels:
+        typer.echo(MIRRORED_TEXT.format(done), err=True)
+    if dry_run:
+        effect = f'Restoring creates "{done.path}" with the data that cluster "{done.cluster_id}" had at {done.created}'
+        planned = dataclasses.asdict(done) | ({} if clustered else {"node_id": None})  # a single server's ID is random
+        finish_dry_run(effect, planned, as_json=as_json)
+    _show(done, as_json=as_json)
+
+
+def encrypt(  # noqa: PLR0913, PLR0917  options of a command
+    directory: Annotated[Path | None, typer.Option("--dir", help="Data directory of a stopped server.")] = None,
+    sql_driver: Annotated[
+        Driver | None, typer.Option("--sql_driver", "--sql-driver", help="The server's SQL driver, instead of --dir.")
+    ] = None,
+    sql_source: Annotated[
+        str,
+        typer.Option(
+            "--sql_source",
+            "--sql-source",
+            help="The server's SQL connection string."
+            f" It may contain a password, so prefer the environment variable {SOURCE_VARIABLE}.",
+        ),
+    ] = "",
+    key: KeyOption = "",
+    cipher: Annotated[
+        str, typer.Option(metavar="NAME", help="AES or CHACHA. The default depends on the CPU architecture.")
+    ] = "",
+    store_dir: Annotated[
+        Path | None, typer.Option(help="Directory of the embedded JetStream, if it is not `jetstream` in --dir.")
+    ] = None,
+    off: Annotated[bool, typer.Option("--off", help="Decrypt all data instead of encrypting it.")] = False,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Encrypt, re-encrypt or decrypt all stored data. The server must be stopped."""
+    from server.storage.backup.reencryption import reencrypt, reencrypt_database  # noqa: PLC0415  slow to import
+
+    if (directory is None) != bool(sql_driver or sql_source):
+        fail("pass either --dir, or --sql_driver and --sql_source")
+    with _exit_on_error():
+        given = operator_key(key, encrypt=not off, cipher=cipher)
+        if given is None:
+            fail("encryption key required")
+        if directory is not None:
+            elsewhere = location_of(directory)
+            if store_dir is None and elsewhere != directory / SUBDIRECTORY and streams(elsewhere):
+                text = f'warning: the JetStream streams in "{elsewhere}" are left unchanged: pass --store-dir for them'
+                typer.echo(clean(text), err=True)
+            run = partial(reencrypt, directory, given, store_dir=store_dir)
+        else:
+            source = SecretStr(sql_source or os.environ.get(SOURCE_VARIABLE, ""))
+            sql = SqlOptions(driver=sql_driver or "", source=source)
+            run = partial(reencrypt_database, sql, given, store_dir=store_dir)
+        if dry_run:
+            planned = run(dry_run=True)
+            form = "unencrypted" if planned.cipher is None else f"encrypted with {planned.cipher}"
+            effect = f"All data in {planned.path} is rewritten, {form}"
+            finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
+        with progress() as report:
+            done = run(report)
+    _show(done, as_json=as_json)
+
+
+def _warn_of_streams(result: Report | Restored) -> None:
+    if result.omitted_streams:
+        typer.echo(OMITTED_TEXT.format(result), err=True)
+
+
+@contextmanager
+def _exit_on_error() -> Iterator[None]:
+    """Turn expected errors into a one-line message, and SIGTERM into an exit that cleans up partial output."""
+    previous_handler = signal.signal(signal.SIGTERM, lambda *_: sys.exit(SIGTERM_STATUS))
+    try:
+        yield
+    except (ServerError, StoreError, RaftError) as error:
+        fail(str(error))
+    except OSError as error:
+        fail(f'"{error.filename}": {(error.strerror or str(error)).lower()}' if error.filename else str(error))
+    finally:
+        signal.signal(signal.SIGTERM, previous_handler)
+
+
+@contextmanager
+def _seekable(file: Path) -> Iterator[Path]:
+    """Yield `file`, or, if it is `-`, a temporary file that holds a copy of standard input."""
+    if file != STANDARD_STREAM:
+        yield file
+        return
+    with TemporaryDirectory(TEMPORARY_PREFIX) as temporary:
+        copy = temporary / "backup"
+        with copy.open("wb") as target:
+            shutil.copyfileobj(sys.stdin.buffer, target)
+        try:
+            yield copy
+        except BackupError as error:
+            raise BackupError("standard input", error.expected, error.found) from error
+
+
+def _show(value: object, *, as_json: bool) -> None:
+    show(value, as_json=as_json, render=lambda: _table(value))
+
+
+def _table(value: object) -> Table:
+    """Return a two-column table of the fields of the dataclass `value`, omitting those that are None."""
+    table = Table.grid(padding=(0, 2))
+    assert dataclasses.is_dataclass(value)
+    for field in dataclasses.fields(value):
+        content = getattr(value, field.name)
+        if content is not None:
+            table.add_row(field.name.replace("_", " "), f"{content:,}" if isinstance(content, int) else str(content))
+    return table

@@ -1,0 +1,257 @@
+"""`stan-admin channels move`: requests channel moves, and shows their progress until they are complete (O803).
+
+The recipient applies its own configuration, so the command warns if a move tightens a limit, or changes when or where
+messages become dead letters (O799). Such a move is not refused, because an entry for the channel can be added to the
+recipient's list only after the move.
+"""
+
+import asyncio
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import Annotated, Any, Final
+
+import typer
+from rich.console import Console, Group
+from rich.live import Live
+from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
+from rich.text import Text
+
+from server.admin.channels.removal import MatchedChannels, find, plain_count
+from server.admin.cluster import run_cluster_request
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted, finish_dry_run, show_result, warn
+from server.admin.retries import RETRY_INTERVAL_S
+from server.config.units import format_duration, quote
+from server.errors import ServerError
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import DeadLetterSettings, MoveChannel, MoveStatus, ReadDeadLetterSettings
+from server.protocol.names import NAME_MAX_BYTES
+from server.protocol.subjects import OUTBOX_PREFIX
+
+NO_REPLY_TIMEOUT_S: Final = 15.0
+"""Seconds without a reply after which waiting for a channel move fails. Both Raft clusters may be holding elections."""
+
+REPLY_TIMEOUT_S: Final = 15.0
+"""Seconds to wait for the recipient's settings."""
+
+LIMITS: Final = {
+    "max_msgs": "older messages are removed sooner",
+    "max_bytes": "older messages are removed sooner",
+    "max_age_ns": "messages expire sooner",
+    "max_inactivity_ns": "once it is idle for that long, it is deleted with its messages and durables",
+    "max_subs": "further subscriptions are refused",
+}
+"""The effect of lowering each limit, by its field in `DeadLetterSettings`."""
+
+LINE_INTERVAL_S: Final = 10.0
+"""Seconds before each line of progress if stderr is not a terminal. A quick move therefore prints nothing."""
+
+
+@with_connection_options
+def move_channels(
+    address: ClusterAddress,
+    names: Annotated[list[str], typer.Argument(metavar="NAME", help="Channel names.")],
+    to: Annotated[str, typer.Option("--to", metavar="GROUP", help="Cluster group that receives the channels.")],
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Move channels to another cluster group while they are in use.
+
+    The command waits until each move is complete. Ctrl-C stops waiting, but does not cancel a move in progress.
+    """
+    if dry_run:
+        effect, planned = run_requests(address, lambda data: plan(data, names, to))
+        # This checks that the cluster group exists.
+        run_cluster_request(replace(address, cluster_group=to), lambda cluster: cluster.members())
+        run_requests(address, lambda data: warn_of_plan(data, names, to))
+        finish_dry_run(effect, planned, as_json=as_json)
+
+    stayed = run_requests(address, lambda data: move_all(data, names, to))
+    text = f'{plain_count(len(names), "channel")} now in cluster group "{to}"'
+    if stayed:
+        which = "nothing moved" if len(stayed) == len(names) else f"{len(stayed):,} did not move"
+        text += f" ({which}: already there, and any move in progress is cancelled)"
+    show_result([{"name": name, "group": to} for name in names], text, as_json=as_json)
+
+
+class UnansweredMoveError(ServerError):
+    """No cluster group reports on a move, which may therefore still be under way."""
+
+
+async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, list[dict[str, Any]]]:
+    """Return the effect of moving channels to `group`, as a sentence and as JSON objects. Raises ServerError."""
+    channels = (await find(data, names)).channels
+    if any(one.group is None for one in channels):
+        raise ServerError("channel moves require partitioning with cluster groups")
+    planned = [
+        {"name": one.name, "group": group, "from": one.group or None}
+        | {name: 0 if one.group == group else getattr(one, name) for name in ("messages", "subscriptions")}
+        for one in channels
+    ]
+    moving = [one for one in channels if one.group != group]
+    if not moving:
+        return (
+            f"Group {quote(group)} keeps {MatchedChannels(channels, is_all=False).text};"
+            " any move in progress is cancelled"
+        ), planned
+    messages, subscriptions = sum(one.messages for one in moving), sum(one.subscriptions for one in moving)
+    return (
+        f"Moving {MatchedChannels(moving, is_all=False).text} to group {quote(group)} transfers"
+        f" {counted(messages, 'message')}, {counted(subscriptions, 'subscription')},"
+        " and any messages that arrive during the move"
+    ), planned
+
+
+async def move_all(data: DataLink, names: Sequence[str], group: str) -> list[str]:
+    """Move channels one at a time, and return the names of those that were in `group` already.
+
+    Raises ServerError, which names the channels that have moved. If a name is wrong, none has.
+    """
+    for name in names if len(names) > 1 else ():
+        try:
+            await find(data, [name])
+        except ServerError as error:
+            raise ServerError(f"nothing was moved, because of channel {quote(name)}: {error}") from error
+    moved, stayed = list[str](), list[str]()
+    for name in names:
+        try:
+            with move_progress(name, group) as report:
+                (moved if await move(data, name, group, report) else stayed).append(name)
+        except ServerError as error:
+            if not moved:
+                raise
+            done = ", ".join(map(quote, moved))
+            raise ServerError(f"moved {done} to group {quote(group)}, but stopped at {quote(name)}: {error}") from error
+    return stayed
+
+
+async def move(data: DataLink, name: str, group: str, on_progress: Callable[[MoveStatus], None]) -> bool:
+    """Move a channel to the Raft cluster named `group`, and wait until it is there. Raises ServerError.
+
+    `on_progress` is called with each progress report of the server. Returns False if the channel was there already.
+    """
+    loop = asyncio.get_running_loop()
+    answered_s = loop.time()
+    before, may_ask = None, True
+    while True:
+        try:
+            if may_ask:
+                before = await data.poll(ReadDeadLetterSettings(name=name, channel=name))
+                may_ask = before is None
+        except UnknownRequestError:  # the donor runs an earlier release
+            may_ask = False
+        found = None
+        if not may_ask:  # the donor's settings must be read before the channel leaves it
+            found = await data.poll(MoveChannel(channel=name, to=group))
+        if found is not None:
+            if found.state == "here":
+                if before is not None and before.group == group:
+                    return False
+                if before is not None:
+                    await warn_of_differences(data, name, group, before)
+                return True
+            answered_s = loop.time()
+            on_progress(found)
+        elif loop.time() - answered_s > NO_REPLY_TIMEOUT_S:
+            raise UnansweredMoveError(
+                f"no cluster group responds for channel {quote(name)}: no leader, no such channel, or servers started"
+                " without -allow_data_requests. A move that has begun will resume once there is a leader."
+                " If the channel has no owner, see `stan-admin channels assign`"
+            )
+        await asyncio.sleep(RETRY_INTERVAL_S)
+
+
+def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLetterSettings) -> Iterator[str]:
+    """Describe how the settings that `group` has for the channel, `after`, differ from those of the donor."""
+    subject, channel = f"group {quote(group)} has", f"for channel {quote(name)}"
+    for field, effect in LIMITS.items():
+        new, old, show = getattr(after, field), getattr(before, field), format_duration if "_ns" in field else str
+        if new and (not old or new < old):
+            limit = f"{field.removesuffix('_ns')} {show(new)}"
+            yield f"{subject} {limit} {channel}, instead of {show(old) if old else 'no limit'}: {effect}"
+    if {before.has_stream, after.has_stream} == {True, None}:
+        yield f"a leader is too old to compare the streams {channel}: check that both groups use the same JetStream"
+    if after.max_deliveries != before.max_deliveries:
+        effect = "" if after.max_deliveries else ": messages are redelivered until they are acknowledged"
+        yield f"{subject} max_deliveries {after.max_deliveries} {channel}, instead of {before.max_deliveries}{effect}"
+    if after.max_deliveries and after.dead_letters != before.dead_letters:
+        effect = "" if after.dead_letters else ": messages that reach max_deliveries are dropped"
+        own, former = quote(after.dead_letters), quote(before.dead_letters)
+        yield f"{subject} dead_letters {own} {channel}, instead of {former}{effect}"
+    if after.max_deliveries and len(f"{OUTBOX_PREFIX}{group}.{after.dead_letters}".encode()) > NAME_MAX_BYTES:
+        yield (
+            f"group {quote(group)} can store dead letters {channel} only if it also owns {quote(after.dead_letters)}, "
+            f"because the name of an outbox for that channel would exceed {NAME_MAX_BYTES} bytes"
+        )
+
+
+async def warn_of_differences(data: DataLink, name: str, group: str, before: DeadLetterSettings) -> None:
+    """Print the differences between `before` and the settings of `group`, which must exist."""
+    try:
+        after = await data.request_named(ReadDeadLetterSettings(name=name, server=group), REPLY_TIMEOUT_S)
+        texts = list(differences(name, group, before, after))
+    except ServerError as error:  # this must not turn a completed move into a failure
+        texts = [f"the limits and dead-letter settings for channel {quote(name)} were not compared: {error}"]
+    for text in texts:
+        print(f"stan-admin: warning: {clean(text)}", file=sys.stderr)
+
+
+async def warn_of_plan(data: DataLink, names: Iterable[str], group: str) -> None:
+    """Print the warnings that moving the channels to `group`, which must exist, would cause. Raises ServerError."""
+    for name in names:
+        with suppress(UnknownRequestError):
+            await warn_of_differences(
+                data, name, group, await data.request(ReadDeadLetterSettings(name=name, channel=name))
+            )
+
+
+@contextmanager
+def move_progress(name: str, group: str) -> Iterator[Callable[[MoveStatus], None]]:
+    """Yield the callback that shows each progress report of the move of channel `name` to `group`."""
+    title = f"Moving channel {quote(name)} to cluster group {quote(group)}"
+    console = Console(stderr=True)
+    if not console.is_interactive:
+        yield _line_printer(title)
+        return
+    columns = (BarColumn(None), TaskProgressColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
+    bar = Progress(*columns, console=console, expand=True)
+    task = bar.add_task("", total=None)
+    heading = Text(clean(title))  # Text, unlike str, is not parsed as markup
+    with Live(Group(heading, bar), console=console, transient=True) as live:
+
+        def update(status: MoveStatus) -> None:
+            if (counts := _counts(status)) is not None:
+                bar.update(task, completed=counts[0], total=counts[1], description=_describe(*counts))
+            trouble = [Text(clean(f"Waiting: {status.trouble}"), style="yellow")] if status.trouble else []
+            live.update(Group(heading, bar, *trouble))
+
+        yield update
+
+
+def _line_printer(title: str) -> Callable[[MoveStatus], None]:
+    printed_s = time.monotonic()
+
+    def update(status: MoveStatus) -> None:
+        nonlocal printed_s
+        if time.monotonic() - printed_s >= LINE_INTERVAL_S:
+            printed_s, counts = time.monotonic(), _counts(status)
+            warn(": ".join(filter(None, (title, counts and _describe(*counts), status.trouble))))
+
+    return update
+
+
+def _counts(status: MoveStatus) -> tuple[int, int] | None:
+    """Return the number of messages that are copied and their total, or None if the report lacks them."""
+    if status.first is None or status.last is None or status.copied is None:
+        return None
+    total = max(status.last + 1 - status.first, 0)
+    return min(max(status.copied + 1 - status.first, 0), total), total  # limits may remove messages during the copy
+
+
+def _describe(done: int, total: int) -> str:
+    return f"{done:,} of {counted(total, 'message')}"

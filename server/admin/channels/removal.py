@@ -1,0 +1,313 @@
+"""`stan-admin channels delete` and `purge`: find channels by name or pattern, and remove them or their old messages."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, NoReturn
+
+import typer
+from rich.console import Console
+
+from server.admin.columns import Column, Columns
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.output import (
+    AsJson,
+    DryRun,
+    Yes,
+    confirm,
+    counted,
+    counted_range,
+    fail,
+    finish_dry_run,
+    show,
+    show_result,
+    warn,
+)
+from server.admin.retries import UnknownOutcomeError
+from server.admin.times import past_time_ns
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.data_requests import ChannelInfo, DeleteChannel, PurgeChannel, ReadChannels
+from server.protocol.sublist import TAIL_WILDCARD
+
+Names = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="NAME",
+        help="Channel names or quoted patterns: * matches one token, and > matches all remaining tokens.",
+    ),
+]
+
+Outcome = dict[str, Any]
+"""The result of changing one channel, as `--json` prints it."""
+
+CONCURRENT_CHANGES_MAX: Final = 50
+"""Maximum number of change requests in flight. Concurrent requests can share a log entry."""
+
+
+@with_connection_options
+def delete_channels(
+    address: ClusterAddress, names: Names, yes: Yes = False, dry_run: DryRun = False, as_json: AsJson = False
+) -> None:
+    """Delete channels with their messages and subscriptions. Publishing to a deleted channel recreates it."""
+    found = run_requests(address, lambda data: find(data, names))
+    notices = mirror_notices(found.channels, is_deletion=True)
+    if dry_run:
+        fields = ("name", "messages", "first", "last", "subscriptions", "online")
+        planned = [
+            {name: getattr(one, name) for name in fields} | mirror_fields(one, one.last + 1) for one in found.channels
+        ]
+        _finish_dry_run_with_table(
+            deletion_table(found.channels), notices, found.deletion_effect, planned, as_json=as_json
+        )
+    _confirm_with_table(lambda: deletion_table(found.channels), notices, found.deletion_effect, yes=yes)
+    results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
+    _report_results(results, "deleted", as_json=as_json)
+
+
+@with_connection_options
+def purge_channels(
+    address: ClusterAddress,
+    names: Names,
+    keep: Annotated[int | None, typer.Option(min=0, metavar="N", help="Keep the newest N messages.")] = None,
+    before: Annotated[
+        str | None,
+        typer.Option(metavar="TIME", help="Remove only messages older than this, such as 2026-03-31T08:30 or 48h."),
+    ] = None,
+    to_seq: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Remove only messages up to and including this sequence.")
+    ] = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Remove old messages from channels.
+
+    Without --keep, --before or --to-seq, all messages are removed. Subscriptions are kept, and continue with the next
+    remaining message.
+    """
+    before_ns = None if before is None else past_time_ns(address, names[0], "--before", before)
+    if sum(one is not None for one in (keep, before, to_seq)) > 1:
+        fail("--keep, --before and --to-seq are mutually exclusive: pass only one")
+    found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
+    if to_seq is not None:
+        for one in found.channels:
+            one.first_kept = max(one.first, min(one.first_kept, to_seq + 1))
+    wanted = [one for one in found.channels if one.first_kept > one.first]
+    notices = mirror_notices(wanted, is_deletion=False)
+    if dry_run:
+        planned = [
+            {"name": one.name, "messages": one.first_kept - one.first, "first": one.first, "last": one.first_kept - 1}
+            | mirror_fields(one, one.first_kept)
+            for one in wanted
+        ]
+        _finish_dry_run_with_table(purge_table(found.channels), notices, found.purge_effect, planned, as_json=as_json)
+    if wanted:
+        _confirm_with_table(lambda: purge_table(found.channels), notices, found.purge_effect, yes=yes)
+    results = run_requests(address, lambda data: purge(data, wanted)) if wanted else []
+    _report_results(results, "purged", as_json=as_json)
+
+
+def _finish_dry_run_with_table(
+    table: Columns, notices: Iterable[str], effect: str, planned: list[dict[str, Any]], *, as_json: bool
+) -> NoReturn:
+    if not as_json:
+        show(planned, as_json=False, render=lambda: table)
+    for line in notices:
+        warn(line)
+    finish_dry_run(effect, planned, as_json=as_json)
+
+
+def _confirm_with_table(table: Callable[[], Columns], notices: Iterable[str], effect: str, *, yes: bool) -> None:
+    """Show the affected channels and prompt. The table goes to stderr, so that stdout has only the result."""
+    if not yes:
+        Console(stderr=True).print(table())
+    for line in notices:
+        warn(line)
+    confirm(f"{effect}. Continue?", yes=yes)
+
+
+def _report_results(results: list[dict[str, Any]], verb: str, *, as_json: bool) -> None:
+    """Print totals, or each channel's result as JSON. Exit with an error if any channel could not be changed."""
+    done = [one for one in results if "error" not in one]
+    failed = [one for one in results if "error" in one]
+    messages = sum(one["messages"] for one in done)
+    if done or not failed or as_json:
+        show_result(
+            results, f"{verb}: {plain_count(len(done), 'channel')}, {plain_count(messages, 'message')}", as_json=as_json
+        )
+    if failed:
+        negation = "possibly not" if any("outcome" in one for one in failed) else "not"
+        fail(f'{negation} {verb}: {plain_count(len(failed), "channel")}; "{failed[0]["name"]}": {failed[0]["error"]}')
+
+
+def plain_count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)}"
+
+
+@dataclass(frozen=True, slots=True)
+class MatchedChannels:
+    """The channels that match a command's arguments, as returned by the `read.channels` request."""
+
+    channels: Sequence[ChannelInfo]
+    is_all: bool
+    """Whether the arguments include the pattern `>`, which matches every channel."""
+
+    @property
+    def text(self) -> str:
+        """The channel's name, or the number of channels if there are several, for use in a prompt."""
+        count = len(self.channels)
+        one = f'channel "{self.channels[0].name}"'
+        return one if count == 1 else f"{'ALL ' if self.is_all else ''}{count:,} channels"
+
+    @property
+    def deletion_effect(self) -> str:
+        """A sentence that states what deleting the channels removes."""
+        subscriptions = sum(one.subscriptions for one in self.channels)
+        online = sum(one.online for one in self.channels)
+        messages = _messages([(one.first, one.last) for one in self.channels])
+        return (
+            f"Deleting {self.text} removes {messages}, and {counted(subscriptions, 'subscription')} ({online:,} online)"
+        )
+
+    @property
+    def purge_effect(self) -> str:
+        """A sentence that states what purging the channels removes."""
+        messages = _messages([(one.first, one.first_kept - 1) for one in self.channels])
+        kept = sum(one.last + 1 - one.first_kept for one in self.channels)
+        return f"Purging {self.text} removes {messages}, and keeps {kept:,}"
+
+
+def unconfirmed(channel: ChannelInfo, end: int) -> range:
+    """Return the stored sequences below `end` that the stream of a mirrored channel has not confirmed."""
+    return range(max(channel.first, channel.first_uncopied), end)
+
+
+def mirror_fields(channel: ChannelInfo, end: int) -> dict[str, Any]:
+    """Return what a dry run's `--json` adds for a mirrored channel whose messages below `end` are removed."""
+    return {"stream": channel.stream, "unconfirmed": len(unconfirmed(channel, end))} if channel.stream else {}
+
+
+def mirror_notices(channels: Iterable[ChannelInfo], *, is_deletion: bool) -> Iterator[str]:
+    """Yield the lines that state what a deletion or purge means for the streams of mirrored channels."""
+    mirrored = [one for one in channels if one.stream]
+    for one in mirrored:
+        if at_risk := unconfirmed(one, one.last + 1 if is_deletion else one.first_kept):
+            yield (
+                f"warning: channel {quote(one.name)}: stream {quote(one.stream)} has not confirmed"
+                f" {counted_range(at_risk[0], at_risk[-1])}, which will be reported as lost unless the mirror copies"
+                f" {'them' if len(at_risk) > 1 else 'it'} first"
+            ) + (". The deletion waits a few seconds for a working mirror" if is_deletion else "")
+    if len(mirrored) == 1:
+        yield f"stream {quote(mirrored[0].stream)} keeps the messages that have been copied to it"
+    elif mirrored:
+        yield f"the streams of {len(mirrored):,} mirrored channels keep the messages that have been copied to them"
+
+
+def _messages(ranges: Sequence[tuple[int, int]]) -> str:
+    """Describe the messages in these inclusive sequence ranges, naming the sequences if there is only one range."""
+    if len(ranges) == 1:
+        return counted_range(*ranges[0])
+    return counted(sum(last + 1 - first for first, last in ranges), "message")
+
+
+async def find(
+    data: DataLink, names: Iterable[str], *, keep: int | None = None, before: int | None = None
+) -> MatchedChannels:
+    """Return the channels that match any of the names or patterns. Raises ServerError if one matches nothing.
+
+    To preview a purge, pass its `keep` or `before`. The server then reports the oldest sequence that would remain in
+    each channel, as `first_kept`.
+    """
+    found: dict[str, ChannelInfo] = {}
+    wanted = dict.fromkeys(names)
+    for name in wanted:
+        after, is_cut, count = 0, True, 0
+        while is_cut:
+            reply = await data.request(ReadChannels(channel=name, after=after, keep=keep, before=before))
+            found |= {one.name: one for one in reply.channels}
+            count += len(reply.channels)
+            is_cut = reply.is_cut
+            after = reply.channels[-1].id if is_cut else 0
+        if not count:
+            raise ServerError(f"no channel matches {quote(name)}")
+    return MatchedChannels(tuple(found.values()), TAIL_WILDCARD in wanted)
+
+
+async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_shown: bool) -> list[Outcome]:
+    """Delete the channels, and return the number of messages and subscriptions that each held.
+
+    With `only_as_shown`, a channel that has received messages since `find` is not deleted.
+    """
+
+    async def one(channel: ChannelInfo) -> Outcome:
+        last = channel.last if only_as_shown else None
+        removed = await data.request(DeleteChannel(channel=channel.name, id=channel.id, last=last))
+        # The counters are 0 if an earlier attempt, whose reply was lost, has already deleted the channel.
+        return {
+            "messages": removed.messages or channel.messages,
+            "subscriptions": removed.subscriptions or channel.subscriptions,
+        }
+
+    return await _change_each(channels, one)
+
+
+async def purge(data: DataLink, channels: Iterable[ChannelInfo]) -> list[Outcome]:
+    """Purge the channels, and return the number of messages removed from each.
+
+    A channel's `first_kept` field is the sequence of the oldest message to keep.
+    """
+
+    async def one(channel: ChannelInfo) -> Outcome:
+        wanted, first = channel.first_kept, 0
+        while first < wanted:  # each request removes only as much as fits in its time limit
+            reply = await data.request(PurgeChannel(channel=channel.name, id=channel.id, first=wanted))
+            if reply.is_deleted:
+                raise ServerError("the channel was deleted in the meantime; a new channel of that name is not purged")
+            first = reply.first
+        return {"messages": wanted - channel.first}
+
+    return await _change_each(channels, one)
+
+
+async def _change_each(
+    channels: Iterable[ChannelInfo], change: Callable[[ChannelInfo], Awaitable[Outcome]]
+) -> list[Outcome]:
+    """Apply `change` to the channels concurrently. A failure is recorded in that channel's result as `error`."""
+    semaphore = asyncio.Semaphore(CONCURRENT_CHANGES_MAX)
+
+    async def one(channel: ChannelInfo) -> Outcome:
+        async with semaphore:
+            try:
+                return {"name": channel.name} | await change(channel)
+            except ServerError as error:
+                outcome = {"outcome": "unknown"} if isinstance(error, UnknownOutcomeError) else {}
+                return {"name": channel.name, "error": str(error)} | outcome
+
+    return await asyncio.gather(*map(one, channels))
+
+
+def deletion_table(channels: Iterable[ChannelInfo]) -> Columns:
+    columns = (
+        Column("CHANNEL"),
+        Column("MSGS", is_number=True),
+        Column("SUBS", is_number=True),
+        Column("ONLINE", is_number=True),
+    )
+    rows = [(one.name, str(one.messages), str(one.subscriptions), str(one.online)) for one in channels]
+    return Columns(columns, rows)
+
+
+def purge_table(channels: Iterable[ChannelInfo]) -> Columns:
+    columns = (
+        Column("CHANNEL"),
+        Column("REMOVE", is_number=True),
+        Column("KEEP", is_number=True),
+        Column("SUBS", is_number=True),
+    )
+    rows = [
+        (one.name, str(one.first_kept - one.first), str(one.last + 1 - one.first_kept), str(one.subscriptions))
+        for one in channels
+    ]
+    return Columns(columns, rows)

@@ -1,0 +1,315 @@
+"""`stan-admin cluster`: lists and changes the cluster members, and transfers leadership, over NATS (O430-O434)."""
+
+import json
+import os
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Annotated, Any, Final, TypeVar
+
+import typer
+from rich.style import Style
+
+from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
+from server.admin.columns import Column, Columns, short
+from server.admin.connection import (
+    ClusterAddress,
+    refuse_original,
+    request_once,
+    run_connected,
+    with_connection_options,
+)
+from server.admin.output import (
+    AsJson,
+    DryRun,
+    IgnoredYes,
+    Yes,
+    confirm,
+    counted,
+    fail,
+    finish_dry_run,
+    show,
+    show_result,
+)
+from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, NoLeaderError, Retries
+from server.cluster.subjects import RaftSubjects
+from server.config.units import quote
+from server.errors import ServerError
+from server.nats.link import Link, NoRespondersError
+from server.protocol.names import is_inbox
+
+UNREACHABLE_STATUS: Final = 3
+"""Exit status of `add` if the new member does not respond. Status 1 is a failure, and 2 a usage error."""
+
+NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID of the node.")]
+
+COLUMNS: Final = (Column("NODE"), Column("STATE"), Column("LAG", is_number=True))
+UNREACHABLE: Final = Style(color="red")
+Result = TypeVar("Result")
+
+
+@with_connection_options
+def peers(address: ClusterAddress, as_json: AsJson = False) -> None:
+    """List the cluster members as the leader sees them. LAG is the number of log entries that a node is missing."""
+    found = run_cluster_request(address, lambda cluster: cluster.members())
+    show(found, as_json=as_json, render=lambda: members_table(found))
+
+
+@with_connection_options
+def add(
+    address: ClusterAddress,
+    node_id: NodeId,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Add a node to the cluster.
+
+    A node that does not respond is added anyway and counts towards the quorum. The exit status is then 3.
+    """
+    if dry_run:
+        states = run_cluster_request(address, lambda cluster: cluster.members_to_change()).states
+        is_new = states.get(node_id, "joining") == "joining"
+        effect = f'Node "{node_id}" is already a member'
+        if is_new:
+            effect = (
+                f'Adding node "{node_id}" gives cluster "{address.cluster_id}" {_quorum(states | {node_id: "new"})}'
+            )
+        finish_dry_run(effect, {"added": node_id, "changed": is_new}, as_json=as_json)
+    is_new, state = run_cluster_request(address, lambda cluster: cluster.add(node_id))
+    text = f'node "{node_id}" is a member' if is_new else f'node "{node_id}" was already a member'
+    if state == "unreachable":
+        text += (
+            ", but does not respond, and the quorum counts it: start it, or, if the ID is misspelt,"
+            f" run stan-admin cluster remove {node_id}"
+        )
+    show_result({"added": node_id, "changed": is_new, "state": state}, text, as_json=as_json)
+    if state == "unreachable":
+        raise typer.Exit(UNREACHABLE_STATUS)
+
+
+@with_connection_options
+def remove(
+    address: ClusterAddress, node_id: NodeId, yes: Yes = False, dry_run: DryRun = False, as_json: AsJson = False
+) -> None:
+    """Remove a node from the cluster.
+
+    A removed follower keeps running until you stop it, whereas a removed leader exits. The command fails if the node is
+    not a cluster member.
+    """
+
+    def check_member(members: Collection[str]) -> None:
+        if node_id not in members:
+            error = _no_member(address, node_id, members)
+            if as_json:
+                show_result({"removed": None, "changed": False, "error": error}, error, as_json=True)
+            fail(error)
+
+    if dry_run or not yes:
+        states = run_cluster_request(address, lambda cluster: cluster.members_to_change()).states
+        check_member(states)
+        state = states.pop(node_id)
+        if not states:
+            fail(f'node "{node_id}" is the only member of cluster "{address.cluster_id}", and cannot be removed')
+        effect = f'Removing node "{node_id}" ({state}) leaves cluster "{address.cluster_id}" with {_quorum(states)}'
+        if dry_run:
+            finish_dry_run(effect, {"removed": node_id, "changed": True}, as_json=as_json)
+        confirm(f"{effect}. Continue?", yes=yes, changed="the cluster")
+    check_member(run_cluster_request(address, lambda cluster: cluster.remove(node_id)).states)
+    show_result({"removed": node_id, "changed": True}, f'node "{node_id}" was removed', as_json=as_json)
+
+
+@with_connection_options
+def transfer(
+    address: ClusterAddress,
+    node_id: Annotated[
+        str, typer.Argument(metavar="ID", help="ID of the new leader. If omitted, the current leader chooses one.")
+    ] = "",
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Transfer leadership to another node. Client requests are delayed briefly, as when a leader shuts down."""
+    if dry_run or not yes:
+        now = run_cluster_request(address, lambda cluster: cluster.members_to_change())
+        if node_id and node_id not in now.states:
+            fail(_no_member(address, node_id, now.states))
+        if now.states.get(node_id) in ("unreachable", "joining"):
+            fail(f'node "{node_id}" cannot become the leader: it is {now.states[node_id]}')
+        if not node_id and "follower" not in now.states.values():
+            fail(f'cluster "{address.cluster_id}" has no reachable follower to transfer leadership to')
+        wanted = f'node "{node_id}"' if node_id else "another node"
+        effect = f'Leadership of cluster "{address.cluster_id}" passes from node "{now.leader}" to {wanted}'
+        if node_id == now.leader:
+            effect = f'Node "{node_id}" is already the leader'
+        if dry_run:
+            finish_dry_run(effect, {"from": now.leader, "leader": node_id or None}, as_json=as_json)
+        confirm(f"{effect}. Continue?", yes=yes, changed="the cluster")
+    found = run_cluster_request(address, lambda cluster: cluster.transfer(node_id))
+    show_result({"leader": found.leader, "term": found.term}, f'node "{found.leader}" is the leader', as_json=as_json)
+
+
+def _no_member(address: ClusterAddress, node_id: str, members: Collection[str]) -> str:
+    return f'cluster "{address.cluster_id}" has no member "{node_id}"; its members are {", ".join(members)}'
+
+
+def _quorum(states: Mapping[str, str]) -> str:
+    """Describe the size and quorum of a cluster whose nodes have these states. Joining nodes do not vote."""
+    voters = [state for state in states.values() if state != "joining"]
+    unreachable = f" ({voters.count('unreachable')} unreachable)" if "unreachable" in voters else ""
+    return f"{counted(len(voters), 'member')}{unreachable} and a quorum of {len(voters) // 2 + 1}"
+
+
+@dataclass(frozen=True, slots=True)
+class Members:
+    """The cluster's membership as its leader reports it. Two values are equal if leader and term are equal."""
+
+    leader: str
+    term: int
+    members: Sequence[dict[str, Any]] = field(compare=False)
+    """The `node_id`, `state` and `lag` of each cluster member, as defined in server/cluster/peers.py."""
+
+    @property
+    def states(self) -> dict[str, str]:
+        """The state of each node, by its ID."""
+        return {one["node_id"]: one["state"] for one in self.members}
+
+
+class Cluster:
+    """A client for the membership requests of one cluster. `group` selects a cluster group under partitioning.
+
+    A request that is refused or not answered raises ServerError. The leader replies `+OK` even if there was nothing to
+    do (O432), so the effect of a change is determined by comparing the membership before and after it.
+    """
+
+    def __init__(self, link: Link, cluster_id: str, group: str = "") -> None:
+        self._link = link
+        self._cluster_id = cluster_id
+        self._subjects = RaftSubjects(cluster_id, group)
+        if not is_inbox(self._subjects.peers):
+            raise ServerError(
+                f"invalid cluster ID {quote(cluster_id)}: it must not contain spaces, wildcards or empty tokens"
+            )
+        self._refusing: set[Members] = set()
+        """The leaders, each identified by node ID and term, that are known to have membership changes disabled."""
+        self._retries = Retries(
+            self._probe,
+            f'no leader of cluster "{cluster_id}" responds at {link.connection.connected_url}: '
+            "wrong cluster ID or cluster group, no quorum, or the server is not clustered",
+            lambda: refuse_original(link, cluster_id),
+        )
+
+    async def members(self) -> Members:
+        """Return the current membership, waiting for a leader if necessary."""
+        return await self._retries.leader()
+
+    async def members_to_change(self) -> Members:
+        """Return the membership before a change. Raises ServerError if the leader has membership changes disabled."""
+        now = await self.members()
+        self._check_accepts_changes(now)
+        return now
+
+    def refuses_changes(self, now: Members) -> bool:
+        """Return whether the leader in `now` is known to have membership changes and transfers disabled."""
+        return now in self._refusing
+
+    def _check_accepts_changes(self, now: Members) -> None:
+        if self.refuses_changes(now):
+            raise ServerError(
+                f'the leader, node "{now.leader}", does not accept this request:'
+                " start the nodes with -cluster_allow_add_remove_node"
+            )
+
+    async def add(self, node_id: str) -> tuple[bool, str]:
+        """Add a node. Return whether it is a new member, and its state afterwards."""
+        before = await self.members()
+        await self._change(self._subjects.add, node_id)
+        try:
+            state = (await self.members()).states.get(node_id, "removed")
+        except NoLeaderError as error:
+            raise ServerError(f"node {quote(node_id)} was added, but a later request failed: {error}") from error
+        return before.states.get(node_id, "joining") == "joining", state
+
+    async def remove(self, node_id: str) -> Members:
+        """Remove a node if it is a cluster member. Return the membership from before the removal."""
+        before = await self.members()
+        if node_id in before.states:
+            await self._change(self._subjects.remove, node_id)
+        return before
+
+    async def transfer(self, node_id: str) -> Members:
+        """Transfer leadership to `node_id`, or to any other node if it is empty. Return the new membership."""
+        before = await self.members()
+        # Without a node ID, a repeated request would make the new leader step down too.
+        await self._change(self._subjects.transfer, node_id, lambda now: not node_id and now.leader != before.leader)
+        try:
+            after = await self._retries.leader(other_than=None if node_id == before.leader else before)
+        except NoLeaderError as error:
+            raise ServerError(
+                f"no other node became the leader within {REQUEST_TIMEOUT_S:.0f} s: see stan-admin status"
+            ) from error
+        if after.leader != node_id if node_id else after.leader == before.leader:
+            raise ServerError(
+                f'node "{after.leader}" is the leader: the requested node did not take over, or lost leadership again'
+            )
+        return after
+
+    async def _probe(self) -> Members:
+        reply = await request_once(self._link, self._subjects.peers, b"")
+        try:
+            found = json.loads(reply)
+            members = Members(found["leader"], found["term"], found["members"])
+            if found.get("refuses_changes"):
+                self._refusing.add(members)
+        except (ValueError, KeyError, TypeError) as error:
+            raise ServerError(
+                f'unrecognised reply from cluster "{self._cluster_id}": is it another server implementation?'
+            ) from error
+        return members
+
+    async def _change(
+        self, subject: str, node_id: str, is_done: Callable[[Members], bool] = lambda _now: False
+    ) -> None:
+        """Send a membership change or leadership transfer, and retry until a leader applies or refuses it.
+
+        Retrying also stops if `is_done` returns true for the current membership.
+
+        Each request names the desired end state, so it is safe to repeat.
+        """
+        unsubscribed: set[Members] = set()
+
+        async def send(now: Members) -> None:
+            if is_done(now):
+                return
+            self._check_accepts_changes(now)
+            try:
+                reply = (await request_once(self._link, subject, os.fsencode(node_id))).decode(errors="replace")
+            except NoRespondersError:
+                # A leader of release 0.2.0 does not report that it refuses changes; it just does not subscribe. One
+                # "no responders" status may be due to a leader change, but a second one under the same leader is not.
+                if now in unsubscribed:
+                    self._refusing.add(now)
+                unsubscribed.add(now)
+                raise
+            if reply.endswith((f": {NOT_LEADER}", f": {LEADERSHIP_LOST}")):
+                raise AttemptFailedError(reply.removeprefix("-ERR "), is_uncertain=reply.endswith(LEADERSHIP_LOST))
+            if reply != "+OK":
+                raise ServerError(reply.removeprefix("-ERR "))
+
+        await self._retries.request(send, Effect.IDEMPOTENT)
+
+
+def members_table(found: Members) -> Columns:
+    """Return a table with one row per cluster member, highlighting unreachable members."""
+    rows = [(one["node_id"], one["state"], "-" if one["lag"] is None else short(one["lag"])) for one in found.members]
+    row_styles = {number: UNREACHABLE for number, row in enumerate(rows) if row[1] == "unreachable"}
+    return Columns(COLUMNS, rows, row_styles=row_styles)
+
+
+def run_cluster_request(address: ClusterAddress, request: Callable[[Cluster], Awaitable[Result]]) -> Result:
+    """Connect to the cluster and return the result of `request`. Any ServerError exits the command."""
+    return run_connected(address, lambda link: request(Cluster(link, address.cluster_id, address.cluster_group)))
+
+
+def require_group(address: ClusterAddress, group: str) -> None:
+    """Exit with an error unless the cluster group exists and has a leader."""
+    run_cluster_request(replace(address, cluster_group=group), lambda cluster: cluster.members())

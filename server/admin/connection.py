@@ -1,0 +1,234 @@
+"""Connects a command to NATS, with the options that select a cluster and supply credentials."""
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar
+
+import typer
+
+from server.admin import original
+from server.admin.arguments import addresses
+from server.admin.output import fail
+from server.admin.retries import REQUEST_TIMEOUT_S
+from server.config.client_tls import ClientTls
+from server.errors import NatsUnavailableError, ServerError
+from server.nats import control
+from server.nats.address import ALLOWED, AddressError, Login, parse
+from server.nats.dial import Security, build_security
+from server.nats.link import Link, new_inbox
+from server.protocol.responses import CLIENT_REPLACED
+from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
+
+CommandParameters = ParamSpec("CommandParameters")
+
+Groups = Annotated[
+    str,
+    typer.Option(
+        "--groups",
+        metavar="NAME[,NAME]",
+        help="Cluster groups that must respond. Defaults to all that the servers know of.",
+    ),
+]
+
+Result = TypeVar("Result")
+
+
+def _option(name: str, text: str, *, metavar: str = "TEXT", variable: str | None = None) -> Any:
+    return typer.Option(name, metavar=metavar, envvar=variable, help=text)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterAddress:
+    """A cluster and the settings for connecting to it.
+
+    Each field is a command-line option, with the same name as the server's option where there is one.
+    """
+
+    server: Annotated[
+        str,
+        _option(
+            "--server",
+            "URLs of the cluster's NATS servers, separated by commas. At least one must be reachable.",
+            metavar="URL[,URL]",
+            variable="STAN_SERVER",
+        ),
+    ] = "nats://127.0.0.1:4222"
+    cluster_id: Annotated[str, _option("--cluster", "Cluster ID.", metavar="ID", variable="STAN_CLUSTER")] = (
+        "test-cluster"
+    )
+    cluster_group: Annotated[
+        str,
+        _option(
+            "--cluster_group",
+            "Cluster group that the cluster commands address, if several share the cluster ID.",
+            metavar="NAME",
+            variable="STAN_GROUP",
+        ),
+    ] = ""
+    user: Annotated[str, _option("--user", "NATS user name.", variable="STAN_USER")] = ""
+    password: Annotated[
+        str,
+        _option(
+            "--pass",
+            "NATS password. Prefer the environment variable, since other users can see options with ps.",
+            variable="STAN_PASSWORD",
+        ),
+    ] = field(default="", repr=False)
+    token: Annotated[str, _option("--auth", "NATS token, instead of a user name.", variable="STAN_TOKEN")] = field(
+        default="", repr=False
+    )
+    credentials: Annotated[
+        str, _option("--credentials", "NATS credentials file.", metavar="FILE", variable="STAN_CREDENTIALS")
+    ] = ""
+    nkey_seed_file: Annotated[str, _option("--nkey", "NKey seed file.", metavar="FILE")] = ""
+    ca: Annotated[
+        str,
+        _option(
+            "--tls_client_cacert",
+            "CA certificate to verify the NATS server with, instead of the system's CAs.",
+            metavar="FILE",
+        ),
+    ] = ""
+    cert: Annotated[str, _option("--tls_client_cert", "TLS client certificate.", metavar="FILE")] = ""
+    key: Annotated[str, _option("--tls_client_key", "Private key of the TLS client certificate.", metavar="FILE")] = ""
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """The URLs in --server. Raises ServerError if one is not a valid NATS URL."""
+        found = addresses(self.server)
+        try:
+            for url in found:
+                parse(url)
+        except AddressError as error:
+            raise ServerError(
+                f"option --server cannot be {error.url!r}, allowed: {ALLOWED}, several separated by commas"
+            ) from error
+        return found
+
+    def security(self) -> Security:
+        """Return the credentials and TLS settings. Raises ConfigError if a file cannot be used."""
+        return build_security(
+            login=Login(user=self.user or None, password=self.password, token=self.token or None),
+            client_tls=ClientTls(ca=self.ca, cert=self.cert, key=self.key),
+            credentials_file=self.credentials,
+            nkey_seed_file=self.nkey_seed_file,
+            own_server=None,
+        )
+
+
+def with_connection_options(
+    command: Callable[Concatenate[ClusterAddress, CommandParameters], None],
+) -> Callable[..., None]:
+    """Append the options of `ClusterAddress` to a command, and pass them to it as its first argument."""
+    common = list(inspect.signature(ClusterAddress).parameters.values())
+    own = list(inspect.signature(command).parameters.values())[1:]
+
+    def run(**values: Any) -> None:
+        found = ClusterAddress(**{parameter.name: values.pop(parameter.name) for parameter in common})
+        command(found, **values)  # type: ignore[call-arg]  # the remaining values are its own options
+
+    parameters = [one.replace(kind=inspect.Parameter.KEYWORD_ONLY) for one in (*own, *common)]
+    run.__doc__, run.__name__ = command.__doc__, command.__name__
+    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # Typer builds options from it
+    run.__annotations__ = {one.name: one.annotation for one in parameters}
+    return run
+
+
+async def request_all(
+    link: Link, subject: str, payload: bytes, timeout_s: float, is_complete: Callable[[list[bytes]], bool]
+) -> list[bytes]:
+    """Send one request, and return all replies when `is_complete` accepts them or after `timeout_s`."""
+    replies: list[bytes] = []
+    completed = asyncio.Event()
+
+    def receive(reply: bytes, _reply_to: bytes) -> None:
+        if reply:  # the "no responders" status is empty
+            replies.append(reply)
+            if is_complete(replies):
+                completed.set()
+
+    inbox = new_inbox()
+    sid = link.listen(inbox, receive)
+    try:
+        link.publish(subject, payload, inbox)
+        await asyncio.wait_for(completed.wait(), timeout_s)
+    except TimeoutError:
+        await link.connection.barrier()  # replies may be unread if this process was stalled
+    finally:
+        link.unsubscribe(sid)
+    return replies
+
+
+async def request_once(link: Link, subject: str, payload: bytes, timeout_s: float = REQUEST_TIMEOUT_S) -> bytes:
+    """Send one request and return the reply. Raises NatsUnavailableError at once if NATS is disconnected."""
+    if not link.connection.is_connected:
+        raise NatsUnavailableError("not connected to NATS")
+    return await link.request_or_raise(subject, payload, timeout_s)
+
+
+async def refuse_original(link: Link, cluster_id: str, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
+    """Raise OriginalServerError if the original serves this cluster ID. Ruling that out can take `timeout_s`."""
+    try:
+        reply = await request_once(link, Subjects(cluster_id).ping, original.PING, timeout_s)
+    except (TimeoutError, ServerError):
+        return
+    if CLIENT_REPLACED.encode() in reply:
+        raise original.OriginalServerError(cluster_id)
+
+
+@asynccontextmanager
+async def connected(urls: Sequence[str], security: Security) -> AsyncIterator[Link]:
+    """Yield a connection to one of these NATS servers, or to a server that they advertise.
+
+    Pending requests fail with ServerError if the NATS server sends an error, and with NatsUnavailableError if the
+    connection is lost, in which case they may be sent again. Raises NatsUnavailableError, naming the URLs, if the
+    initial connection fails.
+    """
+    logging.getLogger("server.nats").addHandler(logging.NullHandler())  # errors are reported as exceptions
+
+    def on_disconnected(reason: str) -> None:
+        link.fail_requests(NatsUnavailableError(f"the connection to the NATS server was lost: {reason}"))
+
+    def on_control(line: bytes) -> None:
+        if control.verb(line) is not control.Verb.ERROR:
+            return
+        fault = control.fault(line)
+        # Operators need no permission for the ping of `refuse_original`.
+        if not fault.subject.startswith(f"{DEFAULT_DISCOVER_PREFIX}."):
+            link.fail_requests(ServerError(f"NATS server: {fault.text}"))
+
+    link = Link(
+        name="stan-admin",
+        servers=urls,
+        security=security,
+        on_disconnected=on_disconnected,
+        on_control=on_control,
+    )
+    try:
+        await link.connect()
+    except NatsUnavailableError as error:
+        tried = ", ".join(parse(url).url for url in urls)
+        raise NatsUnavailableError(f"{tried}: {error}", reasons=error.reasons) from error
+    # Fail over quickly, because the NATS server may hang along with the leader's machine.
+    link.connection.shorten_timeouts()
+    try:
+        yield link
+    finally:
+        await link.close()
+
+
+def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Result]]) -> Result:
+    """Connect to the cluster's NATS servers and return the result of `work`. Any ServerError exits the command."""
+
+    async def run() -> Result:
+        async with connected(address.urls, address.security()) as link:
+            return await work(link)
+
+    try:
+        return asyncio.run(run())
+    except ServerError as error:
+        fail(str(error))

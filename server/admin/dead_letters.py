@@ -1,0 +1,134 @@
+"""The `stan-admin dead-letters` commands, which list dead letters and replay them to their original channels."""
+
+import dataclasses
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.messages import (
+    AsHex,
+    Begin,
+    Count,
+    Gap,
+    Last,
+    MessageRange,
+    document,
+    fetch,
+    line_text,
+    print_list,
+    republish,
+    stored_range,
+)
+from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted_range, fail, finish_dry_run, show_result
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import ProbeTarget, ReplayDeadLetters
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
+
+Channel = Annotated[
+    str,
+    typer.Argument(metavar="CHANNEL", help="Dead-letter channel, as configured in dead_letters, such as dead.orders."),
+]
+
+PROBES_MAX: Final = 3
+"""Number of probes after which a channel counts as unreachable. An election or a channel move may explain fewer."""
+
+
+@with_connection_options
+def list_dead_letters(
+    address: ClusterAddress,
+    channel: Channel,
+    begin: Begin = "",
+    count: Count = None,
+    last: Last = None,
+    as_hex: AsHex = False,
+    as_json: AsJson = False,
+) -> None:
+    """List dead letters. Each row shows the original channel, and the subscription that did not acknowledge it."""
+
+    def as_document(message: MsgProto) -> object:
+        letter = DeadLetter.decode(message.reply)
+        return document(message) | {"source": None if letter is None else dataclasses.asdict(letter)}
+
+    def line(message: MsgProto) -> str:
+        letter = DeadLetter.decode(message.reply)
+        source, receiver, deliveries = "-", "-", "-"
+        if letter is not None:
+            source, deliveries = f"{letter.channel}:{letter.sequence}", str(letter.deliveries)
+            receiver = " ".join(filter(None, (letter.durable, letter.group))) or "-"
+        data = line_text(message.data, as_hex=as_hex)
+        return f"{clean(source):<20}  {clean(receiver):<16}  {deliveries:>5}  {data}"
+
+    heading = f"{'FROM':<20}  {'NOT ACKED BY':<16}  TIMES  DATA"
+    print_list(address, MessageRange(channel, begin, count, last), as_document if as_json else None, heading, line)
+
+
+@with_connection_options
+def replay(
+    address: ClusterAddress,
+    channel: Channel,
+    last: Annotated[
+        int | None,
+        typer.Option("--to", min=1, metavar="SEQ", help="Last dead letter to replay. Defaults to the current newest."),
+    ] = None,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Republish dead letters to their original channels.
+
+    They are replayed oldest first, and removed from the dead-letter channel.
+    """
+
+    def describe_progress(count: int, _next_sequence: int, *, is_certain: bool) -> str:
+        return f"{count} sent back{'' if is_certain else ', possibly more'}, the rest remain in the dead-letter channel"
+
+    first, last = stored_range(address, channel, None, last)
+    effect = f'Replaying channel "{channel}" republishes and removes {counted_range(first, last, "dead letter")}'
+    if dry_run:
+        _check_replayable(address, channel, first, last)
+        finish_dry_run(effect, {"sent_back": last + 1 - first, "first": first, "last": last}, as_json=as_json)
+    count = 0
+    if first <= last:
+        count, _ = republish(address, ReplayDeadLetters(channel=channel, last=last), describe_progress)
+    show_result({"sent_back": count}, f"{count} sent back", as_json=as_json)
+
+
+def _check_replayable(address: ClusterAddress, channel: str, first: int, last: int) -> None:
+    """Exit with an error if dead letters `first` to `last` cannot all be republished to their original channels.
+
+    A corrupted message, a message that is not a dead letter, or an unreachable channel would stop the replay part way.
+    """
+    targets: dict[str, int] = {}
+    for found in fetch(address, channel, count=last + 1 - first, first=first) if first <= last else ():
+        if isinstance(found, Gap):
+            if found.damage:
+                fail(f"the replay would stop early, at a message that cannot be read: {found}")
+        elif found.sequence <= last:
+            if (letter := DeadLetter.decode(found.reply)) is None:
+                fail(f"the replay would stop at message {found.sequence}, which is not a dead letter")
+            targets.setdefault(letter.channel, found.sequence)
+    require_reachable(address, channel, targets)
+
+
+def require_reachable(address: ClusterAddress, channel: str, targets: Mapping[str, int]) -> None:
+    """Exit with an error unless a replay of `channel` can reach `targets`, which map to their first dead letters."""
+
+    async def check(data: DataLink) -> None:
+        with suppress(UnknownRequestError):  # a leader of an earlier release
+            for target, sequence in targets.items():
+                for _ in range(PROBES_MAX):
+                    if not (trouble := await data.request(ProbeTarget(channel=channel, target=target))):
+                        break
+                else:
+                    text = f"the replay would stop at message {sequence}, for channel {quote(target)}: {trouble}"
+                    raise ServerError(text)
+
+    if targets:
+        run_requests(address, check)

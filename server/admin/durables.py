@@ -1,0 +1,377 @@
+"""`stan-admin durables`: removes offline durables, by name or by pattern and age, and sets where they resume."""
+
+import re
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC
+from fnmatch import fnmatchcase
+from typing import Annotated, Any, Final
+
+import typer
+from rich.console import Console
+
+from server.admin.arguments import TIME_FORMS, Channel
+from server.admin.channels.removal import find
+from server.admin.columns import Column, Columns
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests, send_request
+from server.admin.output import AsJson, DryRun, Yes, confirm, counted, fail, finish_dry_run, show, show_result
+from server.admin.times import duration_ns, parse_sequence, past_time_ns
+from server.config.channel_limits import is_literal
+from server.config.units import quote
+from server.errors import ServerError
+from server.monitoring.endpoints.json_times import rfc3339
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import (
+    DurableInfo,
+    DurablePage,
+    ReadAllDurables,
+    ReadDurables,
+    ReadMessages,
+    RemoveDurable,
+    ResetDurable,
+)
+
+Durable = Annotated[str, typer.Argument(metavar="DURABLE", help="Name of the durable.")]
+Client = Annotated[
+    str, typer.Option("--client", metavar="ID", help="Client that owns the durable, if the name is ambiguous.")
+]
+Group = Annotated[
+    str, typer.Option("--group", metavar="NAME", help="Name of the queue group, for a durable queue group.")
+]
+
+Entry = tuple[str, DurableInfo]
+"""The name of a channel, and one of its durables."""
+
+OTHER_FORMS: Final = "first, last, new, a sequence, "
+
+
+@with_connection_options
+def remove_durable(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
+    channel: Annotated[
+        str, typer.Argument(metavar="CHANNEL", help="Name of the channel, or a quoted pattern such as 'tmp.*' or '>'.")
+    ],
+    durable: Annotated[
+        str,
+        typer.Argument(metavar="DURABLE", help="Name of the durable, or a quoted pattern: * matches any characters."),
+    ],
+    client: Client = "",
+    group: Group = "",
+    offline_for: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="Remove every match that has been offline this long, such as 30d."),
+    ] = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Remove offline durables. A client that later subscribes with the same name creates a new durable."""
+    age_ns = 0 if offline_for is None else duration_ns(offline_for)
+    if age_ns is None or (offline_for is not None and not age_ns):
+        fail(f"--offline-for cannot be {offline_for!r}, allowed: a duration above 0 with a unit, such as 30d or 12h")
+    criteria = Criteria(channel, durable, client, group, age_ns)
+    selection = run_requests(address, lambda data: select(data, criteria))
+    if selection is not None:
+        remove_all(address, selection, yes=yes, dry_run=dry_run, as_json=as_json)
+        return
+    found = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
+    if dry_run:
+        finish_dry_run(f"This removes {describe_durable(found, channel)}", found.document("refused"), as_json=as_json)
+    confirm(f"Remove {describe_durable(found, channel)}?", yes=yes)
+    send_request(address, removal(channel, found))
+    show_result(found.document("refused"), f"removed: {_full_name(found, channel)}", as_json=as_json)
+
+
+@with_connection_options
+def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
+    channel: Channel,
+    durable: Durable,
+    to: Annotated[
+        str,
+        typer.Option(
+            metavar="first|last|new|SEQ|TIME",
+            help="Next message to deliver: the oldest (first), the newest (last), the next one published (new),"
+            " a sequence, or the first message at or after a time.",
+        ),
+    ],
+    client: Client = "",
+    group: Group = "",
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Set the message at which an offline durable resumes. Its earlier unacknowledged messages are skipped."""
+    position = parse_position(address, channel, to)
+
+    async def read_durable(data: DataLink) -> tuple[DurableInfo, int]:
+        sequence = await resolve(data, channel, position)
+        return await find_durable(data, channel, durable, client, group, sequence), sequence
+
+    found, sequence = run_requests(address, read_durable)
+    document = found.document("refused") | {"next": sequence}
+    effect = f"Resetting {_full_name(found, channel)} to message {sequence} {reset_effect(found)}"
+    if dry_run:
+        finish_dry_run(effect, document, as_json=as_json)
+    confirm(f"{effect}. Continue?", yes=yes)
+    # Sending the resolved sequence keeps messages that arrive during the prompt from being skipped too.
+    request = ResetDurable(
+        channel=channel, id=found.id, offline_since_ns=found.offline_since_ns, to="sequence", value=sequence
+    )
+    done = send_request(address, request)
+    text = f"reset: {_full_name(found, channel)} resumes at message {done.next}"
+    show_result(document | done.document(), text, as_json=as_json)
+
+
+async def find_durable(
+    data: DataLink, channel: str, durable: str, client: str, group: str, reset_to: int | None = None
+) -> DurableInfo:
+    """Return the one durable that the arguments identify, with the effect of a reset to the sequence `reset_to`.
+
+    Raises ServerError if there is none, if there are several, or if the server would refuse to change it.
+    """
+    if client and group:
+        raise ServerError("--client and --group are mutually exclusive: a durable queue group belongs to no client")
+    found = await data.request(
+        ReadDurables(channel=channel, durable=durable, client=client or None, group=group or None, next=reset_to)
+    )
+    if not found:
+        owner = "".join(f" of {name} {quote(value)}" for name, value in (("client", client), ("group", group)) if value)
+        raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{owner}")
+    if len(found) > 1:
+        options = [f"--group {one.group}" if one.group else f"--client {one.client}" for one in found]
+        raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
+    if found[0].refused:  # fail before prompting for a change that the server would refuse
+        raise ServerError(found[0].refused)
+    return found[0]
+
+
+def _full_name(found: DurableInfo, channel: str) -> str:
+    owner = f'queue group "{found.group}"' if found.group else f'client "{found.client}"'
+    return f'durable "{found.durable}" of {owner} on channel "{channel}"'
+
+
+def describe_durable(found: DurableInfo, channel: str) -> str:
+    """Describe a durable and its backlog for a confirmation prompt."""
+    return f"{_full_name(found, channel)} (not acknowledged: {found.unacked}, not sent: {found.unsent})"
+
+
+@dataclass(frozen=True, slots=True)
+class Criteria:
+    """The selection arguments of `durables rm`. An empty `client` or `group`, or an `age_ns` of 0, is not set."""
+
+    channel: str
+    durable: str
+    client: str = ""
+    group: str = ""
+    age_ns: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The matching durables: the ones to remove, and the number that are kept for each reason."""
+
+    removed: Sequence[Entry]
+    kept: dict[str, int]
+
+
+def removal(channel: str, found: DurableInfo) -> RemoveDurable:
+    """Return the request to remove `found`. The server refuses it if a client has used the durable since the lookup."""
+    return RemoveDurable(channel=channel, id=found.id, offline_since_ns=found.offline_since_ns)
+
+
+async def select(data: DataLink, criteria: Criteria) -> Selection | None:
+    """Return the matching durables, or None if the arguments name one durable literally. Raises ServerError."""
+    channels = [criteria.channel]
+    if not is_literal(criteria.channel):
+        channels = [one.name for one in (await find(data, channels)).channels]
+    if channels == [criteria.channel] and not criteria.age_ns and "*" not in criteria.client:
+        if "*" not in criteria.durable:
+            return None
+        named = await data.request(ReadDurables(channel=criteria.channel, durable=criteria.durable))
+        if named:
+            return None
+    durables: list[Entry] = []
+    times_ns = []
+    for channel in channels:
+        after, is_cut = 0, True
+        while is_cut:
+            page = await _page(data, channel, after)
+            durables += [(channel, one) for one in page.durables]
+            times_ns.append(page.now_ns)
+            is_cut = page.is_cut
+            after = page.durables[-1].id if is_cut else 0
+    selection = choose(durables, criteria, min(times_ns))
+    if not selection.removed and not selection.kept:
+        raise ServerError(
+            f"no durable on {quote(criteria.channel)} matches {quote(criteria.durable)}"
+            + "".join(
+                f" of {name} {quote(value)}"
+                for name, value in (("client", criteria.client), ("group", criteria.group))
+                if value
+            )
+        )
+    return selection
+
+
+async def _page(data: DataLink, channel: str, after: int) -> DurablePage:
+    try:
+        return await data.request(ReadAllDurables(channel=channel, after=after))
+    except UnknownRequestError as error:
+        raise ServerError(
+            "name patterns and --offline-for need a newer server: remove each durable by its exact name"
+        ) from error
+
+
+def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Selection:
+    """Decide which of `durables` to remove. A name may contain `*`, so an existing name is never read as a pattern."""
+    named = [(channel, one) for channel, one in durables if criteria.durable in (_name(one, criteria), one.durable)]
+    removed: list[Entry] = []
+    kept: dict[str, int] = {}
+    for channel, one in named or [entry for entry in durables if _matches(_name(entry[1], criteria), criteria.durable)]:
+        if criteria.client and (one.group or not _matches(one.client, criteria.client)):
+            continue
+        if criteria.group and one.group != criteria.group:
+            continue
+        if reason := _reason_to_keep(one, criteria.age_ns, now_ns):
+            kept[reason] = kept.get(reason, 0) + 1
+        else:
+            removed.append((channel, one))
+    return Selection(removed, kept)
+
+
+def _name(one: DurableInfo, criteria: Criteria) -> str:
+    """Return the name of the durable `one` that is compared with the user's pattern.
+
+    It is `durable:group` for a queue group if the pattern contains a colon, and otherwise just the durable name.
+    """
+    return f"{one.durable}:{one.group}" if one.group and ":" in criteria.durable else one.durable
+
+
+def _matches(name: str, pattern: str) -> bool:
+    """Return whether `name` matches `pattern`, in which only `*` is a wildcard."""
+    return fnmatchcase(name, re.sub(r"[?\[]", r"[\g<0>]", pattern))
+
+
+def _reason_to_keep(one: DurableInfo, age_ns: int, now_ns: int) -> str:
+    if one.refused:
+        return "online"
+    if age_ns and not one.offline_since_ns:
+        return "offline since an unknown time (remove without --offline-for)"
+    if age_ns and now_ns - (one.offline_since_ns or 0) < age_ns:
+        return "offline for less than --offline-for"
+    return ""
+
+
+def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_run: bool, as_json: bool) -> None:
+    """Show the selection, prompt, and remove exactly those durables. The first failure stops the command."""
+    chosen = selection.removed
+    if chosen and dry_run and not as_json:
+        show(None, as_json=False, render=lambda: _table(chosen))
+    elif chosen and not dry_run and not yes:
+        Console(stderr=True).print(_table(chosen))
+    for reason, count in selection.kept.items():
+        print(f"stan-admin: keeping {counted(count, 'durable')}: {reason}", file=sys.stderr)
+    messages = counted(sum(one.unacked + one.unsent for _, one in chosen), "unacknowledged or unsent message")
+    effect = f"{counted(len(chosen), 'durable')} with {messages}"
+    if dry_run:
+        finish_dry_run(f"This removes {effect}", _documents(chosen), as_json=as_json)
+    if chosen:
+        confirm(f"Remove {effect}?", yes=yes)
+    done: list[Entry] = []
+
+    async def remove(data: DataLink) -> str:
+        for channel, one in chosen:
+            try:
+                await data.request(removal(channel, one))
+            except ServerError as error:
+                return f"stopped at durable {quote(one.durable)} on channel {quote(channel)}: {error}"
+            done.append((channel, one))
+        return ""
+
+    problem = run_requests(address, remove)
+    show_result(_documents(done), f"removed: {counted(len(done), 'durable')}", as_json=as_json)
+    if problem:
+        fail(problem)
+
+
+def _documents(durables: Sequence[Entry]) -> list[dict[str, Any]]:
+    return [{"channel": channel} | one.document("refused") for channel, one in durables]
+
+
+def _table(durables: Sequence[Entry]) -> Columns:
+    texts = ("channel", "durable", "client", "group")
+    columns = (
+        *(Column(name.upper()) for name in texts),
+        Column("UNACKED", is_number=True),
+        Column("LAG", is_number=True),
+        Column("OFFLINE SINCE"),
+    )
+    rows = [
+        (
+            *(name or "-" for name in (channel, one.durable, one.client, one.group)),
+            str(one.unacked),
+            str(one.unsent),
+            rfc3339(one.offline_since_ns // 10**9 * 10**9, UTC) if one.offline_since_ns else "unknown",
+        )
+        for channel, one in durables
+    ]
+    return Columns(columns, rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """The parsed value of `--to`. If neither `sequence` nor `time_ns` is set, `text` is first, last or new."""
+
+    text: str
+    sequence: int = 0
+    time_ns: int = 0
+
+
+def parse_position(address: ClusterAddress, channel: str, text: str) -> Position:
+    """Parse the value of `--to`, or exit with an error that lists the allowed forms."""
+    if text in ("first", "last", "new"):
+        return Position(text)
+    if (sequence := parse_sequence(text)) is not None:
+        return Position(text, sequence=max(sequence, 1))
+    return Position(text, time_ns=past_time_ns(address, channel, "--to", text, OTHER_FORMS))
+
+
+async def resolve(data: DataLink, channel: str, position: Position) -> int:
+    """Return the sequence at which the durable should resume. Raises ServerError if it is beyond the channel's end."""
+
+    async def read_range(since: int | None = None) -> tuple[int, int]:
+        reply = await data.request(ReadMessages(channel=channel, count=0, since=since))
+        return reply.first, reply.end
+
+    if position.time_ns:
+        (first, _), (later, _) = await read_range(since=position.time_ns), await read_range(since=position.time_ns + 1)
+        if later - first > 1:
+            note = f"messages {first} to {later - 1} all have this time: pass a sequence to resume after the first"
+            print(f"stan-admin: {note}", file=sys.stderr)
+        return first
+    first, last = await read_range()
+    if not position.sequence:
+        return {"first": first, "last": max(last, first), "new": last + 1}[position.text]
+    if position.sequence > last + 1:
+        raise ServerError(
+            f'--to cannot be {position.text!r}, channel "{channel}" ends at {last}; '
+            f"allowed: first, last, new, a sequence up to {last + 1}, {TIME_FORMS}"
+        )
+    if position.sequence < first:
+        print(f"stan-admin: the oldest stored message is {first}", file=sys.stderr)
+    return max(position.sequence, first)
+
+
+def reset_effect(found: DurableInfo) -> str:
+    """Describe how many messages a reset skips or redelivers, from the counts in the `read.durables` reply."""
+    if found.skipped is None:
+        return (
+            "has an effect that this server version cannot count"
+            f" (not acknowledged: {found.unacked}, not sent: {found.unsent})"
+        )
+    skips = [f"skips {counted(found.skipped, 'message')}"] if found.skipped else []
+    repeats = [f"delivers {counted(found.repeated, 'message')} again"] if found.repeated else []
+    return " and ".join(skips + repeats) or "skips no messages and delivers none again"

@@ -1,0 +1,1 @@
+"""The `stan-admin groups` commands, which list the cluster groups and balance their load."""

@@ -1,0 +1,314 @@
+"""`stan-admin groups ls`: lists the leader, nodes, machines, load and channels of each cluster group (O800, O802)."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
+
+import typer
+from pydantic import BaseModel, ValidationError
+from rich.console import Group as Lines
+from rich.style import Style
+from rich.text import Text
+
+from server.admin.cluster import Cluster
+from server.admin.columns import Column, Columns, short
+from server.admin.connection import ClusterAddress, Groups, request_all, run_connected, with_connection_options
+from server.admin.data_requests import ROUND_S, DataLink, find_servers
+from server.admin.output import AsJson, clean, show, warn
+from server.admin.retries import NoLeaderError
+from server.cluster.subjects import machines_subject
+from server.config.units import quote
+from server.errors import ServerError
+from server.monitoring.status.problems import lost_donor_warnings
+from server.nats.link import Link
+from server.protocol.group_requests import GroupInfo, ReadGroup
+from server.protocol.names import is_inbox
+
+Machines = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--machine",
+        metavar="NAME=NODE[,NODE]",
+        help="A machine and its nodes, each as ID or GROUP/ID. Repeat it for every machine. Replaces what the nodes"
+        " report.",
+    ),
+]
+
+REPLY_TIMEOUT_S: Final = 15.0
+"""Seconds to wait for the reply of a cluster group's leader."""
+
+MACHINES_TIMEOUT_S: Final = 3.0
+"""Seconds to wait for the nodes to report their machines. Nodes of earlier releases never do."""
+
+ENTRIES_SHOWN: Final = 5
+"""Maximum number of entries of a channel list that the table shows."""
+
+COLUMNS: Final = (
+    Column("GROUP"),
+    Column("LEADER"),
+    Column("MACHINE", rank=1),
+    Column("NODES", is_number=True, rank=3),
+    Column("LOAD", is_number=True),
+    Column("CHANS", is_number=True),
+    Column("MOVES", is_number=True, rank=2),
+    Column("CHANNEL LIST", rank=4),
+)
+BAD: Final = Style(color="red")
+
+Node = tuple[str, str]
+"""A node's cluster group and ID."""
+
+BOOT_ID_CHARS: Final = 8
+"""Number of characters of a boot ID that name a machine."""
+
+
+@dataclass(slots=True)
+class GroupStatus:
+    """What is known about one cluster group."""
+
+    name: str
+    leader: str | None = None
+    states: dict[str, str] = field(default_factory=dict)
+    """The state of each node by its ID, as in `cluster peers`."""
+    machines: dict[str, str] = field(default_factory=dict)
+    """The machine of each node for which it is known."""
+    refuses_transfers: bool = False
+    info: GroupInfo | None = None
+    """None if the leader does not accept the request."""
+    error: str = ""
+    """The reason why the cluster group counts as not responding."""
+
+    @property
+    def machine(self) -> str | None:
+        """The leader's machine."""
+        return self.machines.get(self.leader or "")
+
+    def document(self) -> dict[str, Any]:
+        """Return the object that `--json` prints. What is unknown is null."""
+        nodes = [{"node_id": one, "state": self.states[one], "machine": self.machines.get(one)} for one in self.states]
+        known = dict.fromkeys(GroupInfo.model_fields) if self.info is None else self.info.document()
+        own = {"group": self.name, "leader": self.leader, "machine": self.machine, "nodes": nodes}
+        return own | known | {"error": self.error}
+
+
+@with_connection_options
+def list_groups(
+    address: ClusterAddress, groups: Groups = "", machine: Machines = None, as_json: AsJson = False
+) -> None:
+    """List the cluster groups with their leaders, load and channels.
+
+    LOAD is the share of the last minute in which the leader was busy. The exit status is 1 if a cluster group does not
+    respond.
+    """
+    found = run_survey(address, groups, machine)
+    show([one.document() for one in found], as_json=as_json, render=lambda: groups_text(found))
+    for line in problems(found):
+        warn(line)
+    if any(one.error for one in found):
+        raise typer.Exit(1)
+
+
+def run_survey(address: ClusterAddress, groups: str, machines: list[str] | None) -> list[GroupStatus]:
+    names = groups.replace(",", " ").split()
+    return run_connected(address, lambda link: survey(link, address.cluster_id, names, machines or ()))
+
+
+async def survey(link: Link, cluster_id: str, expected: Collection[str], stated: Collection[str]) -> list[GroupStatus]:
+    """Return the status of each cluster group, in the order of their names. Raises ServerError if there is none.
+
+    `expected` holds the names in `--groups`, and `stated` the values of `--machine`.
+    """
+    data = DataLink(link, cluster_id)
+    names, current = await _find_groups(link, data, cluster_id, expected)
+    groups = [GroupStatus(name) for name in sorted(names)]
+    await asyncio.gather(
+        *(_read(one, Cluster(link, cluster_id, one.name), data if one.name in current else None) for one in groups)
+    )
+    if not stated:
+        machines = await _request_machines(link, cluster_id, groups)
+    else:
+        nodes = [(one.name, node_id) for one in groups for node_id in one.states]
+        machines = stated_machines(stated, nodes, has_all=all(one.states for one in groups))
+    for one in groups:
+        one.machines = {node_id: machine for (name, node_id), machine in machines.items() if name == one.name}
+    return groups
+
+
+async def _find_groups(
+    link: Link, data: DataLink, cluster_id: str, expected: Collection[str]
+) -> tuple[set[str], set[str]]:
+    """Return the names of all cluster groups, and of those whose leaders accept this release's data requests."""
+    for name in expected:
+        if not is_inbox(name) or "." in name:
+            raise ServerError(f"--groups cannot contain {name!r}, allowed: names of cluster groups")
+    names = set(expected)
+    if not names:  # any running node reveals its cluster group, even without a leader or the data API
+        replies = await request_all(link, machines_subject(cluster_id), b"", ROUND_S, lambda _replies: False)
+        names = {group for group, _ in parse_reports(replies)}
+    try:
+        servers, silent = await find_servers(data, expected, skips_old=True)
+    except NoLeaderError:
+        if not names:
+            raise
+        return names, set()
+    current = {one.group for one in servers} - {""}
+    names |= {*current, *silent}
+    if not names and servers:
+        raise ServerError(f"cluster {quote(cluster_id)} has no cluster groups: see docs/operate/partitioning.md")
+    if not names:
+        raise ServerError(
+            "the servers are older than release 0.4.0 and do not report cluster groups: name them with --groups"
+        )
+    return names, current
+
+
+async def _read(group: GroupStatus, cluster: Cluster, data: DataLink | None) -> None:
+    """Fill in `group`. Every release reports its members, even without the data API, for which `data` is None."""
+    try:
+        members = await asyncio.wait_for(cluster.members(), REPLY_TIMEOUT_S)
+        group.leader, group.states = members.leader, members.states
+        group.refuses_transfers = cluster.refuses_changes(members)
+        if data is not None:
+            group.info = await data.request_named(ReadGroup(server=group.name), REPLY_TIMEOUT_S)
+    except (TimeoutError, NoLeaderError):
+        group.error = "no leader responds. If the cluster group no longer exists, name the others with --groups"
+    except ServerError as error:
+        group.error = str(error)
+
+
+async def _request_machines(link: Link, cluster_id: str, groups: Sequence[GroupStatus]) -> dict[Node, str]:
+    awaited = {(one.name, node) for one in groups for node, state in one.states.items() if state != "unreachable"}
+
+    def is_complete(replies: list[bytes]) -> bool:
+        awaited.difference_update(parse_reports(replies[-1:]))
+        return not awaited
+
+    replies = await request_all(link, machines_subject(cluster_id), b"", MACHINES_TIMEOUT_S, is_complete)
+    return reported_machines(parse_reports(replies).values())
+
+
+def problems(groups: Sequence[GroupStatus]) -> Iterator[str]:
+    """Yield a line for each cluster group that does not respond, has a channel in trouble, or is partly unknown."""
+    responding = {one.name for one in groups if not one.error}
+    for one in groups:
+        name = f"cluster group {quote(one.name)}"
+        if one.error:
+            yield f"{name}: {one.error}"
+            continue
+        if one.info is None:
+            yield (
+                f"warning: the load and channels of {name} are unknown: its leader is older than release 0.4.0, or"
+                " runs without -allow_data_requests"
+            )
+        else:
+            yield from _channel_problems(one.name, one.info, responding)
+        unknown = [node for node, state in one.states.items() if state != "unreachable" and node not in one.machines]
+        if unknown:
+            yield (
+                f"warning: the machine of {', '.join(map(quote, unknown))} in {name} is unknown:"
+                " name the machines of all nodes with --machine"
+            )
+
+
+def _channel_problems(group: str, info: GroupInfo, responding: Collection[str]) -> Iterator[str]:
+    donors = {move.channel: move.donor for move in info.moves}
+    yield from (f"warning: {text}" for text in lost_donor_warnings(group, donors, responding))
+    for name in info.unowned:
+        yield f"warning: channel {quote(name)} has no owner: see `stan-admin channels assign`"
+    for name in info.stale:
+        yield (
+            f"warning: cluster group {quote(group)} keeps a stale copy of channel {quote(name)}:"
+            " see `stan-admin channels discard`"
+        )
+
+
+def groups_text(groups: Sequence[GroupStatus]) -> Lines:
+    """Return the table of cluster groups, followed by the moves that are under way."""
+    styles = {number: BAD for number, one in enumerate(groups) if one.error}
+    moves = {move.channel: move for one in groups if one.info for move in one.info.moves}
+    lines = (
+        f"Channel {quote(name)} is moving from {quote(move.donor)} to {quote(move.recipient)}."
+        for name, move in sorted(moves.items())
+    )
+    return Lines(Columns(COLUMNS, list(map(_row, groups)), row_styles=styles), *(Text(clean(one)) for one in lines))
+
+
+def _row(group: GroupStatus) -> tuple[str, ...]:
+    reachable = sum(state != "unreachable" for state in group.states.values())
+    nodes = f"{reachable}/{len(group.states)}" if group.states else "-"
+    start = (group.name, group.leader or "no response", group.machine or "-", nodes)
+    if (info := group.info) is None:
+        return *start, "-", "-", "-", "-"
+    entries = info.configured[:ENTRIES_SHOWN]
+    more = f" and {info.configured_count - len(entries):,} more" if info.configured_count > len(entries) else ""
+    return *start, f"{info.load:.0%}", short(info.channels), short(info.moves_count), " ".join(entries) + more or "-"
+
+
+class MachineReport(BaseModel):
+    """A node's description of its machine, as defined in server/cluster/machine.py."""
+
+    group: str
+    node_id: str
+    host: str
+    boot_id: str
+
+
+def parse_reports(replies: Iterable[bytes]) -> dict[Node, MachineReport]:
+    """Return the valid reports among `replies`."""
+    reports = {}
+    for reply in replies:
+        try:
+            report = MachineReport.model_validate_json(reply)
+        except ValidationError:
+            continue
+        reports[report.group, report.node_id] = report
+    return reports
+
+
+def reported_machines(reports: Collection[MachineReport]) -> dict[Node, str]:
+    """Return the machine of each node that reports a boot ID.
+
+    A machine is named by its host name if all its nodes, and no others, report that name. Otherwise it is named by the
+    start of its boot ID, as in containers.
+    """
+    known = [one for one in reports if one.boot_id]
+    hosts: dict[str, set[str]] = defaultdict(set)
+    boot_ids: dict[str, set[str]] = defaultdict(set)
+    for one in known:
+        hosts[one.boot_id].add(one.host)
+        boot_ids[one.host].add(one.boot_id)
+    return {
+        (one.group, one.node_id): (
+            one.host
+            if one.host and len(hosts[one.boot_id]) == len(boot_ids[one.host]) == 1
+            else f"boot-{one.boot_id[:BOOT_ID_CHARS]}"
+        )
+        for one in known
+    }
+
+
+def stated_machines(values: Iterable[str], nodes: Collection[Node], *, has_all: bool = True) -> dict[Node, str]:
+    """Return the machines that the values of `--machine` assign to `nodes`. Raises ServerError.
+
+    Unless `has_all` is set, other names are ignored, because they may belong to a cluster group that does not respond.
+    """
+    machines: dict[Node, str] = {}
+    for value in values:
+        machine, _, listed = (part.strip() for part in value.partition("="))
+        names = listed.replace(",", " ").split()
+        if not machine or not names:
+            raise ServerError(f"--machine cannot be {value!r}, allowed: NAME=NODE[,NODE], such as left=eu-1,us-1")
+        for name in names:
+            matches = [node for node in nodes if name in (node[1], "/".join(node))]
+            if has_all and not matches:
+                allowed = ", ".join(map("/".join, nodes))
+                raise ServerError(f"--machine cannot name node {name!r}, allowed: {allowed}, or the ID alone")
+            for node in matches:
+                if machines.setdefault(node, machine) != machine:
+                    raise ServerError(
+                        f"--machine puts node {'/'.join(node)!r} on {machines[node]!r} and on {machine!r},"
+                        " allowed: one machine for each node"
+                    )
+    return machines

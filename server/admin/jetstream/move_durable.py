@@ -1,0 +1,262 @@
+"""The `stan-admin jetstream move-durable` command, which replaces durables with JetStream consumers."""
+
+import sys
+from dataclasses import dataclass, replace
+from typing import Annotated, Any
+
+import typer
+
+from server.admin.arguments import Channel
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.durables import Client, Group, describe_durable, find_durable
+from server.admin.output import AsJson, DryRun, Yes, clean, confirm, counted, fail, finish_dry_run, show_result
+from server.config.units import format_duration, quote
+from server.errors import ServerError
+from server.protocol.data_api import Request, Result, UnknownRequestError
+from server.protocol.data_requests import (
+    ConsumerInfo,
+    ConsumerPlan,
+    DurableInfo,
+    MoveDurable,
+    PlanDurableMove,
+    ReadAllDurables,
+)
+
+
+@with_connection_options
+def move_durable(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
+    channel: Channel,
+    durable: Annotated[
+        str | None, typer.Argument(metavar="[DURABLE]", help="Name of the durable. Omit it with --all.")
+    ] = None,
+    client: Client = "",
+    group: Group = "",
+    is_all: Annotated[bool, typer.Option("--all", help="Move every offline durable of the channel.")] = False,
+    consumer: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Name of the consumer, instead of the durable's name.")
+    ] = None,
+    deliver_subject: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SUBJECT",
+            help="Create a push consumer that delivers to this subject, instead of a pull consumer."
+            " {consumer} stands for the consumer's name.",
+        ),
+    ] = None,
+    max_ack_pending: Annotated[
+        int | None,
+        typer.Option(
+            metavar="COUNT",
+            help="Limit for the consumer's unacknowledged messages, instead of the durable's MaxInflight"
+            " or the sum over its queue members.",
+        ),
+    ] = None,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the durable instead of removing it.")] = False,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Replace a durable with a JetStream consumer.
+
+    The consumer resumes at the durable's position, and the durable is removed unless you pass --keep or the stream
+    lacks messages that it still needs. Stop the application that uses the durable first. If the command is interrupted,
+    run it again. With --all, the exit status is 1 if any durable was not moved.
+    """
+    if is_all and (durable is not None or client or group or consumer is not None):
+        fail("--all moves every durable of the channel: omit DURABLE, --client, --group and --consumer")
+    if not is_all and durable is None:
+        fail("name the durable to move, or pass --all", status=2)
+    if is_all and deliver_subject is not None and "{consumer}" not in deliver_subject:
+        fail(f"--deliver-subject cannot be {deliver_subject!r} with --all, allowed: a subject with {{consumer}} in it")
+    options = Options(channel, consumer, deliver_subject, max_ack_pending, keep)
+    if durable is None:
+        move_all(address, options, yes=yes, dry_run=dry_run, as_json=as_json)
+    else:
+        move_one(address, options, (durable, client, group), yes=yes, dry_run=dry_run, as_json=as_json)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The arguments of `move-durable` that apply to each durable. None leaves the choice to the server."""
+
+    channel: str
+    consumer: str | None
+    deliver_subject: str | None
+    max_ack_pending: int | None
+    keep: bool
+
+
+@dataclass(slots=True)
+class _Move:
+    """The move of one durable. It has a `plan` or an `error`, and a `result` once it has succeeded."""
+
+    durable: DurableInfo
+    options: Options
+    plan: ConsumerPlan | None = None
+    result: ConsumerInfo | None = None
+    error: str = ""
+
+    @property
+    def subject(self) -> str:
+        return describe_durable(self.durable, self.options.channel)
+
+    async def prepare(self, data: DataLink) -> ConsumerPlan:
+        """Request the plan. Raises ServerError."""
+        self.plan = await _read(data, PlanDurableMove(**self._fields()))
+        return self.plan
+
+    async def run(self, data: DataLink) -> ConsumerInfo:
+        """Move the durable, however long that takes. Raises ServerError."""
+        # Releases before 0.4.0 refuse the field `poll`, so a retry never reaches a leader for which it is unsafe.
+        request = MoveDurable(**self._fields(), keep=self.options.keep, poll=True)
+        while self.result is None:
+            self.result = await data.request(request)
+        return self.result
+
+    def _fields(self) -> dict[str, Any]:
+        names = ("channel", "consumer", "deliver_subject", "max_ack_pending")
+        return {name: getattr(self.options, name) for name in names} | {"id": self.durable.id}
+
+    def document(self) -> dict[str, Any]:
+        """Return the durable with the error, the result or the plan of its move, for --json."""
+        document = self.durable.document("refused")
+        if self.error:
+            return document | {"error": self.error}
+        if self.result is not None:
+            return document | self.result.document()
+        assert self.plan is not None
+        if not self.plan.existed:  # an offline durable still counts pending messages that the channel has removed
+            document["unacked"] = min(self.durable.unacked, self.plan.pending + self.plan.missing)
+        return document | self.plan.document("unique_name") | {"keep": self.options.keep or bool(self.plan.missing)}
+
+
+def move_one(
+    address: ClusterAddress, options: Options, names: tuple[str, str, str], *, yes: bool, dry_run: bool, as_json: bool
+) -> None:
+    """Move the durable that `names` identifies by its name, client and queue group."""
+
+    async def prepare(data: DataLink) -> tuple[_Move, ConsumerPlan]:
+        move = _Move(await find_durable(data, options.channel, *names), options)
+        return move, await move.prepare(data)
+
+    move, plan = run_requests(address, prepare)
+    _print_notes(plan)
+    if dry_run:
+        finish_dry_run(_effect(move, plan), move.document(), as_json=as_json)
+    confirm(f"{_effect(move, plan)}. Continue?", yes=yes or options.keep)
+    result = run_requests(address, move.run)
+    show_result(result.document(), _outcome(result, plan), as_json=as_json)
+
+
+def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: bool, as_json: bool) -> None:
+    """Move every offline durable of a channel. Exit with status 1 if any durable is, or would be, left out."""
+    moves = run_requests(address, lambda data: _prepare_all(data, options))
+    planned = [(move, move.plan) for move in moves if move.plan is not None]
+    for move in moves:
+        if move.plan is None:
+            _print_error(move)
+            continue
+        _print_notes(move.plan)
+        if (dry_run and not as_json) or not (dry_run or yes or options.keep):
+            print(clean(_effect(move, move.plan)), file=sys.stdout if dry_run else sys.stderr)
+    if planned and not dry_run:
+        confirm(f"Move {counted(len(planned), 'durable')}?", yes=yes or options.keep)
+        run_requests(address, lambda data: _run_all(data, planned, is_quiet=as_json))
+    failed = sum(bool(move.error) for move in moves)
+    total = f"{len(moves) - failed:,} of {counted(len(moves), 'durable')}"
+    text = f"This moves {total}. Dry run: nothing was changed." if dry_run else f"moved {total}"
+    show_result([move.document() | ({"dry_run": True} if dry_run else {}) for move in moves], text, as_json=as_json)
+    if failed:
+        raise typer.Exit(1)
+
+
+async def _prepare_all(data: DataLink, options: Options) -> list[_Move]:
+    """Plan the moves of all durables of the channel, in the order of their IDs. Raises ServerError."""
+    moves: list[_Move] = []
+    is_cut = True
+    while is_cut:
+        page = await _read(data, ReadAllDurables(channel=options.channel, after=moves[-1].durable.id if moves else 0))
+        moves += [_Move(one, options, error=one.refused) for one in page.durables]
+        is_cut = page.is_cut
+    taken: set[str] = set()
+    for move in (one for one in moves if not one.error):
+        try:
+            plan = await move.prepare(data)
+            if plan.consumer in taken:  # the server does not know the names that the earlier moves will take
+                move.options = replace(options, consumer=plan.unique_name)
+                plan = await move.prepare(data)
+            taken.add(plan.consumer)
+        except ServerError as error:
+            move.plan, move.error = None, str(error)
+    return moves
+
+
+async def _run_all(data: DataLink, planned: list[tuple[_Move, ConsumerPlan]], *, is_quiet: bool) -> None:
+    """Run the moves in order, and report each as it ends. A failure does not stop the others."""
+    for move, plan in planned:
+        try:
+            result = await move.run(data)
+        except ServerError as error:
+            move.error = str(error)
+            _print_error(move)
+        else:
+            if not is_quiet:
+                print(clean(f"{move.subject}: {_outcome(result, plan)}"), flush=True)
+
+
+async def _read(data: DataLink, request: Request[Result]) -> Result:
+    try:
+        return await data.request(request)
+    except UnknownRequestError as error:
+        raise ServerError(
+            "the server is older than 0.4.0, and its move-durable can merge or delete consumers: upgrade it first"
+        ) from error
+
+
+def _effect(move: _Move, plan: ConsumerPlan) -> str:
+    """Describe what a move would do."""
+    settings = {
+        "pending": plan.pending,
+        "ack_wait": format_duration(plan.ack_wait_ns),
+        "max_ack_pending": plan.max_ack_pending,
+        "max_deliver": plan.max_deliver if plan.max_deliver > 0 else "unlimited",
+        "backoff": " ".join(map(format_duration, plan.backoff_ns)) or "none",
+    }
+    return (
+        f"Moving {move.subject} {'uses the existing' if plan.existed else 'creates the'}"
+        f" {'push' if plan.deliver_subject else 'pull'} consumer {quote(plan.consumer)} of stream {quote(plan.stream)}"
+        f" at message {plan.next}{_destination(plan)} ({', '.join(f'{key}: {one}' for key, one in settings.items())}),"
+        f" and {'keeps' if move.options.keep or plan.missing else 'removes'} the durable"
+    )
+
+
+def _outcome(result: ConsumerInfo, plan: ConsumerPlan) -> str:
+    """Describe the consumer that has replaced a durable."""
+    text = f"consumer {quote(result.consumer)} of stream {quote(result.stream)} resumes at message {result.next}"
+    text += _destination(plan) if result.consumer == plan.consumer else ""
+    text += " (it already existed, and was not changed)" if result.existed else ""
+    missing = counted(result.missing, "message")
+    return f"{text}, but the durable was kept, because only it can deliver {missing}" if result.missing else text
+
+
+def _destination(plan: ConsumerPlan) -> str:
+    queue = f" and its queue group {quote(plan.deliver_group)}" if plan.deliver_group else ""
+    return f", delivering to {quote(plan.deliver_subject)}{queue}" if plan.deliver_subject else ""
+
+
+def _print_notes(plan: ConsumerPlan) -> None:
+    notes = list(plan.notes)
+    if plan.missing:
+        missing = counted(plan.missing, "unacknowledged message")
+        notes.append(
+            f"the stream lacks {missing}, which only the durable can deliver. Let its application catch up, or remove"
+            " the durable with `stan-admin durables rm`"
+        )
+    for note in notes:
+        print(clean(f"stan-admin: consumer {quote(plan.consumer)}: {note}"), file=sys.stderr)
+
+
+def _print_error(move: _Move) -> None:
+    print(clean(f"stan-admin: cannot move {move.subject}: {move.error}"), file=sys.stderr)

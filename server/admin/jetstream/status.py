@@ -1,0 +1,276 @@
+"""Collects the status of the mirrors and sources of all servers that share a cluster ID (`jetstream status`)."""
+
+import asyncio
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import typer
+from rich.style import Style
+
+from server.admin.columns import Column, Columns, short
+from server.admin.connection import ClusterAddress, Groups, with_connection_options
+from server.admin.data_requests import ROUND_S, DataLink, find_servers, run_requests
+from server.admin.output import AsJson, counted, show, warn
+from server.admin.retries import REQUEST_TIMEOUT_S
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.copy_status import CopyStatus
+from server.protocol.data_api import Request, Result, UnknownRequestError
+from server.protocol.data_requests import NameKind, ReadCopies, ReadJetStream, ReadNames, ReadServer, ServerInfo
+from server.protocol.sublist import Sublist
+
+ALARMING: Final = Style(color="red")
+
+OLD_SERVER: Final = (
+    "a server is older than release 0.4.0, so this status was not checked against JetStream and covers only one"
+    " cluster group: upgrade the servers"
+)
+
+OLD_GROUP: Final = "a server is older than release 0.4.0, so its mirrors and sources are not shown: upgrade it"
+
+
+@with_connection_options
+def status(
+    address: ClusterAddress,
+    groups: Groups = "",
+    as_json: AsJson = False,
+) -> None:
+    """Check each mirror and source against JetStream.
+
+    A mirror copies a channel to a stream, and a source copies a stream to a channel. LAG is the number of messages that
+    have not been copied yet. The exit status is 1 if a row has an error or a cluster group does not respond. Messages
+    that were lost in the past are listed on stderr, but do not change the exit status. A configured mirror or source
+    that no server runs is a row with an error.
+    """
+    report = run_requests(address, lambda data: collect(data, groups.replace(",", " ").split()))
+    show([row.document() for row in report.rows], as_json=as_json, render=lambda: table(report.rows))
+    for line in (*(f"warning: {one}" for one in report.warnings), *report.errors):
+        warn(line)
+    if not report.is_clean:
+        raise typer.Exit(1)
+
+
+@dataclass(slots=True)
+class Report:
+    """The mirrors and sources, and what is wrong apart from their own errors."""
+
+    rows: list[CopyStatus] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
+    """The reasons why `rows` may be incomplete or out of date."""
+    warnings: list[str] = field(default_factory=list)
+
+    @property
+    def is_clean(self) -> bool:
+        """Whether everything was checked and is working. Lag and past losses do not count."""
+        return not self.errors and not any(row.trouble for row in self.rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """A server's `source` and `mirror` entries, and the channels that it serves."""
+
+    server: ServerInfo
+    source: Sequence[str] = ()
+    mirror: Sequence[str] = ()
+    channels: Sequence[str] = ()
+
+
+async def collect(data: DataLink, groups: Collection[str]) -> Report:
+    """Request the status from every server. `groups` are the cluster groups that the user expects, if any."""
+    has_old = False
+    try:
+        servers, silent = await find_servers(data, groups)
+    except UnknownRequestError:
+        if not await data.gather(ReadServer(), ROUND_S, skips_old=True):
+            return Report(await data.request(ReadJetStream()), [OLD_SERVER])
+        has_old, (servers, silent) = True, await find_servers(data, groups, skips_old=True)
+    report = Report(errors=[OLD_GROUP] if has_old else [])
+    old = " is older than release 0.4.0," if has_old else ""
+    report.errors += (
+        f"cluster group {quote(group)} does not respond: it has no leader,{old} or runs without -allow_data_requests."
+        " If it no longer exists, name the others with --groups"
+        for group in silent
+    )
+    configured = [one for one in servers if one.has_jetstream]
+    if not configured and not silent and not has_old:
+        await data.request(ReadJetStream())  # raises the server's own error
+    report.warnings += (
+        f"{_describe(one)} has no `jetstream` section, so its channels are not mirrored"
+        for one in servers
+        if not one.has_jetstream
+    )
+    unmatched = await asyncio.gather(*(_read(data, one, report, has_old=has_old) for one in configured))
+    is_mixed = has_old or not all(one.lists_names for one in servers)
+    inventories = await asyncio.gather(*(_inventory(data, one, report, has_old=is_mixed) for one in servers))
+    errors, wildcards = not_running(inventories, report.rows)
+    report.rows += errors
+    report.rows.sort(key=lambda row: row.channel)
+    report.warnings += _unmatched([entry for entries in unmatched for entry in entries], report.rows + wildcards)
+    report.warnings += _summed_up(wildcards)
+    report.warnings += (describe_losses(row) for row in report.rows if row.lost)
+    return report
+
+
+async def _read(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> list[str]:
+    """Add the rows of one server to `report`, and return its `mirror` entries that match none of its channels."""
+    unmatched: list[str] = []
+    request = ReadCopies(server=server.name)
+    while True:
+        try:
+            page = await _request(data, request, has_old=has_old)
+        except ServerError as error:
+            if not server.is_partitioned:
+                raise
+            report.errors.append(f"{_describe(server)}: {error}")
+            return []
+        report.rows += (row.model_copy(update={"group": server.group}) for row in page.copies)
+        unmatched += page.unmatched
+        if not page.is_cut:
+            return unmatched
+        after = max((*(row.channel for row in page.copies), *page.unmatched))
+        request = ReadCopies(server=server.name, after=after, check=request.check and not page.is_stalled)
+
+
+async def _request(data: DataLink, request: Request[Result], *, has_old: bool) -> Result:
+    return await (data.request_named(request, REQUEST_TIMEOUT_S) if has_old else data.request(request))
+
+
+async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> Inventory:
+    """Request a server's inventory. If it is not available, return an empty one, and add the reason to `report`."""
+
+    async def read(kind: NameKind) -> list[str]:
+        names, after = [], 0
+        while True:
+            page = await _request(data, ReadNames(server=server.name, kind=kind, after=after), has_old=has_old)
+            names += page.names
+            if not (after := page.after):
+                return names
+
+    kinds: tuple[NameKind, ...] = ("source", "mirror", "channels") if server.is_partitioned else ("source",)
+    if server.lists_names:
+        try:
+            return Inventory(server, *[await read(kind) for kind in kinds])
+        except ServerError as error:
+            report.errors.append(f"{_describe(server)}: {error}")
+    elif server.is_partitioned:
+        text = "runs release 0.5.0 or earlier, so mirrors and sources that are not running may be missing"
+        report.warnings.append(f"{_describe(server)} {text}")
+    return Inventory(server)
+
+
+def not_running(
+    inventories: Sequence[Inventory], rows: Sequence[CopyStatus]
+) -> tuple[list[CopyStatus], list[CopyStatus]]:
+    """Return a row with the reason for each configured mirror and source that is not among the running `rows`.
+
+    Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move.
+    The second list has the channels that only a wildcard matches, which may be meant for its own cluster group alone.
+    """
+    running = {row.channel: row for row in rows}
+    sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
+    owners = {name: one for one in inventories for name in one.channels}
+    patterns = {one.server.name: Sublist(one.mirror) for one in inventories}
+    found, wildcards = list[CopyStatus](), list[CopyStatus]()
+
+    def belongs(channel: str, otherwise: str) -> str:
+        row = running.get(channel)
+        action = otherwise if row is None else f"copies it {row.direction} stream {quote(row.stream)}"
+        owner = _describe(owners[channel].server) if channel in owners else "another server"
+        return f"the channel belongs to {owner}, which {action}"
+
+    for one in inventories:
+        used = dict(entry.split("=", 1) for entry in one.source)
+        for entry in sorted(set(one.source) - sources):
+            channel, stream = entry.split("=", 1)
+            if used[channel] != stream:
+                reason = f"`source` lists the channel again, with stream {quote(used[channel])}"
+            elif channel not in running and channel not in owners:
+                reason = "this server does not own the channel, and no other server reports this source"
+            elif channel in owners and entry in owners[channel].source:
+                reason = belongs(channel, "is moving it or did not report its status")
+            else:
+                reason = belongs(channel, "has no source for it")
+            found.append(_error_row(one.server, channel, "from", stream, reason))
+        named = set(one.mirror)
+        for channel, owner in owners.items():
+            if channel in running:  # wildcards skip a channel that has a source
+                is_missing = running[channel].direction == "from" and channel in named
+            else:  # if the owner has a matching entry, the channel is newer than `rows`
+                is_wanted = patterns[one.server.name].entry_of(channel) is not None
+                is_missing = is_wanted and patterns[owner.server.name].entry_of(channel) is None
+            if is_missing:
+                row = _error_row(one.server, channel, "to", "", belongs(channel, "does not mirror it"))
+                (found if channel in named else wildcards).append(row)
+    return found, wildcards
+
+
+def _summed_up(rows: Sequence[CopyStatus]) -> Iterator[str]:
+    """Yield one warning for all mirrors that are not running for the same reason."""
+    for trouble in dict.fromkeys(row.trouble for row in rows):
+        first, *others = sorted({row.channel for row in rows if row.trouble == trouble})
+        more = f". The same applies to {counted(len(others), 'other channel')}" if others else ""
+        yield f"the mirror of channel {quote(first)} is {trouble}{more}"
+
+
+def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> CopyStatus:
+    trouble, group = f"not running: {reason}", server.group
+    return CopyStatus(
+        channel=channel, stream=stream, direction=direction, last_sequence=0, lag=None, trouble=trouble, group=group
+    )
+
+
+def _unmatched(entries: Sequence[str], rows: Sequence[CopyStatus]) -> Iterator[str]:
+    """Yield a warning for each of the `mirror` entries that matches no channel of another cluster group either."""
+    patterns = Sublist(entries)
+    matched = {entry for row in rows for entry in patterns.entries_of(row.channel)}
+    return (f"`mirror` entry {quote(entry)} matches no channel" for entry in patterns.entries if entry not in matched)
+
+
+def _describe(server: ServerInfo) -> str:
+    return f"cluster group {quote(server.group)}" if server.group else "a server without a cluster group"
+
+
+def describe_losses(row: CopyStatus) -> str:
+    """Return a sentence that names the messages that a mirror or source has lost."""
+    stream, opposite = f"stream {quote(row.stream)}", "from" if row.direction == "to" else "to"
+    kinds = (
+        (row.lost_sequences, "", f"could not be copied {row.direction} {stream}; stream"),
+        (row.unmirrored, f"{stream} lacks ", "that had not been mirrored when it became the source; channel"),
+        (row.deleted_sequences, f"{stream} may lack ", "of a deleted channel of this name; channel"),
+        (row.opposite_sequences, "", f"could not be copied {opposite} the stream before the direction changed; stream"),
+    )
+    parts = [
+        f"{before}{counted(_count(ranges), 'message')} {after} sequences: {_listed(ranges)}"
+        for ranges, before, after in kinds
+        if ranges
+    ]
+    if (unlisted := row.lost - sum(_count(ranges) for ranges, _, _ in kinds)) > 0:
+        parts.append(f"only the log lists {counted(unlisted, 'earlier lost message')}")
+    return f"channel {quote(row.channel)}: {'; '.join(parts)}"
+
+
+def _count(ranges: Sequence[tuple[int, int]]) -> int:
+    return sum(last + 1 - first for first, last in ranges)
+
+
+def _listed(ranges: Sequence[tuple[int, int]]) -> str:
+    return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in ranges)
+
+
+def table(rows: Sequence[CopyStatus]) -> Columns:
+    """Return a table of mirrors and sources. It has the columns GROUP, OFFSET and LOST only if a row needs them."""
+    columns = [
+        (Column("CHANNEL"), [row.channel for row in rows], True),
+        (Column("GROUP", rank=2), [row.group for row in rows], any(row.group for row in rows)),
+        (Column("STREAM"), [f"{row.direction} {row.stream or '-'}" for row in rows], True),
+        (Column("LAG", is_number=True), ["-" if row.lag is None else short(row.lag) for row in rows], True),
+        (Column("OFFSET", is_number=True, rank=1), [str(row.offset) for row in rows], any(row.offset for row in rows)),
+        (Column("LOST", is_number=True), [short(row.lost) for row in rows], any(row.lost for row in rows)),
+        (Column("ERROR"), [row.trouble for row in rows], True),
+    ]
+    return Columns(
+        [column for column, _, is_shown in columns if is_shown],
+        list(zip(*(cells for _, cells, is_shown in columns if is_shown), strict=True)),
+        row_styles={number: ALARMING for number, row in enumerate(rows) if row.trouble or row.lost},
+    )

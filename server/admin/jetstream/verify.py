@@ -1,0 +1,189 @@
+"""Drives the server's comparison of a channel with its JetStream stream, and sums it up (`jetstream verify`)."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
+
+import typer
+from rich.text import Text
+
+from server.admin.arguments import Channel
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.jetstream.status import describe_losses
+from server.admin.output import AsJson, clean, counted, counted_range, progress, show, warn
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
+
+DIFFERENCES_MAX: Final = 100
+"""Number of differing ranges at which a comparison stops."""
+
+AGREEMENTS: Final = {
+    "removed": "removed from both during the comparison",
+    "stream_only": "only in the stream, because the channel has removed them",
+    "channel_only": "only in the channel, because the stream's limits have removed them",
+    "shifted": "not compared, because the offset has changed since then",
+    "equal": "equal",
+}
+"""The description of each finding that is not a difference."""
+
+DIFFERENCES: Final = {
+    "missing": "missing in the stream",
+    "not_copied": "missing at the end of the stream",
+    "purged": "missing at the start of the stream, which its current limits do not explain",
+    "placeholder": "lost, the stream has only a placeholder (Stan-Lost)",
+    "foreign": "written to the stream by another publisher",
+    "misplaced": "the stream has another message of the channel in this place",
+    "payload": "the payload differs in the stream",
+    "timestamp": "the timestamp differs in the stream",
+    "unreadable": "corrupted in the channel",
+    "extra": "in the stream only, beyond the end of the channel",
+}
+"""The description of each finding that is a difference."""
+
+
+@with_connection_options
+def verify(
+    address: ClusterAddress,
+    channel: Channel,
+    first: Annotated[
+        int | None,
+        typer.Option("--from", min=1, metavar="SEQ", help="First message to compare. Defaults to the oldest."),
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Compare a channel with its stream, message by message.
+
+    The comparison ends at the message that is the channel's last when the command starts. The exit status is 0 if both
+    sides are equal up to that sequence, apart from older messages that are listed as not compared: those that the
+    limits of either side have removed, and those from before the offset last changed. It is 1 if the mirror has an
+    error, for example because it has refused the stream.
+    """
+    with progress() as report:
+        summary = run_requests(address, lambda data: compare(data, channel, first, report))
+    show(summary.document(), as_json=as_json, render=lambda: Text("\n".join(map(clean, summary.lines()))))
+    for line in summary.warnings():
+        warn(f"warning: {line}")
+    if summary.differences or summary.trouble:
+        raise typer.Exit(1)
+
+
+@dataclass(slots=True)
+class Summary:
+    """The findings for the channel sequences from `start.first` to just before `next`."""
+
+    start: ComparisonStart
+    next: int
+    agreements: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The `count` of messages and their `first` and `last` sequence, for each finding that is not a difference."""
+    differences: list[tuple[str, int, int]] = field(default_factory=list)
+    trouble: str = ""
+    """The mirror's error, if it outlasted a comparison without differences. The stream may not be the channel's."""
+
+    @property
+    def first(self) -> int:
+        """The sequence from which both sides were compared: it follows all messages that were not compared."""
+        removed = (total["last"] + 1 for finding, total in self.agreements.items() if finding != "equal")
+        return max(removed, default=self.start.first)
+
+    def add(self, finding: str, first: int, last: int) -> None:
+        """Record a range that follows all earlier ones. A finding that only a newer server knows is a difference."""
+        if finding in AGREEMENTS:
+            total = self.agreements.setdefault(finding, {"count": 0, "first": first})
+            total |= {"count": total["count"] + last + 1 - first, "last": last}
+        elif self.differences and self.differences[-1][::2] == (finding, first - 1):
+            self.differences[-1] = (finding, self.differences[-1][1], last)
+        else:
+            self.differences.append((finding, first, last))
+
+    def document(self) -> dict[str, Any]:
+        """Return the result as `--json` prints it."""
+        mirror = self.start.mirror
+        return {
+            "channel": mirror.channel,
+            "equal": self.agreements.get("equal", {}).get("count", 0),
+            "differences": [self._describe(*one) for one in self.differences],
+            "stream": mirror.stream,
+            "offset": mirror.offset,
+            "first": self.first,
+            "last": self.next - 1,
+            "is_complete": self.next > self.start.last,
+            "ranges": [{"finding": finding, "first": first, "last": last} for finding, first, last in self.differences],
+            "not_compared": {finding: total for finding, total in self.agreements.items() if finding != "equal"},
+        } | ({"trouble": self.trouble} if self.trouble else {})
+
+    def lines(self) -> Iterator[str]:
+        """Yield the result as text, with the verdict last."""
+        mirror = self.start.mirror
+        if mirror.offset:
+            yield f"Sequences are those of the channel. Add {mirror.offset} for those of the stream."
+        for finding, total in self.agreements.items():
+            count, first, last = total["count"], total["first"], total["last"]
+            between = f"{counted(count, 'message')} between sequences {first} and {last}"
+            yield f"{counted_range(first, last) if count == last + 1 - first else between}: {AGREEMENTS[finding]}"
+        yield from (self._describe(*one) for one in self.differences)
+        if self.next <= self.start.last:
+            yield f"Stopped after {len(self.differences)} differences. To compare the rest, pass --from {self.next}."
+        both = f"Channel {quote(mirror.channel)} and stream {quote(mirror.stream)}"
+        if self.differences:
+            yield f"{both} differ."
+        elif self.trouble:
+            yield f"{both} cannot be verified, because the mirror is not working."
+        elif self.first < self.next:
+            yield f"{both} are equal from sequence {self.first} up to sequence {self.next - 1}."
+        elif "shifted" in self.agreements:
+            yield f"{both} have no messages to compare since the offset changed."
+        else:
+            yield f"{both} do not differ up to sequence {self.next - 1}, but have no messages in common."
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the mirror's error and losses, which may explain a difference or lie outside the compared range."""
+        mirror = self.start.mirror
+        if mirror.trouble:
+            yield f"the mirror has an error: {mirror.trouble}"
+        if mirror.lost:
+            yield describe_losses(mirror)
+
+    @staticmethod
+    def _describe(finding: str, first: int, last: int) -> str:
+        which = f"message {first}" if first == last else f"messages {first} to {last}"
+        return f"{which}: {DIFFERENCES.get(finding, finding)}"
+
+
+async def compare(data: DataLink, channel: str, first: int | None, report: Callable[[int, int], None]) -> Summary:
+    """Compare a channel with its stream, from the sequence `first` or the oldest message to the channel's current end.
+
+    `report` is called with the number of sequences that are done, and their total.
+    """
+    try:
+        start = await data.request(BeginComparison(channel=channel, first=first))
+        summary = Summary(start, start.first)
+        while summary.next <= start.last and len(summary.differences) < DIFFERENCES_MAX:
+            report(summary.next - start.first, start.last + 1 - start.first)
+            await _continue(data, summary)
+    except UnknownRequestError as error:
+        raise ServerError("the server is older than release 0.4.0 and cannot compare: upgrade it first") from error
+    if start.extra:
+        summary.add("extra", *start.extra)
+    if start.mirror.trouble and not summary.differences:  # a recovering mirror keeps its error until it has caught up
+        summary.trouble = (await data.request(BeginComparison(channel=channel))).mirror.trouble
+    return summary
+
+
+async def _continue(data: DataLink, summary: Summary) -> None:
+    start, mirror = summary.start, summary.start.mirror
+    request = CompareMessages(
+        channel=mirror.channel, id=start.id, offset=mirror.offset, first=summary.next, last=start.last
+    )
+    try:
+        ranges = await data.request(request)
+    except ServerError as error:
+        if isinstance(error, UnknownRequestError) or summary.next == start.first:
+            raise
+        found = counted(len(summary.differences), "difference")
+        raise ServerError(f"{error}; found {found} before sequence {summary.next}, continue with --from") from error
+    for finding, first, last in ranges:
+        summary.add(finding, first, last)
+        summary.next = last + 1

@@ -1,0 +1,421 @@
+"""`stan-admin messages`: lists, shows and copies stored messages, in as many requests as needed."""
+
+import re
+import signal
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.arguments import Channel
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, run_requests, send_request
+from server.admin.output import (
+    AsJson,
+    DryRun,
+    IgnoredYes,
+    clean,
+    counted_range,
+    fail,
+    finish_dry_run,
+    progress,
+    show,
+    show_each,
+    show_result,
+)
+from server.admin.retries import UnknownOutcomeError
+from server.admin.times import past_time_ns
+from server.config.units import quote
+from server.errors import ServerError
+from server.monitoring.endpoints.json_times import rfc3339
+from server.protocol import responses
+from server.protocol.data_requests import CopyMessages, MessagePage, ReadMessages, ReplayDeadLetters, Republished
+from server.protocol.names import NAME_MAX_BYTES, is_channel
+from server.protocol.stan_pb2 import MsgProto
+
+DEFAULT_COUNT: Final = 20
+"""Number of newest messages that are listed if no option selects a range."""
+
+TERMINAL_CHARS_MAX: Final = 1000
+"""Maximum number of characters per message in a listing on a terminal."""
+
+Begin = Annotated[
+    str, typer.Option("--from", metavar="SEQ|TIME", help="Start at a sequence, a time, or a duration ago, such as 10m.")
+]
+Count = Annotated[int | None, typer.Option(min=1, metavar="N", help="Show at most N messages.")]
+Last = Annotated[
+    int | None,
+    typer.Option(min=1, metavar="N", help="Show the newest N messages. Defaults to 20 without --from or --count."),
+]
+AsHex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
+
+HEX_LINE_BYTES: Final = 16
+
+_BINARY: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f]")
+"""Control characters that mark a payload as binary. ESC is not among them, because coloured log lines contain it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """A range of unavailable messages. `damage` describes their corruption, or is empty if they were removed."""
+
+    first: int
+    last: int
+    damage: str
+
+    def __str__(self) -> str:
+        which = f"message {self.first} is" if self.first == self.last else f"messages {self.first} to {self.last} are"
+        return f"{which} {f'unreadable: {self.damage}' if self.damage else 'no longer stored'}"
+
+
+@dataclass(frozen=True, slots=True)
+class MessageRange:
+    """The messages to list: a channel, and the values of --from, --count and --last."""
+
+    channel: str
+    begin: str
+    count: int | None
+    last: int | None
+
+
+@with_connection_options
+def list_messages(
+    address: ClusterAddress,
+    channel: Channel,
+    begin: Begin = "",
+    count: Count = None,
+    last: Last = None,
+    as_hex: AsHex = False,
+    as_json: AsJson = False,
+) -> None:
+    """List the messages of a channel in sequence order."""
+
+    def line(message: MsgProto) -> str:
+        return f"{len(message.data):>7}  {line_text(message.data, as_hex=as_hex)}"
+
+    print_list(
+        address, MessageRange(channel, begin, count, last), document if as_json else None, f"{'SIZE':>7}  DATA", line
+    )
+
+
+def print_list(
+    address: ClusterAddress,
+    selection: MessageRange,
+    document: Callable[[MsgProto], object] | None,
+    heading: str,
+    line: Callable[[MsgProto], str],
+) -> None:
+    """Print the selected messages as they are fetched. Exit with status 1 if any is corrupted.
+
+    If `document` is given, it converts each message to JSON. Otherwise each row has the sequence, the time and the text
+    that `line` returns for the message.
+    """
+    if selection.last is not None and (selection.begin or selection.count is not None):
+        fail("--last cannot be used with --from or --count")
+    newest = selection.last or (0 if selection.begin or selection.count else DEFAULT_COUNT)
+    start = {"last": newest} if newest else _start(address, selection.channel, selection.begin)
+    damaged: list[Gap] = []
+    messages = _skip_gaps(fetch(address, selection.channel, count=selection.count, **start), damaged)
+    if document is not None:
+        show_each(map(document, messages))
+    else:
+        shown_max = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize
+        number = 0
+        for number, message in enumerate(messages, 1):
+            if number == 1:
+                print(f"{'SEQ':>9}  {'TIME':<30}  {heading}")
+            text = line(message)
+            shown = text if len(text) <= shown_max else f"{text[:shown_max]}…"
+            print(f"{message.sequence:>9}  {time_text(message):<30}  {shown}".rstrip())
+        if not number:
+            print("stan-admin: no messages", file=sys.stderr)
+    if damaged:
+        raise typer.Exit(1)
+
+
+@with_connection_options
+def get_message(
+    address: ClusterAddress,
+    channel: Channel,
+    sequence: Annotated[int, typer.Argument(metavar="SEQ", min=1, help="Sequence of the message.")],
+    raw: Annotated[
+        bool, typer.Option("--raw", help="Write only the unmodified payload, for a file or a pipe.")
+    ] = False,
+    as_hex: AsHex = False,
+    as_json: AsJson = False,
+) -> None:
+    """Show one message with its metadata and complete payload."""
+    if raw and (as_hex or as_json):
+        fail("--raw cannot be used with --hex or --json")
+    if raw and sys.stdout.isatty():
+        fail("standard output is a terminal: redirect it to a file, because --raw may write binary data")
+    (found,) = fetch(address, channel, count=1, first=sequence, to=sequence)
+    if isinstance(found, Gap):
+        fail(str(found))
+    if raw:
+        sys.stdout.buffer.write(found.data)
+        sys.stdout.buffer.flush()
+        return
+    if as_json:
+        show(document(found), as_json=True, render=str)
+        return
+    fields = {"sequence": found.sequence, "time": time_text(found), "size": len(found.data), "reply": found.reply}
+    for name, value in fields.items():
+        if value != "":
+            print(f"{name:<8}  {clean(str(value))}")
+    print(f"\n{full_text(found.data, as_hex=as_hex)}")
+
+
+@with_connection_options
+def copy_messages(
+    address: ClusterAddress,
+    source: Annotated[str, typer.Argument(metavar="FROM", help="Channel to copy from.")],
+    target: Annotated[str, typer.Argument(metavar="TO", help="Channel to copy to. It may be the same as FROM.")],
+    first: Annotated[
+        int | None, typer.Option("--from", min=1, metavar="SEQ", help="First message to copy. Defaults to the oldest.")
+    ] = None,
+    last: Annotated[
+        int | None,
+        typer.Option("--to", min=1, metavar="SEQ", help="Last message to copy. Defaults to the current newest."),
+    ] = None,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Copy stored messages to a channel. The copies keep their order, but get new sequences and timestamps."""
+
+    def describe_progress(count: int, next_sequence: int, *, is_certain: bool) -> str:
+        if is_certain:
+            return f"{count} copied, continue with --from {next_sequence}"
+        return (
+            f'at least {count} copied, check the end of "{target}" for more,'
+            f" then continue with --from {next_sequence} or later"
+        )
+
+    first, last = stored_range(address, source, first, last)
+    _check_target(address, target)
+    effect = f'Copying channel "{source}" to "{target}" publishes {counted_range(first, last)}'
+    if dry_run:
+        finish_dry_run(effect, {"copied": last + 1 - first, "first": first, "last": last}, as_json=as_json)
+    count, is_complete = 0, True
+    if first <= last:
+        request = CopyMessages(channel=source, target=target, first=first, last=last)
+        count, is_complete = republish(address, request, describe_progress)
+    show_result({"copied": count}, f"{count} copied", as_json=as_json)
+    if not is_complete:
+        raise typer.Exit(1)
+
+
+def _check_target(address: ClusterAddress, target: str) -> None:
+    """Exit with an error if `target` is an invalid channel name, unless an imported channel already has that name."""
+
+    async def check_exists(data: DataLink) -> None:
+        try:
+            await data.request(ReadMessages(channel=target, count=0))
+        except ServerError as error:
+            if not str(error).startswith("there is no channel"):
+                raise
+            raise ServerError(
+                f"{error}; cannot create the target channel: a name has at most {NAME_MAX_BYTES} bytes,"
+                " and no wildcards, slashes, spaces, control characters or empty tokens"
+            ) from error
+
+    if not is_channel(target):
+        run_requests(address, check_exists)
+
+
+def _start(address: ClusterAddress, channel: str, begin: str) -> dict[str, int]:
+    """Convert the value of --from to the start fields of a `read.messages` request. Empty means the oldest message."""
+    if not begin:
+        return {}
+    if begin.isascii() and begin.isdigit():
+        return {"first": int(begin[:20])}
+    return {"since": past_time_ns(address, channel, "--from", begin, "a sequence, ", is_strict=False)}
+
+
+def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[MsgProto]:
+    """Yield only the messages. Report each gap on stderr, and append gaps caused by corruption to `damaged`."""
+    for one in found:
+        if not isinstance(one, Gap):
+            yield one
+            continue
+        print(f"stan-admin: {clean(str(one))}", file=sys.stderr)
+        if one.damage:
+            damaged.append(one)
+
+
+def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
+    """Yield at most `count` messages, and the gaps between them, up to the current end of the channel.
+
+    `start` holds the `first`, `since` or `last` field of the `read.messages` request.
+    """
+    expected = start.get("first", 0)
+    while True:
+        reply = send_request(address, ReadMessages.model_validate({"channel": channel, "count": count} | start))
+        first, next_sequence = reply.first, reply.next
+        if 0 < expected < first:
+            yield Gap(expected, first - 1, "")
+        if reply.damage is not None:
+            yield Gap(first, next_sequence - 1, reply.damage)
+        for message in _complete_messages(address, channel, reply):
+            yield MsgProto.FromString(message)
+        if count is not None:
+            count -= len(reply.messages)
+        if next_sequence > reply.end or count == 0:
+            return
+        expected, start = next_sequence, {"first": next_sequence, "to": reply.end}
+
+
+def _complete_messages(address: ClusterAddress, channel: str, reply: MessagePage) -> list[bytes]:
+    """Return the serialised messages in a reply. If it holds only part of a large message, fetch the remainder."""
+    messages = [b64decode(one) for one in reply.messages]
+    while messages and len(messages[0]) < reply.size:
+        sequence = reply.first
+        more = send_request(address, ReadMessages(channel=channel, first=sequence, count=1, offset=len(messages[0])))
+        if more.first != sequence or not more.messages:
+            fail(f"message {sequence} was removed from the channel while it was being read")
+        messages[0] += b64decode(more.messages[0])
+    return messages
+
+
+def document(message: MsgProto) -> dict[str, object]:
+    """Convert a message to a JSON object, whose `encoding` field tells whether `data` is text or base64."""
+    try:
+        data, encoding = message.data.decode(), "text"
+    except UnicodeDecodeError:
+        data, encoding = b64encode(message.data).decode(), "base64"
+    return {
+        "sequence": message.sequence,
+        "time": time_text(message),
+        "size": len(message.data),
+        "reply": message.reply,
+        "encoding": encoding,
+        "data": data,
+    }
+
+
+def time_text(message: MsgProto) -> str:
+    """Return the message's timestamp in RFC 3339 format, in UTC."""
+    return rfc3339(message.timestamp, UTC)
+
+
+def line_text(data: bytes, *, as_hex: bool) -> str:
+    """Format a payload on one line: as escaped text, or in hexadecimal if it is binary or `as_hex` is set."""
+    text = None if as_hex else _readable(data)
+    return data.hex(" ") if text is None else clean(text)
+
+
+def full_text(data: bytes, *, as_hex: bool) -> str:
+    """Format a payload on several lines: as escaped text, or as a hex dump if it is binary or `as_hex` is set."""
+    text = None if as_hex else _readable(data)
+    if text is not None:
+        return "\n".join(map(clean, text.split("\n")))
+    lines = []
+    for begin in range(0, len(data), HEX_LINE_BYTES):
+        part = data[begin : begin + HEX_LINE_BYTES]
+        visible = "".join(chr(byte) if 0x20 <= byte < 0x7F else "." for byte in part)
+        lines.append(f"{begin:08x}  {part.hex(' '):<{3 * HEX_LINE_BYTES - 1}}  {visible}")
+    return "\n".join(lines)
+
+
+def _readable(data: bytes) -> str | None:
+    """Return the payload as text, or None if it is binary."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return None if _BINARY.search(text) else text
+
+
+def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
+    """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
+    found = send_request(address, ReadMessages(channel=channel, count=0))
+    begin = max(first or 0, found.first)
+    return begin, max(min(last or found.end, found.end), begin - 1)
+
+
+def republish(
+    address: ClusterAddress, request: CopyMessages | ReplayDeadLetters, describe_progress: Callable[..., str]
+) -> tuple[int, bool]:
+    """Repeat `request` until the server has republished the whole range of messages.
+
+    Returns the number of messages published, and whether all were readable.
+
+    After a leader change, an idempotent request continues with the new leader, as does any request whose position is
+    certain.
+
+    If the command stops early, its error includes `describe_progress(count, next_sequence, is_certain=...)`: `count`
+    messages before `next_sequence` were published, and possibly more if `is_certain` is false.
+    """
+    count, next_sequence, is_complete = 0, 0, True
+
+    async def run(data: DataLink) -> None:
+        nonlocal request, count, next_sequence, is_complete
+        begin = 0
+        if request.is_idempotent:
+            # The count is derived from sequences, so that it includes messages whose reply was lost.
+            begin = (await data.request(ReadMessages(channel=request.channel, count=0))).first
+        with _interruptible() as is_interrupted, progress() as report:
+            while True:
+                try:
+                    reply = await data.request(request)
+                except ServerError as error:
+                    is_certain = not isinstance(error, UnknownOutcomeError)
+                    raise ServerError(
+                        f"{error}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
+                        if next_sequence
+                        else str(error)
+                    ) from error
+                next_sequence, last = reply.next, reply.last
+                count = next_sequence - begin if request.is_idempotent else count + reply.count
+                _warn_of_leftovers(reply)
+                is_complete = is_complete and not reply.damage
+                reason = reply.stopped
+                if reason in responses.LOST and (request.is_idempotent or not reply.uncertain):
+                    reason = ""
+                if not reason and next_sequence > last:
+                    return
+                if reason or is_interrupted():
+                    is_certain = not reply.uncertain
+                    raise ServerError(
+                        f"{reason or 'interrupted'}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
+                    )
+                report(count, count + last - next_sequence + 1)
+                request = request.model_copy(update={"first": next_sequence, "last": last})
+
+    run_requests(address, run)
+    return count, is_complete
+
+
+def _warn_of_leftovers(reply: Republished) -> None:
+    """Print which messages were skipped and, after the last request, which outboxes are not empty yet."""
+    for first, end, text in reply.damage:
+        print(f"stan-admin: skipped unreadable messages {first} to {end}: {clean(text)}", file=sys.stderr)
+    for name in reply.outboxes if reply.stopped or reply.next > reply.last else ():
+        text = f"some messages are still in {quote(name)}, and will be forwarded when their cluster group responds"
+        print(f"stan-admin: {clean(text)}", file=sys.stderr)
+
+
+@contextmanager
+def _interruptible() -> Iterator[Callable[[], bool]]:
+    """Defer the first Ctrl-C, so that the reply in flight is still processed. A second one exits immediately.
+
+    Yields a function that returns whether Ctrl-C was pressed.
+    """
+    seen: list[int] = []
+
+    def on_sigint(number: int, _frame: object) -> None:
+        if seen:
+            raise KeyboardInterrupt
+        seen.append(number)
+
+    previous_handler = signal.signal(signal.SIGINT, on_sigint)
+    try:
+        yield lambda: bool(seen)
+    finally:
+        signal.signal(signal.SIGINT, previous_handler)

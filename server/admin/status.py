@@ -1,0 +1,361 @@
+"""`stan-admin status`: queries the monitoring ports of several nodes, and lists the nodes and their problems (O350).
+
+The rules that find problems are in `server/monitoring/status/problems.py`. A node of a release before 0.5.0 does not
+list its problems, so this module gathers the facts from its endpoints, and applies the same rules.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
+from typing import Final
+
+import typer
+from rich.console import Group
+from rich.style import Style
+from rich.text import Text
+
+from server.admin import original
+from server.admin.columns import Column, Columns, short, uptime
+from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, MonitorError, Urls, open_monitors
+from server.admin.output import AsJson, clean, show
+from server.monitoring.replication import NO_LEADER
+from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
+from server.monitoring.status.problems import (
+    SERVER,
+    SEVERITIES,
+    UNKNOWN,
+    Problem,
+    find_problems,
+    lost_donor_warnings,
+    other_version,
+    stalled_move,
+    unreachable,
+)
+from server.runtime.background import map_in_threads
+from server.version import UNKNOWN_COMMIT
+
+TERM: Final = "stan_raft_term"
+COMMITTED: Final = "stan_raft_commit_index"
+APPLIED: Final = "stan_raft_applied_index"
+BUILD: Final = "stan_build_info"
+IS_MEMBER: Final = "stan_raft_is_member"
+LEVEL: Final = "stan_feature_level"
+LEVEL_USED: Final = "stan_feature_level_used"
+
+HEALTH_KINDS: Final = ("not_ready", "publishes_refused", "disk_low")
+"""The kinds of a node's own problems that `NodeStatus.error` describes."""
+
+GROUP: Final = Column("GROUP")
+"""The table column for the name of a node's Raft cluster, shown first if channels are partitioned among clusters."""
+
+COLUMNS: Final = (
+    Column("NODE"),
+    Column("STATE"),
+    Column("TERM", is_number=True, rank=5),
+    Column("LAG", is_number=True, rank=1),
+    Column("VERSION", rank=7),
+    Column("COMMIT", rank=8),
+    Column("LEVEL", is_number=True, rank=7),
+    Column("UPTIME", is_number=True, rank=6),
+    Column("CHANS", is_number=True, rank=3),
+    Column("CLIENTS", is_number=True, rank=2),
+    Column("MSGS", is_number=True, rank=4),
+    Column("LOAD", is_number=True, rank=2),
+)
+BAD: Final = Style(color="red")
+
+STATUS_PATH: Final = "/streaming/statusz"
+
+LOAD: Final = "stan_event_loop_busy_ratio"
+HAS_LEADER: Final = "stan_leader_known"
+PEER_UP: Final = "stan_raft_peer_up"
+LEVEL_AWAITED: Final = "stan_feature_level_awaited"
+
+SERVING_ROLES: Final = ("leader", "ft_active", "standalone")
+
+
+def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
+    """Show the role, health and totals of each node, and list the current problems.
+
+    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space, or if a channel
+    has no owner.
+    """
+    with open_monitors(urls) as monitors:
+        nodes = read_nodes(monitors)
+    show(nodes, as_json=as_json, render=lambda: nodes_text(nodes))
+    if not all(node.is_ready for node in nodes):
+        raise typer.Exit(1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeStatus:
+    """The status of one node. A field is None if the node is unreachable or does not report it."""
+
+    url: str
+    health: str
+    """`ready`, `degraded` (low on disk space, or a channel has no owner), `no leader`, `not ready` or `unreachable`."""
+    error: str = ""
+    """The reason why `health` is not `ready`."""
+    warning: str = ""
+    """The known `problems` that do not affect `health`, such as high load or an unreachable peer, as one text."""
+    cluster_id: str | None = None
+    cluster_group: str | None = None
+    """The name of the node's Raft cluster if channels are partitioned among several clusters, otherwise empty."""
+    node_id: str | None = None
+    role: str | None = None
+    """`leader`, `follower`, `candidate`, `non-member`, or `standalone`."""
+    term: int | None = None
+    lag: int | None = None
+    """Number of log entries between the node's applied index and the highest commit index seen in its cluster."""
+    version: str | None = None
+    commit: str | None = None
+    """Short hash of the commit that the node was built from."""
+    feature_level: int | None = None
+    """The feature level that is in effect in the node's cluster."""
+    feature_level_used: int | None = None
+    """The feature level below which no node can be rolled back, or 0."""
+    uptime: str | None = None
+    channels: int | None = None
+    clients: int | None = None
+    subscriptions: int | None = None
+    messages: int | None = None
+    bytes: int | None = None
+    load: float | None = None
+    """Fraction of the last minute during which the node's event loop was busy, from 0 to 1."""
+    problems: Sequence[Problem] = ()
+    """The problems that the node knows of, including those elsewhere in its cluster."""
+    problems_omitted: int = 0
+
+    @property
+    def cluster(self) -> tuple[str | None, str | None]:
+        """The identity of the node's Raft cluster: the cluster ID and, with partitioning, the group name."""
+        return self.cluster_id, self.cluster_group
+
+    @property
+    def is_ready(self) -> bool:
+        return self.health == "ready"
+
+
+def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
+    """Return the status of each node, in the order of `monitors`."""
+    found = map_in_threads(_read, monitors)
+    newest: dict[tuple[str | None, str | None], int] = {}
+    for node, committed, _, _ in found:
+        newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
+    with_leader = [node.cluster for node, *_ in found if node.role == "leader" or node.is_ready]
+    leaders = {node.cluster: node for node, *_ in found if node.role == "leader"}
+    nodes = []
+    for node, _, applied, donors in found:
+        responding = {group or "" for cluster_id, group in with_leader if cluster_id == node.cluster_id}
+        problems = [*node.problems, *_other_version(node, leaders.get(node.cluster))]
+        for channel, donor in donors.items():
+            texts = lost_donor_warnings(node.cluster_group or "", {channel: donor}, responding)
+            problems += (stalled_move(channel, text) for text in texts)
+        lag = None if applied is None else max(newest[node.cluster] - applied, 0)
+        node = replace(node, lag=lag, problems=distinct(problems))
+        nodes.append(replace(node, warning=_warning(node)))
+    return nodes
+
+
+def nodes_table(nodes: Sequence[NodeStatus], *, truncate: bool = False) -> Columns:
+    """Return a table with one row per node. If channels are partitioned among Raft clusters, sort it by cluster."""
+    has_groups = any(node.cluster_group for node in nodes)
+    if has_groups:
+        nodes = sorted(nodes, key=lambda node: (node.cluster_group is None, node.cluster_group or ""))
+    return Columns(
+        (GROUP, *COLUMNS) if has_groups else COLUMNS,
+        [(node.cluster_group or "-", *_row(node)) if has_groups else _row(node) for node in nodes],
+        row_styles={number: BAD for number, node in enumerate(nodes) if not node.is_ready},
+        truncate=truncate,
+    )
+
+
+def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
+    """Return the table of nodes, followed by the problems of all their clusters."""
+    by_scope: dict[tuple[str, str], list[Problem]] = {}
+    for node in sorted(nodes, key=lambda one: one.role not in SERVING_ROLES):  # a leader's findings are the newest
+        scope = (node.cluster_id or "", node.cluster_group or "") if node.node_id else (node.url, "")
+        by_scope.setdefault(scope, []).extend(
+            replace(one, place=node.url) if one.place == SERVER else one
+            for one in node.problems
+            if one.kind != "unchecked" or not _is_covered(node, nodes)
+        )
+    listed = [(group, one) for (_, group), problems in by_scope.items() for one in distinct(problems)]
+    texts = [
+        Text(clean(f"{one.severity}: {f'group {group}, ' if group else ''}{sentence(one)}"))
+        for group, one in sorted(listed, key=lambda pair: severity_rank(pair[1]))
+    ]
+    if omitted := max((node.problems_omitted for node in nodes), default=0):
+        texts.append(Text(f"Further problems that are not listed: at least {omitted}"))
+    return Group(nodes_table(nodes), *texts)
+
+
+def _is_covered(node: NodeStatus, nodes: Sequence[NodeStatus]) -> bool:
+    """Return whether `node` is a follower or a standby whose leader or active server was queried too."""
+    if node.role == "ft_standby":  # it reports no cluster ID
+        return any(other.role == "ft_active" for other in nodes)
+    return node.role != "leader" and any(other.role == "leader" and other.cluster == node.cluster for other in nodes)
+
+
+def _other_version(node: NodeStatus, leader: NodeStatus | None) -> list[Problem]:
+    """Compare two nodes' versions here too, because releases before 0.5.0 do not report theirs to other nodes."""
+    if leader is None or not (node.node_id and node.version and leader.version) or node.version == leader.version:
+        return []
+    return [other_version(node.node_id, node.version, leader.version)]
+
+
+def _warning(node: NodeStatus) -> str:
+    def is_in_error(problem: Problem) -> bool:
+        is_health = problem.kind in HEALTH_KINDS and not problem.channel
+        is_own = problem.place == node.url or (is_health and problem.node == (node.node_id or ""))
+        return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned"))
+
+    return "; ".join(sentence(one) for one in node.problems if one.severity != UNKNOWN and not is_in_error(one))
+
+
+def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]]:
+    """Return a node's status without `lag`, its commit index, its applied index if known, and its channels' donors."""
+    try:
+        serverz = monitor.get_json("/streaming/serverz")
+        if original.is_original(serverz):
+            return _original_status(monitor.url, serverz), 0, None, {}
+        health, error = monitor.health()
+        samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED))
+        values = {name: sample.value for name, sample in samples.items()}
+        problems, omitted = read_problems(monitor, serverz, role_name(serverz), (health, error), values)
+    except MonitorError as failure:
+        reason = str(failure).removeprefix(f"{monitor.url}: ")
+        problems = [unreachable(monitor.url, reason)]
+        return NodeStatus(url=monitor.url, health="unreachable", error=reason, problems=problems), 0, None, {}
+    commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
+    if error == NO_LEADER or (health == "ready" and values.get(HAS_LEADER) == 0):
+        health, error = "no leader", NO_LEADER
+    if unowned := serverz.get("unowned_channels"):
+        text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
+        health, error = "degraded" if health == "ready" else health, "; ".join(filter(None, (error, text)))
+    applied = values.get(APPLIED)
+    node = NodeStatus(
+        url=monitor.url,
+        health=health,
+        error=error,
+        cluster_id=serverz["cluster_id"],
+        cluster_group=serverz.get("cluster_group", ""),
+        node_id=serverz.get("node_id"),
+        role="non-member" if values.get(IS_MEMBER) == 0 else role_name(serverz),
+        term=int(values[TERM]) if TERM in values else None,
+        version=serverz["version"],
+        commit=None if commit == UNKNOWN_COMMIT else commit,
+        feature_level=int(values[LEVEL]) if LEVEL in values else None,
+        feature_level_used=int(values[LEVEL_USED]) if LEVEL_USED in values else None,
+        uptime=serverz["uptime"],
+        channels=serverz["channels"],
+        clients=serverz["clients"],
+        subscriptions=serverz["subscriptions"],
+        messages=serverz["total_msgs"],
+        bytes=serverz["total_bytes"],
+        load=values.get(LOAD),
+        problems=problems,
+        problems_omitted=omitted,
+    )
+    donors = serverz.get("arriving_channels", {})
+    return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied), donors
+
+
+def _original_status(url: str, serverz: Entry) -> NodeStatus:
+    """Return the status of a node that runs the original server, which reports nothing but `serverz`."""
+    health, error = original.health(serverz)
+    totals = serverz if original.has_state(serverz) else {}
+    return NodeStatus(
+        url=url,
+        health=health,
+        error=error,
+        problems=original.problems(serverz),
+        cluster_id=serverz["cluster_id"] or None,
+        cluster_group="",
+        node_id=serverz.get("node_id"),
+        role=role_name(serverz),
+        version=serverz["version"],
+        uptime=serverz["uptime"],
+        channels=totals.get("channels"),
+        clients=totals.get("clients"),
+        subscriptions=totals.get("subscriptions"),
+        messages=totals.get("total_msgs"),
+        bytes=totals.get("total_bytes"),
+    )
+
+
+def _channels(names: Sequence[str]) -> str:
+    return f"channel{'s' * (len(names) > 1)} " + ", ".join(f'"{name}"' for name in names)
+
+
+def role_name(serverz: Entry) -> str:
+    return str(serverz.get("role") or serverz["state"]).lower()
+
+
+def _row(node: NodeStatus) -> tuple[str, ...]:
+    numbers = [("-" if number is None else short(number)) for number in (node.channels, node.clients, node.messages)]
+    return (
+        node.node_id or node.url.partition("://")[2],
+        ", ".join(filter(None, (node.role, "" if node.is_ready else node.health))),
+        "-" if node.term is None else str(node.term),
+        "-" if node.lag is None else short(node.lag),
+        node.version or "-",
+        node.commit or "-",
+        str(node.feature_level or "-"),
+        uptime(node.uptime or "-"),
+        *numbers,
+        "-" if node.load is None else f"{node.load:.0%}",
+    )
+
+
+def read_problems(
+    monitor: Monitor, serverz: Entry, role: str, health: tuple[str, str], metrics: Mapping[str, float]
+) -> tuple[list[Problem], int]:
+    """Return the problems that a node knows of, and the number of further ones. Raises MonitorError.
+
+    The node's own list is supplemented from the other arguments. They were read at another moment, and decide the exit
+    status, which must not be left without its reason.
+    """
+    status = monitor.get_optional_json(STATUS_PATH)
+    peers = monitor.series(PEER_UP) if status is None and role == "leader" else []
+    unowned, stale = serverz.get("unowned_channels", ()), serverz.get("stale_channels", ())
+    facts = Facts(
+        own=NodeFacts(
+            id=serverz.get("node_id", ""),
+            version=serverz["version"],
+            is_serving=role in SERVING_ROLES,
+            unready=health[1] if health[0] == "not ready" else "",
+            shortage=health[1] if health[0] == "degraded" else "",
+            load=metrics.get(LOAD),
+        ),
+        has_leader=metrics.get(HAS_LEADER) != 0 or role in ("ft_active", "standalone"),
+        is_standby=role == "ft_standby",
+        leader=LeaderFacts(
+            members=[Member(one.labels["peer"], is_up=bool(one.value)) for one in peers],
+            awaited=[one.labels["peer"] for one in monitor.series(LEVEL_AWAITED)] if peers else (),
+            unowned=unowned,
+            stale=stale,
+        ),
+        is_partial=status is None,
+    )
+    derived, omitted = find_problems(facts)
+    if status is None:
+        return derived, omitted
+    listed = [Problem(**{field.name: one[field.name] for field in fields(Problem)}) for one in status["problems"]]
+    return distinct((*listed, *derived)), status["problems_omitted"]
+
+
+def distinct(problems: Iterable[Problem]) -> list[Problem]:
+    """Return one problem for each kind and place, worst first. Of equally severe ones, the first is kept."""
+    found: dict[tuple[str, str], Problem] = {}
+    for problem in sorted(problems, key=severity_rank):
+        found.setdefault((problem.kind, problem.place), problem)
+    return list(found.values())
+
+
+def severity_rank(problem: Problem) -> int:
+    return SEVERITIES.index(problem.severity if problem.severity in SEVERITIES else UNKNOWN)
+
+
+def sentence(problem: Problem) -> str:
+    stop = "" if problem.text.endswith((".", "?", "!")) else "."
+    return f"{problem.place}: {problem.text}{stop} {problem.advice}"

@@ -1,0 +1,74 @@
+"""Covers server/admin/channels/moves.py (O803)."""
+
+import pytest
+
+from server.admin.channels import moves
+from server.admin.channels.moves import differences
+from server.protocol.data_requests import DeadLetterSettings, MoveStatus
+
+NAME = "[/red]{x}\x1b[2J"
+STATUS = MoveStatus(state="moving", first=1001, last=5000, copied=2000, trouble="[/b]\x1b[2J")
+
+FOREVER = "messages are redelivered until they are acknowledged"
+DROPPED = "messages that reach max_deliveries are dropped"
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_progress_is_shown_safely(monkeypatch, capsys, is_terminal):
+    """O803: names and errors are neither markup nor control sequences."""
+    monkeypatch.setattr(moves, "LINE_INTERVAL_S", 0)
+    for name in ("TTY_COMPATIBLE", "TTY_INTERACTIVE"):
+        monkeypatch.setenv(name, str(int(is_terminal)))
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "100")
+    with moves.move_progress(NAME, "eu") as report:
+        report(MoveStatus(state="moving"))
+        report(STATUS.model_copy(update={"copied": 0}))
+        report(STATUS)
+    out, err = capsys.readouterr()
+    assert out == ""
+    assert all(text in err for text in ("[/red]{x}", "1,000 of 4,000 messages", "[/b]\\x1b[2J"))
+    assert "\x1b[2J" not in err
+    assert ("25%" in err) == ("\x1b" in err) == is_terminal
+    assert is_terminal or ": 0 of 4,000 messages" in err
+
+
+@pytest.mark.parametrize(
+    ("max_deliveries", "dead_letters", "expected"),
+    [
+        (5, "dead.a", []),
+        (0, "", [f'max_deliveries 0 for channel "a", instead of 5: {FOREVER}']),
+        (5, "", [f'dead_letters "" for channel "a", instead of "dead.a": {DROPPED}']),
+        (5, "dead", ['dead_letters "dead" for channel "a", instead of "dead.a"']),
+    ],
+)
+def test_differences(max_deliveries: int, dead_letters: str, expected: list[str]) -> None:
+    """O799: a dead-letter channel matters only where there is a limit."""
+    before = DeadLetterSettings(max_deliveries=5, dead_letters="dead.a")
+    after = DeadLetterSettings(max_deliveries=max_deliveries, dead_letters=dead_letters)
+    assert list(differences("a", "us", before, after)) == [f'group "us" has {one}' for one in expected]
+
+
+def test_only_stricter_limits_are_reported() -> None:
+    """O799."""
+    before = DeadLetterSettings(max_deliveries=0, dead_letters="", max_msgs=5, max_bytes=9, max_subs=9)
+    after = DeadLetterSettings(max_deliveries=0, dead_letters="", max_msgs=6, max_subs=2, max_inactivity_ns=10**9)
+    assert [one.partition(":")[0] for one in differences("a", "us", before, after)] == [
+        'group "us" has max_inactivity 1s for channel "a", instead of no limit',
+        'group "us" has max_subs 2 for channel "a", instead of 9',
+    ]
+
+
+@pytest.mark.parametrize(("length", "count"), [(239, 0), (240, 1)])
+def test_dead_letter_channel_that_can_have_no_outbox(length: int, count: int) -> None:
+    """O799: the outbox is called `_STAN.outbox.us.` and the name."""
+    settings = DeadLetterSettings(max_deliveries=2, dead_letters="d" * length)
+    assert sum("would exceed 255 bytes" in one for one in differences("a", "us", settings, settings)) == count
+
+
+@pytest.mark.parametrize(
+    ("sides", "count"), [((True, None), 1), ((None, True), 1), ((True, True), 0), ((False, None), 0)]
+)
+def test_a_release_that_does_not_compare_streams(sides: tuple[bool | None, ...], count: int) -> None:
+    before, after = (DeadLetterSettings(max_deliveries=0, dead_letters="", has_stream=one) for one in sides)
+    assert len(list(differences("a", "us", before, after))) == count

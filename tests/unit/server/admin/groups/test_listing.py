@@ -1,0 +1,167 @@
+"""Covers server/admin/groups/listing.py with servers that answer only some of its requests (O800)."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from server.admin import data_requests, retries
+from server.admin.groups import listing
+from server.admin.groups.listing import MachineReport, parse_reports, reported_machines, stated_machines
+from server.cluster import machine
+from server.cluster.machine import machine_reply
+from server.errors import ServerError
+from server.nats.link import NoRespondersError
+
+OLD = {"error": 'unknown request "read.server", allowed: read.channels'}
+SERVER = {"name": "eu", "is_partitioned": True, "group": "eu", "known_groups": ["old"], "has_jetstream": False}
+GROUP = {"load": 0.5, "channels": 3, "configured": [], "configured_count": 0, "moves": [], "moves_count": 0}
+GROUP |= {"unowned": [], "stale": []}
+PEERS = {"leader": "a", "term": 1, "members": [{"node_id": "a", "state": "leader", "lag": 0}]}
+
+NODES = [("eu", "a"), ("eu", "b"), ("us", "a")]
+
+
+class ScriptedLink:
+    """Answers each request at once with the replies that are listed for the end of its subject."""
+
+    def __init__(self, replies):
+        self._replies = replies
+        self._handlers = {}
+        self.connection = SimpleNamespace(is_connected=True, client="", connected_url="", barrier=self._barrier)
+
+    async def _barrier(self):
+        pass
+
+    def _replies_to(self, subject):
+        return [
+            json.dumps(one).encode() for end, all_ in self._replies.items() if subject.endswith(end) for one in all_
+        ]
+
+    def listen(self, subject, handler):
+        self._handlers[subject] = handler
+        return subject
+
+    def unsubscribe(self, sid):
+        del self._handlers[sid]
+
+    def publish(self, subject, _payload, reply):
+        for one in self._replies_to(subject) or [b""]:
+            self._handlers[reply](one, b"")
+
+    async def request_or_raise(self, subject, _payload, _timeout_s):
+        if not (replies := self._replies_to(subject)):
+            raise NoRespondersError
+        return replies[0]
+
+
+@pytest.fixture(autouse=True)
+def without_waiting(monkeypatch):
+    monkeypatch.setattr(data_requests, "ROUND_S", 0)
+    monkeypatch.setattr(listing, "ROUND_S", 0)
+    monkeypatch.setattr(listing, "MACHINES_TIMEOUT_S", 0)
+    monkeypatch.setattr(retries, "NO_RESPONDERS_TIMEOUT_S", 0)
+
+
+async def survey(replies):
+    return await listing.survey(ScriptedLink(replies), "cluster", (), ())
+
+
+@pytest.mark.asyncio
+async def test_earlier_release_replies_first():
+    """O800: its refusals do not hide the replies of the other cluster groups."""
+    found = await survey(
+        {"leader": [OLD], "server": [OLD, {"result": SERVER}], "group": [OLD, {"result": GROUP}], "peers": [PEERS]}
+    )
+    assert [(one.name, one.leader, one.document()["channels"], one.error) for one in found] == [
+        ("eu", "a", 3, ""),
+        ("old", "a", None, ""),
+    ]
+    assert any('group "old" are unknown: its leader is older' in line for line in listing.problems(found))
+
+
+@pytest.mark.asyncio
+async def test_groups_without_the_data_api():
+    """O800: their nodes reveal them, even if they have no leader."""
+    machines = [json.loads(machine_reply(group, "a")) for group in ("eu", "us")]
+    found = await survey({"machines": machines, "eu.node.peers": [PEERS]})
+    assert [(one.name, one.leader, bool(one.error)) for one in found] == [("eu", "a", False), ("us", None, True)]
+
+
+@pytest.mark.asyncio
+async def test_stated_machine_of_a_group_that_does_not_respond():
+    """O800, O802: its nodes are unknown, which is no mistake in `--machine`."""
+    link = ScriptedLink({"eu.node.peers": [PEERS]})
+    found = await listing.survey(link, "cluster", ("eu", "us"), ["left=a,us/b"])
+    assert [(one.machine, bool(one.error)) for one in found] == [("left", False), (None, True)]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("replies", "error"),
+    [
+        ({}, "servers started without -allow_data_requests"),
+        ({"leader": [OLD], "server": [OLD]}, "older than release 0.4.0 .* name them with --groups"),
+        ({"leader": [OLD], "server": [{"result": SERVER | {"is_partitioned": False, "group": ""}}]}, "has no cluster"),
+    ],
+)
+async def test_no_group_is_found(replies, error):
+    with pytest.raises(ServerError, match=error):
+        await survey(replies)
+
+
+@pytest.mark.asyncio
+async def test_channels_in_trouble():
+    """O800: a move whose donor is down, a channel without an owner, and a stale copy."""
+    group = GROUP | {"moves": [{"channel": "z", "donor": "us", "recipient": "eu"}], "unowned": ["u"], "stale": ["s"]}
+    replies = {"leader": [OLD], "server": [{"result": SERVER}], "group": [{"result": group}], "peers": [PEERS]}
+    text = "\n".join(listing.problems(await survey(replies)))
+    for part in ('"z" is moving to "eu" from "us"', '"u" has no owner', 'stale copy of channel "s"'):
+        assert part in text
+
+
+@pytest.mark.parametrize(
+    ("reports", "expected"),
+    [
+        ([("left", "1"), ("right", "2"), ("left", "1")], ["left", "right", "left"]),
+        ([("pod-1", "1"), ("pod-2", "1"), ("own", "2")], ["boot-1", "boot-1", "own"]),
+        ([("localhost", "1"), ("localhost", "2")], ["boot-1", "boot-2"]),
+        ([("left", ""), ("left", "1")], [None, "left"]),
+    ],
+)
+def test_only_the_boot_id_identifies_a_machine(reports, expected):
+    """O802: containers on one machine have different host names, and different machines may have the same one."""
+    found = reported_machines(
+        [
+            MachineReport(group="eu", node_id=str(n), host=host, boot_id=boot_id)
+            for n, (host, boot_id) in enumerate(reports)
+        ]
+    )
+    assert [found.get(("eu", str(n))) for n in range(len(reports))] == expected
+
+
+def test_system_without_a_boot_id(monkeypatch, tmp_path):
+    monkeypatch.setattr(machine, "BOOT_ID", tmp_path / "missing")
+    reports = parse_reports([b"junk", b"{}", machine.machine_reply("eu", "a")])
+    assert list(reports) == [("eu", "a")]
+    assert reported_machines(reports.values()) == {}
+
+
+def test_stated_machines():
+    assert list(stated_machines(["x=a", "y = eu/b,"], NODES).items()) == [
+        (("eu", "a"), "x"), (("us", "a"), "x"), (("eu", "b"), "y"),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        (["x"], "--machine cannot be 'x', allowed: NAME=NODE"),
+        (["=a"], "--machine cannot be '=a'"),
+        (["x=us/b"], "cannot name node 'us/b', allowed: eu/a, eu/b, us/a"),
+        (["x=a", "y=us/a"], "puts node 'us/a' on 'x' and on 'y'"),
+    ],
+)
+def test_invalid_machines(values, error):
+    with pytest.raises(ServerError, match=error):
+        stated_machines(values, NODES)

@@ -1,0 +1,113 @@
+"""Covers server/admin/backup.py: confirmation prompts, streams, JSON and one-line errors."""
+
+import json
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from server.admin.main import app
+from server.storage.backup.restore import restore
+from tests.unit.server.storage.backup.backups import make_backup
+from tests.unit.server.storage.backup.test_create import log_one_more
+
+
+def run(*words: object, status: int = 0, given: bytes | str | None = None) -> Result:
+    """The command's answer."""
+    result = CliRunner().invoke(app, [str(word) for word in words], input=given)
+    assert result.exit_code == status, result.output
+    return result
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """The data directory of a stopped server."""
+    restore(make_backup(tmp_path), tmp_path / "data")
+    return tmp_path / "data"
+
+
+def test_file_is_replaced_after_a_question_only(folder, tmp_path):
+    """Or with --yes."""
+    file = tmp_path / "new"
+    file.write_text("old")
+    assert "Replace" in run("backup", "--dir", folder, file, status=1, given="n\n").output
+    assert file.read_text() == "old"
+    run("backup", "--dir", folder, file, given="y\n")
+    run("backup", "--dir", folder, file, "--yes")
+    assert json.loads(run("verify", file, "--json").stdout)["messages"] == 30
+
+
+def test_verify_warns_of_entries_that_are_only_in_the_journal(folder):
+    assert run("verify", folder).stderr == ""
+    log_one_more(folder)
+    result = run("verify", folder, "--json")
+    assert json.loads(result.stdout)["messages"] == 30
+    assert "only in the journal were not counted" in result.stderr
+
+
+def test_dry_runs_write_nothing(folder, tmp_path):
+    """O660: they check their input, and leave every file as it is."""
+    file = tmp_path / "saved"
+    run("backup", "--dir", folder, file)
+
+    def files():
+        return {
+            path: path.is_file() and path.read_bytes()
+            for path in tmp_path.rglob("*")
+            if "lock" not in path.name.lower()
+        }
+
+    before = files()
+    for words, effect in (
+        (("backup", "--dir", folder, file), f'replaces "{file}"'),
+        (("backup", "--dir", folder, tmp_path / "new"), "writes to"),
+        (("restore", file, "--dir", tmp_path / "a" / "b"), f'Restoring creates "{tmp_path}/a/b"'),
+        (("encrypt", "--dir", folder, "--encryption_key", "k", "--cipher", "AES"), "encrypted with AES"),
+    ):
+        assert effect in run(*words, "--dry-run").stdout
+        assert json.loads(run(*words, "--dry-run", "--yes", "--json").stdout)["dry_run"]
+    assert files() == before
+    assert "cannot become the data directory" in run("restore", file, "--dir", folder, "--dry-run", status=1).stderr
+    assert "is not the data directory" in run("backup", "--dir", tmp_path, file, "--dry-run", status=1).stderr
+
+
+def test_streams_have_the_whole_backup(folder, tmp_path):
+    """For containers: out of one, into another."""
+    content = run("backup", "--dir", folder, "-").stdout_bytes
+    assert json.loads(run("verify", "-", "--json", given=content).stdout)["path"] == "-"
+    run("restore", "-", "--dir", tmp_path / "restored", given=content)
+    assert json.loads(run("verify", tmp_path / "restored", "--json").stdout)["messages"] == 30
+    cut = run("restore", "-", "--dir", tmp_path / "other", given=content[:-1], status=1)
+    assert cut.stderr.startswith('stan-admin: "standard input" cannot be used as a backup: expected')
+    assert not (tmp_path / "other").exists()
+
+
+def test_options_of_a_cluster_need_one(tmp_path):
+    """They would have no effect."""
+    assert "require --clustered" in run("restore", "x", "--dir", tmp_path, "--node-id", "a", status=1).stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        ("", "pass either --dir, or --sql_driver and --sql_source"),
+        ("--dir x --sql_driver postgres", "pass either --dir, or --sql_driver and --sql_source"),
+        ("--sql_driver mysql", "for SQL stores, a data source must be specified"),
+        ("--sql_source x", 'sql: unknown driver "" (forgotten import?)'),
+        ("--sql_driver mysql --sql_source secret", "invalid DSN: missing the slash separating the database name"),
+        (
+            "--sql_driver mysql --sql_source a:secret@tcp(127.0.0.1:1)/b",
+            'cannot connect to mysql database "b" at 127.0',
+        ),
+    ],
+)
+def test_what_is_to_be_encrypted(words, text):
+    """The target is a directory or a reachable database, and no password is shown."""
+    error = run("encrypt", "--encryption_key", "k", *words.split(), status=1).stderr
+    assert text in error
+    assert "secret" not in error
+
+
+def test_missing_file_is_one_line(tmp_path):
+    """No traceback, and no numbers of the system."""
+    path = tmp_path / "absent"
+    assert run("verify", path, status=1).stderr == f'stan-admin: "{path}": no such file or directory\n'

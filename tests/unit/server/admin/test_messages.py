@@ -1,0 +1,126 @@
+"""Output shown to operators when messages are republished, and when republishing stops early."""
+
+import asyncio
+import signal
+
+import pytest
+import typer
+
+from server.admin import messages
+from server.admin.connection import ClusterAddress
+from server.admin.messages import republish
+from server.admin.output import fail
+from server.admin.retries import UnknownOutcomeError
+from server.errors import ServerError
+from server.protocol import responses
+from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters
+
+
+def answer(count: int, behind: int, last: int, **more: object) -> dict[str, object]:
+    return {"count": count, "next": behind, "last": last, "damage": [], **more}
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    """Requests, which get the answers that the test has put into the first list; 0 is Ctrl-C, then the next one."""
+    script, requests = [], []
+
+    class Data:
+        async def request(self, request):
+            requests.append(request)
+            found = script.pop(0)
+            while found == 0:
+                signal.raise_signal(signal.SIGINT)
+                found = script.pop(0)
+            if isinstance(found, Exception):
+                raise found
+            if isinstance(found, str):
+                raise ServerError(found)
+            return request.parse_result(found)
+
+    def run_requests(_place, run):
+        try:
+            return asyncio.run(run(Data()))
+        except ServerError as error:
+            fail(str(error))
+
+    monkeypatch.setattr(messages, "run_requests", run_requests)
+    return script, requests
+
+
+def describe_progress(count: int, behind: int, *, is_certain: bool) -> str:
+    return f"{count} up to {behind - 1}{'' if is_certain else ' or more'}"
+
+
+def run(*, is_repeatable: bool = False) -> tuple[int, bool]:
+    request = ReplayDeadLetters(channel="foo") if is_repeatable else CopyMessages(channel="foo", target="bar", first=1)
+    return republish(ClusterAddress(), request, describe_progress)
+
+
+def test_it_goes_on_where_the_last_request_ended(asked):
+    """Up to where the channel ended at first."""
+    script, requests = asked
+    script += [answer(4, 5, 9), answer(5, 10, 9)]
+    assert run() == (9, True)
+    assert [(one.first, one.last) for one in requests] == [(1, None), (5, 9)]
+
+
+def test_what_does_no_harm_twice_goes_on_with_the_next_leader(asked):
+    """The total includes the messages that the previous leader could not report."""
+    script, requests = asked
+    script += [{"end": 9, "first": 3, "next": 3, "messages": []}]
+    script += [answer(2, 5, 9, stopped=responses.OUTCOME_UNKNOWN, uncertain=7), answer(2, 10, 9)]
+    assert run(is_repeatable=True) == (7, True)
+    assert [type(one) for one in requests] == [ReadMessages, ReplayDeadLetters, ReplayDeadLetters]
+
+
+def test_copy_continues_when_its_position_is_certain(asked):
+    """O644: a leader that stepped down in order has said how far it came."""
+    script, requests = asked
+    script += [answer(4, 5, 9, stopped=responses.NOT_LEADER), answer(5, 10, 9)]
+    assert run() == (9, True)
+    assert requests[1].document() == {"channel": "foo", "target": "bar", "first": 5, "last": 9}
+
+
+def test_damage_is_named(asked, capsys):
+    """The rest is there."""
+    script, _ = asked
+    script += [answer(4, 10, 9, damage=[[2, 6, "a\nb"]])]
+    assert run() == (4, False)
+    assert capsys.readouterr().err == "stan-admin: skipped unreadable messages 2 to 6: a\\nb\n"
+
+
+@pytest.mark.parametrize(
+    ("answers", "text"),
+    [
+        ([answer(4, 5, 9, stopped="full")], "full; 4 up to 4"),
+        ([answer(4, 5, 9), answer(1, 6, 9, stopped="lost", uncertain=8)], "lost; 5 up to 5 or more"),
+        ([answer(4, 5, 9), "no leader"], "no leader; 4 up to 4"),
+        ([answer(4, 5, 9), UnknownOutcomeError("x")], f"{UnknownOutcomeError('x')}; 4 up to 4 or more"),
+        (["no answer"], "no answer"),
+        ([0, answer(4, 5, 9)], "interrupted; 4 up to 4"),
+    ],
+)
+def test_how_far_it_came(asked, capsys, answers, text):
+    """The output shows the progress, so that the run can be resumed. Ctrl-C waits for the reply that reports it."""
+    script, _ = asked
+    script += answers
+    with pytest.raises(typer.Exit):
+        run()
+    assert capsys.readouterr().err == f"stan-admin: {text}\n"
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+def test_interrupted_at_the_end(asked):
+    """Then everything is done."""
+    script, _ = asked
+    script += [0, answer(9, 10, 9)]
+    assert run() == (9, True)
+
+
+def test_second_interrupt_ends_at_once(asked):
+    """The server may be silent."""
+    script, _ = asked
+    script += [0, 0]
+    with pytest.raises(KeyboardInterrupt):
+        run()

@@ -1,0 +1,224 @@
+"""Covers server/admin/status.py: cluster groups and load.
+
+Queries to real nodes are tested in tests/integration/test_admin.py.
+"""
+
+import io
+import threading
+
+import pytest
+from rich.console import Console
+
+from server.admin import listings
+from server.admin.listings import best, read_from_best
+from server.admin.monitoring_client import Monitor, MonitorError, NotFoundError, Sample
+from server.admin.status import nodes_text, read_nodes
+from server.monitoring.status.problems import Problem
+
+PAGE = {
+    "cluster_id": "orders", "state": "CLUSTERED", "version": "1", "uptime": "5s", "channels": 1, "clients": 2,
+    "subscriptions": 3, "total_msgs": 4, "total_bytes": 5,
+}  # fmt: skip
+
+
+class Node(Monitor):
+    """One that answers; without `load` it is of an earlier release, without `group` its cluster has the ID alone."""
+
+    def __init__(self, node_id, role="Leader", *, group="", load=None, committed=0, applied=0):
+        super().__init__(f"{node_id}:1")
+        self.document = PAGE | {"node_id": node_id, "role": role} | ({"cluster_group": group} if group else {})
+        self.metrics = {"stan_raft_commit_index": committed, "stan_raft_applied_index": applied}
+        self.labels, self.verdict = {}, ("ready", "")
+        self.peers, self.awaited = {}, {}
+        self.status = {"problems": [], "problems_omitted": 0}
+        """The document of `statusz`, or None for a release before 0.5.0."""
+        if load is not None:
+            self.metrics["stan_event_loop_busy_ratio"] = load
+
+    def get_json(self, path, **parameters):
+        assert (path, parameters) == ("/streaming/serverz", {})
+        return self.document
+
+    def get_optional_json(self, path):
+        return self.status
+
+    def health(self):
+        return self.verdict
+
+    def samples(self, names):
+        assert self.metrics.keys() <= set(names)
+        return {name: Sample(value, self.labels) for name, value in self.metrics.items()}
+
+    def series(self, name):
+        values = {"stan_raft_peer_up": self.peers, "stan_feature_level_awaited": self.awaited}[name]
+        return [Sample(value, {"peer": peer}) for peer, value in values.items()]
+
+
+class Gone(Monitor):
+    """One that does not."""
+
+    def _response(self, path, parameters):
+        raise MonitorError(f"{self.url}: gone")
+
+
+def lines(*monitors):
+    """What people see."""
+    out = io.StringIO()
+    Console(file=out, width=200).print(nodes_text(read_nodes(monitors)))
+    return out.getvalue().splitlines()
+
+
+def test_groups():
+    """O474: each cluster group has its own leader and log, and node IDs may repeat across groups.
+
+    An unreachable node may belong to any cluster group.
+    """
+    us = Node("a", group="us", load=0.5, committed=900, applied=900)
+    eu = Node("a", group="eu", load=0.042, committed=20, applied=20)
+    follower = Node("b", "Follower", group="us", load=0.1, committed=890, applied=880)
+    assert [node.lag for node in read_nodes([us, eu, follower])] == [0, 0, 20]
+    shown = [line.split() for line in lines(us, Gone("x:1"), eu, follower)]
+    assert [(row[0], row[1], row[2], row[-1]) for row in shown[:5]] == [
+        ("GROUP", "NODE", "STATE", "LOAD"),
+        ("eu", "a", "leader", "4%"),
+        ("us", "a", "leader", "50%"),
+        ("us", "b", "follower", "10%"),
+        ("-", "x:1", "unreachable", "-"),
+    ]
+
+
+def test_move_whose_donor_is_lost():
+    """O800: a follower that knows its leader shows that the donor is up, and a candidate does not."""
+    recipient, follower, candidate = (
+        Node("a", group="eu"),
+        Node("b", "Follower", group="us"),
+        Node("c", "Candidate", group="us"),
+    )
+    recipient.document["arriving_channels"] = {"z": "us"}
+    candidate.metrics["stan_leader_known"] = 0
+    assert read_nodes([recipient, follower])[0].warning == ""
+    for others in ([], [Gone("x:1")], [candidate]):
+        assert 'channel "z" is moving to "eu" from "us", whose leader' in read_nodes([recipient, *others])[0].warning
+
+
+def test_without_groups():
+    """Without cluster groups the column is omitted, and nodes are listed in the order given."""
+    shown = lines(Node("b"), Gone("x:1"), Node("a", "Follower"))
+    assert [line.split()[0] for line in shown[:4]] == ["NODE", "b", "x:1", "a"]
+    assert [node.cluster_group for node in read_nodes([Node("b"), Gone("x:1")])] == ["", None]
+
+
+@pytest.mark.parametrize(
+    ("role", "load", "is_warned"), [("Leader", 0.83, True), ("Leader", 0.7, False), ("Follower", 0.83, False)]
+)
+def test_load(role, load, is_warned):
+    """Below the table, with the way out; a follower that catches up needs none. The node is well all the same."""
+    node = Node("a", role, group="eu", load=load)
+    assert read_nodes([node])[0].is_ready
+    warnings = lines(node)[2:]
+    assert len(warnings) == is_warned
+    for text in warnings:
+        assert text.startswith('warning: group eu, node "a": its event loop was busy for 83% of the last minute.')
+        assert text.endswith("docs/operate/partitioning.md")
+
+
+def test_member_that_the_leader_cannot_reach():
+    """It is named although it is not among the monitored nodes. The leader is still ready."""
+    node = Node("a")
+    node.status, node.peers = None, {"b": 1, "zz": 0}
+    down, unchecked = lines(node)[2:]
+    assert down.startswith('error: node "zz": the leader cannot reach it. ')
+    assert unchecked.startswith('unknown: node "a": version 1 does not report lost messages')
+    assert read_nodes([node])[0].warning == down.removeprefix("error: ")
+    assert read_nodes([node])[0].is_ready
+
+
+def test_problems_are_listed_once_and_escaped():
+    """O350: followers repeat their leader's findings, and need not say what only the leader can check."""
+    leader, follower, old = Node("a"), Node("b", "Follower"), Node("c", "Follower")
+    lost = Problem("lost", "error", 'durable "x\u202e\x1b"', "2 lost", "Fix it")
+    silent = Problem("version", "unknown", 'node "c"', "no report", "Upgrade")
+    leader.status = {"problems": [vars(lost) | {"later_field": 1}, vars(silent)], "problems_omitted": 3}
+    follower.status["problems"] = [vars(lost) | {"text": "1 lost"}]
+    old.status, old.document["version"] = None, "0"
+    assert lines(follower, old, leader)[4:] == [
+        'error: durable "x\\u202e\\x1b": 2 lost. Fix it',
+        'warning: node "c": it runs version 0, and the leader runs 1. Finish the upgrade: docs/operate/upgrade.md',
+        "Further problems that are not listed: at least 3",
+    ]
+    assert lines(old)[2].startswith('unknown: node "c"')
+    assert all(node.is_ready for node in read_nodes([leader, follower, old]))
+
+
+def test_feature_level():
+    """O695: the level is shown, with the nodes that must be upgraded. A node that is down has its own warning."""
+    node = Node("a")
+    node.metrics |= {"stan_feature_level": 2, "stan_feature_level_used": 0}
+    node.peers, node.awaited = {"b": 1, "c": 0}, {"b": 1, "c": 1}
+    node.status = None
+    head, row, _down, warning, _unchecked = lines(node)
+    assert dict(zip(head.split(), row.split(), strict=True))["LEVEL"] == "2"
+    assert 'the next feature level is waiting for "b" to be upgraded' in warning
+    assert [(one.feature_level_used, one.is_ready) for one in read_nodes([node, Node("b")])] == [
+        (0, True),
+        (None, True),
+    ]
+
+
+def test_who_knows_all_channels():
+    """The leader; no node does when there are several groups."""
+    us, eu = Node("a", group="us"), Node("a", group="eu")
+    follower = Node("b", "Follower", group="us")
+    assert best([follower, Gone("x:1"), us]) is us
+    with pytest.raises(MonitorError, match="several cluster groups, eu, us: pass the nodes of only one"):
+        best([us, follower, eu])
+
+
+@pytest.mark.parametrize(("label", "commit"), [("1a748bf", "1a748bf"), ("not set", None)])
+def test_version_and_commit(label, commit):
+    """O647: the commit comes from `stan_build_info`, which nodes of 0.2.0 have too."""
+    node = Node("a")
+    node.metrics["stan_build_info"], node.labels = 1, {"commit": label}
+    assert read_nodes([node])[0].commit == commit
+    shown = dict(zip(*(line.split() for line in lines(node)), strict=True))
+    assert (shown["VERSION"], shown["COMMIT"]) == ("1", commit or "-")
+
+
+def test_node_without_a_leader_is_not_well():
+    """O641: the node passes its readiness probe, but its cluster serves no clients."""
+    node = Node("a", "Follower")
+    node.metrics["stan_leader_known"] = 0
+    (found,) = read_nodes([node])
+    assert (found.is_ready, found.health, found.error) == (False, "no leader", "no leader is known")
+
+
+def test_listings_avoid_a_node_that_is_not_ready():
+    """O640: a removed node has only the state from before its removal."""
+    removed, follower = Node("a", "Follower"), Node("b", "Follower")
+    removed.verdict = ("not ready", "removed")
+    assert best([removed, follower]) is follower
+
+
+def test_listings_do_not_wait_for_a_node_that_hangs(monkeypatch):
+    """O643: the choice is made while the request to that node is still open."""
+    monkeypatch.setattr(listings, "STRAGGLER_S", 0.01)
+    hung, follower, resumed = Node("a"), Node("b", "Follower"), threading.Event()
+    hung.health = lambda: resumed.wait(30) and ("ready", "")
+    try:
+        assert best([hung, follower]) is follower
+    finally:
+        resumed.set()
+
+
+def test_listing_is_repeated_on_another_node():
+    """O643: unless the node has answered that there is no such channel."""
+    leader, follower = Node("a"), Node("b", "Follower")
+
+    def read(monitor, error):
+        if monitor is leader:
+            raise error
+        return monitor
+
+    assert read_from_best([follower, leader], lambda one: read(one, MonitorError("timed out"))) is follower
+    with pytest.raises(NotFoundError):
+        read_from_best([follower, leader], lambda one: read(one, NotFoundError("no such channel")))
