@@ -21,7 +21,7 @@ from server.admin.times import duration_ns, parse_sequence, past_time_ns
 from server.config.channel_limits import is_literal
 from server.config.units import quote
 from server.errors import ServerError
-from server.monitoring.endpoints.json_times import rfc3339
+from server.monitoring.json_text import rfc3339
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import (
     DurableInfo,

@@ -32,7 +32,7 @@ from server.admin.retries import UnknownOutcomeError
 from server.admin.times import past_time_ns
 from server.config.units import quote
 from server.errors import ServerError
-from server.monitoring.endpoints.json_times import rfc3339
+from server.monitoring.json_text import rfc3339
 from server.protocol import responses
 from server.protocol.data_requests import CopyMessages, MessagePage, ReadMessages, ReplayDeadLetters, Republished
 from server.protocol.names import NAME_MAX_BYTES, is_channel

@@ -17,7 +17,7 @@ from server.admin import original
 from server.admin.columns import Column, Columns, short, uptime
 from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, MonitorError, Urls, open_monitors
 from server.admin.output import AsJson, clean, show
-from server.monitoring.replication import NO_LEADER
+from server.monitoring.node_status import NO_LEADER
 from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
 from server.monitoring.status.problems import (
     SERVER,

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from .chunks import Fragments
+from .response import Fragments
 
 logger = logging.getLogger(__name__)
 

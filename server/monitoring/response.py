@@ -1,7 +1,19 @@
-"""The response type that endpoints return and the HTTP server sends. Pure."""
+"""The response that an endpoint returns, and the pieces in which its body is generated (O311). Pure.
 
-from collections.abc import Iterable
+Monitoring must not delay message delivery, so its long tasks are generators of *fragments*. A fragment is a piece of
+text, often empty, with the estimated CPU time that it took. Fragments are joined into a *chunk* until their cost
+reaches `CHUNK_US`, and the event loop may run other work between two chunks.
+"""
+
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+CHUNK_US: Final = 400
+"""Estimated CPU time to spend on one chunk of an HTTP response before other work may run, in microseconds.
+
+In measurements, estimates were within a factor of two.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,3 +24,30 @@ class EndpointResponse:
     content_type: str
     body: Iterable[str]
     headers: tuple[tuple[str, str], ...] = ()
+
+
+class Fragment(NamedTuple):
+    """A possibly empty section of a response body, and the estimated time to produce it in microseconds."""
+
+    text: str
+    cost_us: float
+
+
+Fragments = Generator[Fragment, None, None]
+
+
+def into_chunks(fragments: Iterable[Fragment]) -> Iterator[str]:
+    """Join the fragments of a response body into chunks that each take about `CHUNK_US` of CPU time to produce.
+
+    A chunk is empty if its fragments have no text.
+    """
+    texts: list[str] = []
+    cost_us = 0.0
+    for fragment in fragments:
+        texts.append(fragment.text)
+        cost_us += fragment.cost_us
+        if cost_us >= CHUNK_US:
+            yield "".join(texts)
+            texts, cost_us = [], 0.0
+    if texts:
+        yield "".join(texts)

@@ -12,14 +12,13 @@ from server.nats.embedded.command import LOOPBACK
 from server.nats.embedded.supervisor import Supervisor
 from server.runtime import descriptors
 
-from .console import history
-from .console.overview import Overview
+from .console.statistics import HISTORY_INTERVAL_S, History, Overview
 from .endpoints.streaming import StreamingEndpoints
 from .http.listener import MonitoringPort
 from .http.server import MonitoringServer
-from .http.varz_client import fetch_varz
 from .metrics.process import read_process
 from .metrics.prometheus import metrics
+from .metrics.varz import fetch_varz
 from .periodic import Periodic, run_in_slices
 from .response import EndpointResponse
 from .routes import normalize_base_path
@@ -38,7 +37,7 @@ class Monitoring:
         self._options = options
         self._source = source
         self._child = child
-        self._history = history.History(source, monotonic_ns)
+        self._history = History(source, monotonic_ns)
         self._sampler = Periodic("sampling of rates", self._sample)
         self._server = MonitoringServer(
             respond=StreamingEndpoints(
@@ -64,7 +63,7 @@ class Monitoring:
 
     async def _sample(self) -> float:
         await run_in_slices(self._history.sample())
-        return history.INTERVAL_S
+        return HISTORY_INTERVAL_S
 
     async def _metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None

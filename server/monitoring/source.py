@@ -7,11 +7,12 @@ records into a list, because the dictionaries can change in between (O311).
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
+from types import MappingProxyType
 from typing import Final, Protocol
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
+from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.router import DeliveryStatistics
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
@@ -22,37 +23,16 @@ from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.storage.streams.usage import StreamSize
 from store.machine.state import State
 
-from .losses import Dispatchers
-from .replication import SnapshotSpace
+from .node_status import Health, ServerSummary, SnapshotSpace
 
 ROLES: Final = {Role.LEADER: "Leader", Role.FOLLOWER: "Follower", Role.CANDIDATE: "Candidate"}
 """Display names of the Raft roles (O319)."""
 
+Dispatchers = Mapping[int, Dispatcher]
+"""The objects that deliver messages on the leader (dispatchers), keyed by subscription ID or queue group ID."""
 
-class ServerState(StrEnum):
-    """The `state` field of `/streaming/serverz`, with the same values as in the original Go server (O318)."""
-
-    STANDALONE = "STANDALONE"
-    CLUSTERED = "CLUSTERED"
-    FT_STANDBY = "FT_STANDBY"
-    """The server is a standby that waits to take over the store of its FT group."""
-    FT_ACTIVE = "FT_ACTIVE"
-    FAILED = "FAILED"
-    SHUTDOWN = "SHUTDOWN"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerSummary:
-    """Identity, state and start time of the server. Times are wall-clock nanoseconds since the Unix epoch."""
-
-    server_id: str
-    state: ServerState
-    role: str
-    """The Raft role: `Leader`, `Follower` or `Candidate`. Empty unless the server is clustered (O319)."""
-    node_id: str
-    """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
-    now_ns: int
-    started_ns: int
+NO_DISPATCHERS: Final[Dispatchers] = MappingProxyType({})
+"""The empty mapping for a node that is not the leader, and so has no dispatchers delivering messages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,44 +117,6 @@ class Internals:
     """The IDs of the other cluster nodes that this node can reach."""
     snapshot_space: Callable[[], SnapshotSpace | None] = lambda: None
     """Measures whether this node could create a snapshot. The result is None if that is unknown or irrelevant."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Health:
-    """The inputs of the health checks in `server.monitoring.endpoints.health`."""
-
-    is_failed: bool
-    """True if the server has had a fatal error or is shutting down."""
-    is_recovered: bool
-    """True once the channels, clients and subscriptions have been loaded from the store at startup."""
-    is_serving: bool
-    """True if this node is serving clients: it is the leader, and a quorum confirms that."""
-    is_clustered: bool
-    is_leader_known: bool
-    """True if this node is in contact with a leader, or is itself a leader confirmed by a quorum."""
-    lag_entries: int
-    """Number of log entries that this node knows to be committed but has not applied."""
-    is_nats_connected: bool
-    nats_refusal: str = ""
-    """The error with which the NATS server denies traffic to or from clients or other nodes; empty if none."""
-    is_nats_unresponsive: bool = False
-    """True if the NATS server is late in answering a ping, although the connection is still open."""
-    are_queue_groups_blocked: bool = False
-    """True if the requests of some clients do not reach the leader's NATS queue groups (O767)."""
-    is_standby: bool = False
-    """True if this server is a standby in an FT group, and so is not expected to serve clients."""
-    is_member: bool = True
-    """False if the node was removed from its cluster or is still joining it (O640)."""
-    is_in_sync: bool = True
-    """False if this cluster node lacks entries that were committed a few election timeouts ago, or may lack them."""
-    snapshot_status: str = ""
-    """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
-    store_error: str = ""
-    """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
-    space_shortage: str = ""
-    """A message that names the nearly full disk or store and the consequence (O602); empty if there is enough space."""
-    is_backlog_full: bool = False
-    """True while publishes are refused because the Raft log does not keep up with them."""
 
 
 class MonitoringSource(Protocol):

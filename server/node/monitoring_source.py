@@ -21,17 +21,8 @@ from server.config.model import Options
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.moves.service import Moves, RunningMove
-from server.monitoring.losses import NO_DISPATCHERS, Dispatchers
-from server.monitoring.replication import SnapshotSpace
-from server.monitoring.source import (
-    ROLES,
-    Health,
-    Internals,
-    ServerState,
-    ServerSummary,
-    StorageStatistics,
-    Traffic,
-)
+from server.monitoring.node_status import Health, ServerState, ServerSummary, SnapshotSpace
+from server.monitoring.source import NO_DISPATCHERS, ROLES, Dispatchers, Internals, StorageStatistics, Traffic
 from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
 from server.node.routing import ClientRouter

@@ -7,7 +7,7 @@ import urllib.request
 import pytest
 
 from server.admin.monitoring_client import Monitor
-from server.monitoring.endpoints.health import NOT_A_MEMBER
+from server.monitoring.node_status import NOT_A_MEMBER
 from server.version import UNKNOWN_COMMIT, VERSION
 from tests.conformance.cluster_steps import all_follow, publish_again, read_all
 from tests.support.admin_process import Terminal, in_process, stan_admin

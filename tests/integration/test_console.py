@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from server.config.model import Options
-from server.monitoring.console.history import SERIES, History
+from server.monitoring.console.statistics import SERIES, History
 from server.monitoring.service import Monitoring
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel

@@ -22,7 +22,7 @@ from raft.membership import Member
 from raft.node import RaftNode
 from server.config.model import Options
 from server.errors import JoinError, NatsUnavailableError
-from server.monitoring.endpoints.health import ready
+from server.monitoring.node_status import ready
 from server.nats.address import Address
 from server.nats.dial import DialError
 from server.node.app import Server

@@ -4,8 +4,7 @@ from typing import Final
 
 from raft.consensus.catch_up import LAG_MAX_TIMEOUTS
 from raft.engine import Timing
-from server.monitoring.endpoints.health import NOT_A_MEMBER, NOT_IN_SYNC
-from server.monitoring.replication import NO_LEADER
+from server.monitoring.node_status import NO_LEADER, NOT_A_MEMBER, NOT_IN_SYNC
 from server.monitoring.status.reports import Reports
 from server.monitoring.status.view import StatusView
 

@@ -6,8 +6,8 @@ from server.broker.recent_counts import GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
-from server.monitoring.losses import Dispatchers
-from server.monitoring.source import Health, Internals, ServerState, ServerSummary, Traffic
+from server.monitoring.node_status import Health, ServerState, ServerSummary
+from server.monitoring.source import Dispatchers, Internals, Traffic
 from store.machine.state import State
 
 NOW_NS = 1_932_452_430_500_000_000

@@ -15,10 +15,10 @@ from unittest.mock import Mock
 from raft.engine import Role
 from server.config.units import SECOND_NS
 from server.extensions.moves.service import RunningMove
-from server.monitoring.console.history import SERIES, History
+from server.monitoring.console.statistics import SERIES, History
 from server.monitoring.endpoints import health
 from server.monitoring.endpoints.streaming import StreamingEndpoints
-from server.monitoring.source import ServerState
+from server.monitoring.node_status import ServerState
 from server.monitoring.status.problems import PROBLEMS_MAX
 from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView

@@ -18,8 +18,8 @@ from server.monitoring.http import events
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.prometheus import SUBSCRIPTIONS
+from server.monitoring.node_status import LAG_MAX_ENTRIES, Health
 from server.monitoring.response import EndpointResponse
-from server.monitoring.source import Health
 from tests.support.monitoring_source import HEALTHY, MonitoringSource
 
 from .document_fields import DOCUMENTS, Described, busy_source, fields_of, pages_of
@@ -62,7 +62,7 @@ _HEALTH: Final = f"""\
 |---|---|
 | `kind=live` | No error has occurred that requires a restart. |
 | `kind=ready` | The node is live, has recovered its state, is connected to NATS, and has at most \
-{health.LAG_MAX_ENTRIES} committed log entries left to apply. A standalone server is also serving clients. \
+{LAG_MAX_ENTRIES} committed log entries left to apply. A standalone server is also serving clients. \
 A cluster node is also a member, and has kept up with a leader until at most five election timeouts ago. |
 | `kind=ready&leader=1` | The node is ready, and is either in contact with a leader or a leader confirmed by a quorum. |
 

@@ -7,12 +7,22 @@ appears, with its last values.
 from datetime import tzinfo
 from typing import Final
 
-from server.monitoring.chunks import Fragment, Fragments
+from server.monitoring.json_text import (
+    FIELD_US,
+    INDENT,
+    Field,
+    array,
+    close_object,
+    closed_object,
+    more_fields,
+    open_object,
+    string,
+)
+from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Channel, State
 
 from .envelope import SORT_US, identity, paginate, paging
-from .json_text import FIELD_US, INDENT, Field, array, close_object, closed_object, more_fields, open_object, string
 from .query import Query
 from .subscriptions import SubscriptionWriter
 

@@ -4,10 +4,9 @@ from datetime import tzinfo
 from typing import Final
 
 from server.config.model import Options
+from server.monitoring.json_text import Field, rfc3339, string
 from server.monitoring.source import MonitoringSource
 
-from .json_text import Field, string
-from .json_times import rfc3339
 from .query import Query
 
 SORT_US: Final = 0.2

@@ -5,15 +5,25 @@ from collections.abc import Iterator
 from datetime import tzinfo
 from typing import Final
 
-from server.monitoring.channel_totals import totals
-from server.monitoring.chunks import Fragment, Fragments
-from server.monitoring.source import MonitoringSource, ServerState
+from server.monitoring.counts import totals
+from server.monitoring.json_text import (
+    FIELD_US,
+    INDENT,
+    Field,
+    close_object,
+    more_fields,
+    open_object,
+    rfc3339,
+    string,
+    uptime,
+)
+from server.monitoring.node_status import ServerState
+from server.monitoring.response import Fragment, Fragments
+from server.monitoring.source import MonitoringSource
 from server.version import VERSION
 from store.machine.state import State
 
 from .envelope import cluster
-from .json_text import FIELD_US, INDENT, Field, close_object, more_fields, open_object, string
-from .json_times import rfc3339, uptime
 
 RUNTIME: Final = f"python{platform.python_version()}"
 """The Python version, reported in the field where the original Go server reports its Go version (O317)."""

@@ -6,13 +6,22 @@ from typing import Final
 
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.config.model import Options, StoreLimits
-from server.monitoring.channel_totals import totals
-from server.monitoring.chunks import Fragment, Fragments
+from server.monitoring.counts import totals
+from server.monitoring.json_text import (
+    FIELD_US,
+    INDENT,
+    Field,
+    close_object,
+    closed_object,
+    more_fields,
+    open_object,
+    string,
+)
+from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.machine.state import State
 
 from .envelope import identity
-from .json_text import FIELD_US, INDENT, Field, close_object, closed_object, more_fields, open_object, string
 
 RULE_US: Final = 1
 """Measured cost in microseconds of reading the configured limits of one channel name or pattern.

@@ -11,14 +11,13 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import Final, assert_never
 
-from server.monitoring.chunks import CHUNK_US, Fragment, Fragments, into_chunks
-from server.monitoring.response import EndpointResponse
-from server.monitoring.source import MonitoringSource, ServerState
+from server.monitoring.node_status import ServerState
+from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
+from server.monitoring.source import MonitoringSource
 from store.machine.state import State
 
 from .channelsz import channel_fragments, channel_list_fragments
 from .clientsz import client_fragments, client_list_fragments
-from .index import ROOT_PAGE
 from .query import Query, QueryError, read_query
 from .serverz import server_fragments
 from .storez import store_fragments
@@ -29,6 +28,35 @@ NOT_FOUND: Final = "404 page not found"
 
 NAME_SHOWN_MAX: Final = 256
 """Maximum number of characters of a requested name that an error message repeats. The name is untrusted input."""
+
+ROOT_PAGE: Final = """<!DOCTYPE html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<title>Streaming server</title>
+</head>
+<body>
+<h1>Streaming server</h1>
+<ul>
+<li><a href="streaming/serverz">server</a></li>
+<li><a href="streaming/storez">store</a></li>
+<li><a href="streaming/clientsz">clients</a></li>
+<li><a href="streaming/channelsz">channels</a></li>
+<li><a href="#help">help</a></li>
+</ul>
+<h2 id="help">Help</h2>
+<p>Each endpoint returns a JSON document. The clients and channels endpoints accept these parameters:</p>
+<dl>
+<dt>offset, limit</dt><dd>the number of entries to skip, and the maximum number to return (default 1024)</dd>
+<dt>subs=1</dt><dd>include subscriptions</dd>
+<dt>client, channel</dt><dd>return only the client with this ID, or the channel with this name</dd>
+</dl>
+<p>The <a href="streaming/console">console</a> shows this information live.</p>
+<p>With callback=NAME, an endpoint returns JSONP: a script that calls the function NAME.</p>
+</body>
+</html>
+"""
+"""The index at `/streaming`, which links to the endpoints and describes their parameters (O315)."""
 
 
 class JsonEndpoint(StrEnum):

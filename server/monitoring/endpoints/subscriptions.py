@@ -10,11 +10,11 @@ from types import MappingProxyType
 from typing import Final
 
 from server.broker.recent_counts import GivenUp
-from server.monitoring.chunks import Fragment
-from server.monitoring.losses import NO_DISPATCHERS, Dispatchers, lost_count
+from server.monitoring.counts import lost_count
+from server.monitoring.json_text import INDENT, boolean, string
+from server.monitoring.response import Fragment
+from server.monitoring.source import NO_DISPATCHERS, Dispatchers
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
-
-from .json_text import INDENT, boolean, string
 
 SLICE_SIZE: Final = 1000
 """Number of subscriptions that are looked up in one batch, after which the event loop may run other work."""

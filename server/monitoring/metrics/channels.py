@@ -1,4 +1,6 @@
-"""Prometheus metrics of channels and subscriptions, read from the replicated state so that all nodes agree. Pure.
+"""Prometheus metrics of individual channels, subscriptions, mirrors and sources. Pure.
+
+Channels and subscriptions are read from the replicated state, so that all nodes agree.
 
 Each record is read once, and the values are then written metric by metric, as the format requires. A record that is
 added during a scrape is omitted from it, and one that is removed is still included. The exporter's labels do not
@@ -6,15 +8,18 @@ distinguish subscriptions of a client that share an inbox, so each one after the
 (O646).
 """
 
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Final
 
-from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
+from server.extensions.jetstream.status import MirrorOrSource
+from server.monitoring.counts import lost_count
 from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
-from server.monitoring.losses import NO_DISPATCHERS, Dispatchers, lost_count
+from server.monitoring.response import CHUNK_US, Fragment, Fragments
+from server.monitoring.source import NO_DISPATCHERS, Dispatchers
+from server.protocol.copy_status import CopyStatus
 from store.machine.state import Channel, Group, State, Subscription
 
-from .exposition import Metric, MetricType, escaped, sample_prefix
+from .exposition import Metric, MetricType, escaped, sample, sample_prefix
 from .node import StateTotals
 
 SLICE_SIZE: Final = 250
@@ -145,6 +150,39 @@ SUBSCRIPTIONS: Final[Columns] = (
 
 
 METRICS: Final = (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS)
+
+
+_COPY: Final = ("channel", "stream", "direction")
+
+COPY_LAG: Final = Metric(
+    MetricType.GAUGE,
+    "stan_jetstream_lag_messages",
+    "Messages that the mirror has not yet copied to its JetStream stream, or the source to its channel.",
+    _COPY,
+    "messages",
+)
+COPY_UP: Final = Metric(
+    MetricType.GAUGE,
+    "stan_jetstream_up",
+    "1 if the mirror or source is working, or 0 if it is not. The server log gives the reason.",
+    _COPY,
+)
+COPY_LOST: Final = Metric(
+    MetricType.COUNTER,
+    "stan_jetstream_lost_messages_total",
+    "Messages that the mirror or source could not copy. The server log gives their sequences.",
+    _COPY,
+    "messages",
+)
+_COPY_VALUES: Final[Sequence[tuple[Metric, Callable[[CopyStatus], int | None]]]] = (
+    (COPY_LAG, lambda status: status.lag),
+    (COPY_UP, lambda status: not status.trouble),
+    (COPY_LOST, lambda status: status.lost),
+)
+COPY_METRICS: Final = tuple(metric for metric, _ in _COPY_VALUES)
+
+COPY_SAMPLE_US: Final = 3
+"""Measured time to format one metric sample, in microseconds. It is used to decide when to yield to other work."""
 
 
 def channel_metric_fragments(
@@ -333,3 +371,13 @@ def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_c
             labels, values = rows.labels[start : start + SLICE_SIZE], rows.columns[column][start : start + SLICE_SIZE]
             text = "".join([f"{prefix}{label}{value}\n" for label, value in zip(labels, values, strict=True)])
             yield Fragment(text, len(labels) * SAMPLE_US)
+
+
+def jetstream_fragments(members: Sequence[MirrorOrSource]) -> Fragments:
+    """Generate the metrics of the given mirrors and sources, or nothing if there are none."""
+    for metric, value_of in _COPY_VALUES if members else ():
+        yield Fragment(metric.head(), 0)
+        for link in members:
+            status = link.copy_status()
+            if (value := value_of(status)) is not None:
+                yield Fragment(sample(metric, (status.channel, status.stream, status.direction), value), COPY_SAMPLE_US)

@@ -12,8 +12,8 @@ from raft.node.statistics import NodeStatistics
 from server.broker.delivery.router import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
-from server.monitoring.endpoints.health import ready
-from server.monitoring.source import Health, Internals, StorageStatistics, Traffic
+from server.monitoring.node_status import Health, ready
+from server.monitoring.source import Internals, StorageStatistics, Traffic
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 
 from .exposition import Metric, MetricReader, MetricType

@@ -9,16 +9,16 @@ from typing import Final
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
-from server.monitoring.chunks import Fragment, Fragments, into_chunks
-from server.monitoring.endpoints.json_times import rfc3339
 from server.monitoring.endpoints.serverz import RUNTIME
-from server.monitoring.response import EndpointResponse
+from server.monitoring.json_text import rfc3339
+from server.monitoring.metrics import channels
+from server.monitoring.node_status import ServerState, ServerSummary
+from server.monitoring.response import EndpointResponse, Fragment, Fragments, into_chunks
 from server.monitoring.routes import parameters
-from server.monitoring.source import ROLES, Internals, MonitoringSource, ServerState, ServerSummary, StorageStatistics
+from server.monitoring.source import ROLES, Internals, MonitoringSource, StorageStatistics
 from server.storage.streams.usage import NAMED_MAX
 from server.version import COMMIT, VERSION
 
-from . import channels, jetstream
 from . import node as definitions
 from .channels import channel_metric_fragments
 from .exposition import CONTENT_TYPE, Metric, format_metrics, sample
@@ -27,7 +27,7 @@ from .varz import VARZ, varz_lines
 
 METRICS: Final[tuple[Metric, ...]] = (
     *definitions.node_metrics(),
-    *jetstream.METRICS,
+    *channels.COPY_METRICS,
     *channels.METRICS,
     *VARZ.values(),
 )
@@ -59,7 +59,7 @@ def _fragments(
 ) -> Fragments:
     server, internals = source.server(), source.internals()
     yield Fragment(_node(source, server, internals, process), _NODE_US)
-    yield from jetstream.jetstream_fragments(internals.jetstream())
+    yield from channels.jetstream_fragments(internals.jetstream())
     if varz is not None:
         yield Fragment(varz_lines(varz), _NODE_US / 3)
     state = source.state()

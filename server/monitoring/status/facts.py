@@ -7,7 +7,7 @@ may be added if it has a default, but not renamed or removed.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from server.monitoring.replication import SnapshotSpace
+from server.monitoring.node_status import SnapshotSpace
 
 
 @dataclass(frozen=True, kw_only=True)

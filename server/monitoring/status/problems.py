@@ -11,7 +11,7 @@ from typing import Final
 
 from server.config.units import SECOND_NS, format_duration, quote
 from server.extensions.jetstream.status import STARTING
-from server.monitoring.replication import NO_LEADER
+from server.monitoring.node_status import NO_LEADER
 
 from .facts import Facts, LeaderFacts, Loss, NodeFacts
 

@@ -12,8 +12,8 @@ from server.broker.recent_counts import Consumer, RecentCount
 from server.broker.retention.arrivals import AHEAD_MAX_NS
 from server.config.units import SECOND_NS
 from server.extensions.jetstream.status import STARTING, MirrorOrSource
-from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
-from server.monitoring.losses import lost_count
+from server.monitoring.counts import lost_count
+from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Channel, Group, State, Subscription
 

@@ -6,9 +6,9 @@ from typing import Final
 
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
-from server.monitoring.chunks import Fragment, Fragments
-from server.monitoring.endpoints.health import ready
-from server.monitoring.source import ROLES, Health, Internals, MonitoringSource
+from server.monitoring.node_status import Health, ready
+from server.monitoring.response import Fragment, Fragments
+from server.monitoring.source import ROLES, Internals, MonitoringSource
 from server.storage.streams.usage import describe_streams
 from server.version import VERSION
 

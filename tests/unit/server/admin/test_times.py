@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from server.admin.times import AmbiguousError, parse_sequence, parse_time_ns
-from server.monitoring.endpoints.json_times import rfc3339
+from server.monitoring.json_text import rfc3339
 from server.runtime.logs.output import JsonFormatter, LineFormatter
 
 NOW = 1_700_000_000_000_000_000

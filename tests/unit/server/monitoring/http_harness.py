@@ -12,8 +12,8 @@ from server.clock import monotonic_ns
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.http.server import MonitoringServer
+from server.monitoring.node_status import Health
 from server.monitoring.response import EndpointResponse
-from server.monitoring.source import Health
 from tests.support.ports import HOST
 
 DEADLINE_S = 30.0

@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass, field
 
-from server.monitoring.chunks import Fragment, into_chunks
+from server.monitoring.response import Fragment, into_chunks
 
 Labels = tuple[tuple[str, str], ...]
 """Names and values of one sample, in the order in which they are written."""

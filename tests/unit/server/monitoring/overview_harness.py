@@ -7,7 +7,7 @@ from raft.engine import Role
 from raft.node.statistics import NodeStatistics, PeerStatistics
 from server.broker.delivery.router import DeliveryStatistics
 from server.config.model import Options
-from server.monitoring.console.overview import Overview
+from server.monitoring.console.statistics import Overview
 from server.monitoring.source import StorageStatistics
 from server.monitoring.status.view import StatusView
 from tests.support.monitoring_source import CLUSTERED, NO_INTERNALS, MonitoringSource

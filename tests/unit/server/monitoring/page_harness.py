@@ -5,7 +5,7 @@ from array import array
 from datetime import timedelta, timezone
 
 from server.config.model import Options
-from server.monitoring.console.history import History
+from server.monitoring.console.statistics import History
 from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.status.view import StatusView
 from store.entries.operations import (

@@ -10,7 +10,7 @@ from datetime import datetime
 
 import pytest
 
-from server.monitoring.source import ServerState
+from server.monitoring.node_status import ServerState
 from store.entries.operations import CloseClient, DeleteChannel
 from tests.support.monitoring_source import CLUSTERED, MonitoringSource
 from tests.unit.server.monitoring.page_harness import (

@@ -10,7 +10,8 @@ from raft.node.statistics import NodeStatistics
 from server.broker.recent_counts import RECENT_NS, REFUSALS_MAX
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
-from server.monitoring.source import MonitoringSource, ServerState
+from server.monitoring.node_status import ServerState
+from server.monitoring.source import MonitoringSource
 from server.monitoring.status.facts import Facts, NodeFacts, SnapshotSpace
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.survey import Survey

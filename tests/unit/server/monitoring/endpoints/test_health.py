@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from server.monitoring.endpoints.health import LAG_MAX_ENTRIES, NOT_A_MEMBER, NOT_IN_SYNC, live, ready, respond
-from server.monitoring.source import Health
+from server.monitoring.endpoints.health import respond
+from server.monitoring.node_status import LAG_MAX_ENTRIES, NOT_A_MEMBER, NOT_IN_SYNC, Health, live, ready
 from tests.unit.server.monitoring.http_harness import HEALTHY
 
 FOLLOWER = replace(HEALTHY, is_clustered=True, is_serving=False)

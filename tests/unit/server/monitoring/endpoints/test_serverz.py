@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from server.monitoring.channel_totals import SLICE_SIZE
-from server.monitoring.source import ServerState
+from server.monitoring.counts import SLICE_SIZE
+from server.monitoring.node_status import ServerState
 from server.version import VERSION
 from store.entries.operations import CloseClient, CloseSubscription, Unsubscribe
 from store.machine.state import State
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE
 from tests.unit.server.monitoring.page_harness import ORDERS, busy, page, pages, source_of, text_of
-from tests.unit.server.monitoring.test_channel_totals import crowded
+from tests.unit.server.monitoring.test_counts import crowded
 from tests.unit.store.builders import subscribe
 
 GOLDEN = f"""\

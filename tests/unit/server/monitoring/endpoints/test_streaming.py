@@ -1,4 +1,4 @@
-"""Covers server/monitoring/endpoints/streaming.py and server/monitoring/endpoints/index.py."""
+"""Covers server/monitoring/endpoints/streaming.py."""
 
 import json
 from dataclasses import replace
@@ -7,8 +7,8 @@ from urllib.parse import quote, urljoin
 
 import pytest
 
+from server.monitoring.node_status import ServerState
 from server.monitoring.response import EndpointResponse
-from server.monitoring.source import ServerState
 from store.machine.state import State
 from tests.unit.server.monitoring.page_harness import busy, page, pages, refused, source_of, text_of
 

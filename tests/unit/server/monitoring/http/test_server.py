@@ -1,4 +1,4 @@
-"""Covers server/monitoring/http/server.py, handler.py and chunked.py: responses as HTTP clients see them."""
+"""Covers server/monitoring/http/server.py and chunked.py: responses as HTTP clients see them."""
 
 import asyncio
 import json

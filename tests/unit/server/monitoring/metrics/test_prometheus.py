@@ -15,7 +15,8 @@ from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.process import ProcessStatistics
 from server.monitoring.metrics.prometheus import METRICS, metrics
-from server.monitoring.source import Internals, ServerState, StorageStatistics
+from server.monitoring.node_status import ServerState
+from server.monitoring.source import Internals, StorageStatistics
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.protocol.copy_status import CopyStatus
 from server.storage.streams.usage import StreamSize

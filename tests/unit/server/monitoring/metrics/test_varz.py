@@ -1,8 +1,15 @@
 """Covers server/monitoring/metrics/varz.py."""
 
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
 import pytest
 
-from server.monitoring.metrics.varz import VARZ, varz_lines
+from server.monitoring.metrics import varz
+from server.monitoring.metrics.varz import RESPONSE_MAX_BYTES, VARZ, fetch_varz, varz_lines
+from tests.support.ports import HOST, free_port
 from tests.unit.server.monitoring.metrics_harness import read
 
 KEYS = ("cpu", "mem", "in_bytes", "in_msgs", "out_bytes", "out_msgs", "connections", "subscriptions", "slow_consumers")
@@ -15,6 +22,12 @@ PAGE = {
     "routes": 17,
     "slow_consumer_stats": {"clients": 0},
 }
+
+DEADLINE_S = 30.0
+HEAD = b"HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n"
+FETCHED = {"server_id": "N", "mem": 17, "cpu": 1.5, "cluster": {}}
+
+Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 def test_every_figure_is_shown_under_its_name():
@@ -49,3 +62,177 @@ def test_missing_id_is_an_empty_label():
 def test_id_is_escaped():
     """Whatever it is."""
     assert read(varz_lines({"mem": 5, "server_id": 'a"\n\\'}))["gnatsd_varz_mem"].labels() == {"server_id": 'a"\n\\'}
+
+
+@asynccontextmanager
+async def upstream(handler: Handler) -> AsyncIterator[int]:
+    """A server on the port that is yielded; at the end every connection must end."""
+    running: set[asyncio.Task[None]] = set()
+
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            await handler(reader, writer)
+        except (ConnectionError, asyncio.IncompleteReadError):
+            return  # the other side gave up first
+        finally:
+            writer.transport.abort()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        running.add(asyncio.ensure_future(handle(reader, writer)))
+
+    server = await asyncio.start_server(accept, HOST, 0)
+    try:
+        yield server.sockets[0].getsockname()[1]
+        async with asyncio.timeout(DEADLINE_S):
+            await asyncio.gather(*running)
+    finally:
+        server.close()
+
+
+async def answered(answer: bytes, *, requests: list[bytes] | None = None) -> object:
+    """What is made of this answer, which ends with the connection."""
+
+    async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        request = await reader.readuntil(b"\r\n\r\n")
+        if requests is not None:
+            requests.append(request)
+        writer.write(answer)
+        await sent(writer)
+
+    async with upstream(handler) as port:
+        return await fetch_varz(HOST, port)
+
+
+async def sent(writer: asyncio.StreamWriter) -> None:
+    """All of it is, and the connection ends."""
+    await writer.drain()
+    writer.close()
+    await writer.wait_closed()
+
+
+@pytest.fixture(autouse=True)
+def unhurried(monkeypatch):
+    """Keep a busy machine from failing the tests. Tests of the timeout set their own value."""
+    monkeypatch.setattr(varz, "TIMEOUT_S", DEADLINE_S)
+
+
+@pytest.mark.asyncio
+async def test_good_page():
+    """The document, asked for in HTTP 1.0: an answer in chunks would not be understood."""
+    requests: list[bytes] = []
+    assert await answered(HEAD + json.dumps(FETCHED).encode(), requests=requests) == FETCHED
+    assert requests == [b"GET /varz HTTP/1.0\r\n\r\n"]
+
+
+@pytest.mark.asyncio
+async def test_page_in_small_pieces():
+    """However it arrives."""
+    answer = HEAD + json.dumps(FETCHED).encode()
+
+    async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        for index in range(len(answer)):
+            writer.write(answer[index : index + 1])
+            await writer.drain()
+        await sent(writer)
+
+    async with upstream(handler) as port:
+        assert await fetch_varz(HOST, port) == FETCHED
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"",
+        b"\r\n\r\n",
+        HEAD,
+        b"HTTP/1.0 404 Not Found\r\n\r\n{}",
+        b"HTTP/1.0 500 Internal Server Error\r\n\r\n{}",
+        b"HTTP/1.0 2000 OK\r\n\r\n{}",
+        b"HTTP/1.0",
+        b"{}",
+        HEAD + b"\x00\xff garbage",
+        HEAD + b'{"mem": 1',
+        HEAD + b"[1, 2]",
+        HEAD + b"null",
+        HEAD + b'"text"',
+        HEAD + b'{"mem": ' + b"9" * 5000 + b"}",
+        HEAD + b"[" * 100_000,
+    ],
+    ids=str,
+)
+async def test_anything_else_is_no_page(answer):
+    """Another status, missing headers, invalid JSON or a non-object give no data and no exception."""
+    assert await answered(answer) is None
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("surplus", "is_read"), [(0, True), (1, False), (RESPONSE_MAX_BYTES * 8, False)])
+async def test_size_is_limited(surplus, is_read):
+    """The largest page is read, one byte more is not, and of much more the rest is left unread."""
+    document = json.dumps(FETCHED).encode()
+    answer = HEAD + b" " * (RESPONSE_MAX_BYTES - len(HEAD) - len(document) + surplus) + document
+    assert await answered(answer) == (FETCHED if is_read else None)
+
+
+@pytest.mark.asyncio
+async def test_silent_server(monkeypatch):
+    """It accepts, and says nothing: given up after a time, and the connection ends."""
+    monkeypatch.setattr(varz, "TIMEOUT_S", 0.05)
+    is_over = asyncio.Event()
+
+    async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            await reader.read()
+        finally:
+            is_over.set()
+
+    async with upstream(handler) as port:
+        assert await fetch_varz(HOST, port) is None
+        async with asyncio.timeout(DEADLINE_S):
+            await is_over.wait()
+
+
+@pytest.mark.asyncio
+async def test_server_that_does_not_end(monkeypatch):
+    """The time is for all of it: a page without an end is none."""
+    monkeypatch.setattr(varz, "TIMEOUT_S", 0.2)
+    is_over = asyncio.Event()
+
+    async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(HEAD + json.dumps(FETCHED).encode())
+        await is_over.wait()
+
+    async with upstream(handler) as port:
+        assert await fetch_varz(HOST, port) is None
+        is_over.set()
+
+
+@pytest.mark.asyncio
+async def test_server_that_hangs_up():
+    """A connection that is reset at once."""
+
+    async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.transport.abort()
+
+    async with upstream(handler) as port:
+        assert await fetch_varz(HOST, port) is None
+
+
+@pytest.mark.asyncio
+async def test_nobody_listens():
+    """Between two runs of it."""
+    assert await fetch_varz(HOST, free_port()) is None
+
+
+@pytest.mark.asyncio
+async def test_no_port(monkeypatch):
+    """Port 0: it does not run, and nothing is tried."""
+
+    async def refuse(*_address: object) -> None:
+        raise AssertionError("a connection was tried")
+
+    monkeypatch.setattr(asyncio, "open_connection", refuse)
+    assert await fetch_varz(HOST, 0) is None

@@ -6,7 +6,7 @@ import pytest
 
 from server.admin.status import sentence
 from server.extensions.jetstream.status import STARTING
-from server.monitoring.replication import NO_LEADER, SnapshotSpace
+from server.monitoring.node_status import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import Copy, Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
 

@@ -9,7 +9,7 @@ from server.broker import recent_counts
 from server.broker.recent_counts import RECENT_NS, GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.monitoring.chunks import CHUNK_US
+from server.monitoring.response import CHUNK_US
 from server.monitoring.status.facts import FutureTimestamp, Loss
 from server.monitoring.status.survey import ROWS_MAX, Survey
 from server.protocol.copy_status import CopyStatus

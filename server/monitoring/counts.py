@@ -1,12 +1,13 @@
-"""Sums the message and byte counts of all channels, in batches so that the event loop can run (O321, O336). Pure."""
+"""Derives counts from the replicated state: totals over all channels, and lost messages (O321, O336, O342). Pure."""
 
 from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Final
 
-from store.machine.state import State
+from store.machine.state import Channel, Group, State, Subscription
 
-from .chunks import Fragment
+from .response import Fragment
+from .source import Dispatchers
 
 SLICE_SIZE: Final = 4000
 """Number of channels that are summed in one batch, after which the event loop may run other work.
@@ -49,3 +50,22 @@ def totals(state: State) -> Generator[Fragment, None, Totals]:
             offline_groups += channel.offline_groups
             ever_stored += channel.last_seq
     return Totals(msgs, counted_bytes, offline_groups, ever_stored)
+
+
+def lost_count(record: Subscription | Group, channel: Channel | None, dispatchers: Dispatchers) -> int:
+    """Return the number of messages that a plain subscription or a queue group will never receive.
+
+    These are the messages that limits have removed. Only the leader knows the current position of an online
+    subscription. The replicated position lags, so by that measure every busy subscription would seem to lose messages.
+    Followers therefore report only the total that the leader has replicated.
+
+    `channel` is None if the channel was deleted after the record was looked up.
+    """
+    if isinstance(record, Group):
+        key, is_online, last_sent = record.group_id, bool(record.members), record.holders.last
+    else:
+        key, is_online, last_sent = record.subscription_id, record.is_online, record.last_sent
+    if not is_online:
+        return record.lost + (0 if channel is None else max(channel.first_seq - 1 - last_sent, 0))
+    dispatcher = dispatchers.get(key)
+    return record.lost if dispatcher is None else dispatcher.lost_total()  # which includes `record.lost`

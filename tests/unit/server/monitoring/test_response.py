@@ -1,10 +1,10 @@
-"""Covers server/monitoring/chunks.py."""
+"""Covers server/monitoring/response.py."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.monitoring.chunks import CHUNK_US, Fragment, into_chunks
+from server.monitoring.response import CHUNK_US, Fragment, into_chunks
 
 parts = st.lists(st.builds(Fragment, st.text(max_size=3), st.floats(0, 1.5 * CHUNK_US)), max_size=20)
 

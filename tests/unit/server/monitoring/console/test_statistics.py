@@ -1,4 +1,4 @@
-"""Covers server/monitoring/console/overview.py."""
+"""Covers server/monitoring/console/statistics.py."""
 
 from dataclasses import astuple, replace
 
@@ -7,7 +7,7 @@ import pytest
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
-from server.monitoring.console.overview import STALE_NS
+from server.monitoring.console.statistics import HISTORY_INTERVAL_S, SAMPLES_MAX, STALE_NS, History
 from server.monitoring.status.view import members
 from tests.support.monitoring_source import GROUPED, TRAFFIC
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
@@ -109,3 +109,18 @@ def test_shortage_of_space_is_a_problem() -> None:
 def test_members(raft: NodeStatistics, node_id: str, expected: list[tuple[object, ...]]) -> None:
     """A leader hears of all nodes, a follower of its leader; nothing is guessed."""
     assert [astuple(member) for member in members(raft, node_id)] == expected
+
+
+def test_the_last_hour_is_kept() -> None:
+    """O353: the newest sample is last, and an idle interval has the rate 0."""
+    node = Node()
+    history = History(node.source, lambda: node.now_ns)
+    for number in range(SAMPLES_MAX + 5):
+        node.now_ns += HISTORY_INTERVAL_S * SECOND_NS
+        if number == SAMPLES_MAX + 3:
+            node.machine.publish(ORDERS, messages(11, 4))
+            node.source.rest = replace(node.source.rest, raft=replace(LEADER, last_applied=18))
+        list(history.sample())
+    found = history.document()
+    assert found["stored_per_s"] == [0] * (SAMPLES_MAX - 2) + [0.4, 0]
+    assert (found["at"][0], found["at"][-1]) == (found["now"] - 3600 + HISTORY_INTERVAL_S, found["now"])

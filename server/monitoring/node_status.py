@@ -1,0 +1,151 @@
+"""The status of a node, and the rules that decide whether it is live and ready (O304). Pure.
+
+A node is live unless it has had an error that requires a restart. A node that has no leader or is lagging is still
+live, because a restart would not help.
+
+A node is ready if it has recovered its state, is connected to NATS with all the permissions that it needs, and can
+write to its store. A cluster node must also be a member and in sync (`raft.consensus.catch_up`), so that stopping one
+node never stops the service while all others are ready (O648). An FT standby is ready although it has recovered
+nothing.
+
+A node that is short of disk space is degraded, but stays ready while it is in sync: subscribers and operators must
+reach it to drain and delete data (O602).
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+NO_LEADER: Final = "no leader is known"
+"""The reason why a node that is not in contact with a leader is not ready."""
+
+LAG_MAX_ENTRIES: Final = 1000
+"""Maximum number of committed log entries that a ready node may have left to apply.
+
+A node under full load has tens, and a node that is catching up after a restart has many thousands. Applying this many
+takes well under a second.
+"""
+
+NOT_A_MEMBER: Final = "this node is not a member of the cluster: it was removed, or has not finished joining"
+NOT_IN_SYNC: Final = "this node has not caught up with the leader"
+
+
+class ServerState(StrEnum):
+    """The `state` field of `/streaming/serverz`, with the same values as in the original Go server (O318)."""
+
+    STANDALONE = "STANDALONE"
+    CLUSTERED = "CLUSTERED"
+    FT_STANDBY = "FT_STANDBY"
+    """The server is a standby that waits to take over the store of its FT group."""
+    FT_ACTIVE = "FT_ACTIVE"
+    FAILED = "FAILED"
+    SHUTDOWN = "SHUTDOWN"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerSummary:
+    """Identity, state and start time of the server. Times are wall-clock nanoseconds since the Unix epoch."""
+
+    server_id: str
+    state: ServerState
+    role: str
+    """The Raft role: `Leader`, `Follower` or `Candidate`. Empty unless the server is clustered (O319)."""
+    node_id: str
+    """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
+    now_ns: int
+    started_ns: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """The inputs of the health checks in `server.monitoring.endpoints.health`."""
+
+    is_failed: bool
+    """True if the server has had a fatal error or is shutting down."""
+    is_recovered: bool
+    """True once the channels, clients and subscriptions have been loaded from the store at startup."""
+    is_serving: bool
+    """True if this node is serving clients: it is the leader, and a quorum confirms that."""
+    is_clustered: bool
+    is_leader_known: bool
+    """True if this node is in contact with a leader, or is itself a leader confirmed by a quorum."""
+    lag_entries: int
+    """Number of log entries that this node knows to be committed but has not applied."""
+    is_nats_connected: bool
+    nats_refusal: str = ""
+    """The error with which the NATS server denies traffic to or from clients or other nodes; empty if none."""
+    is_nats_unresponsive: bool = False
+    """True if the NATS server is late in answering a ping, although the connection is still open."""
+    are_queue_groups_blocked: bool = False
+    """True if the requests of some clients do not reach the leader's NATS queue groups (O767)."""
+    is_standby: bool = False
+    """True if this server is a standby in an FT group, and so is not expected to serve clients."""
+    is_member: bool = True
+    """False if the node was removed from its cluster or is still joining it (O640)."""
+    is_in_sync: bool = True
+    """False if this cluster node lacks entries that were committed a few election timeouts ago, or may lack them."""
+    snapshot_status: str = ""
+    """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
+    store_error: str = ""
+    """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
+    space_shortage: str = ""
+    """A message that names the nearly full disk or store and the consequence (O602); empty if there is enough space."""
+    is_backlog_full: bool = False
+    """True while publishes are refused because the Raft log does not keep up with them."""
+
+
+@dataclass(frozen=True)
+class SnapshotSpace:
+    """The estimated size of a snapshot of a node's store, and the free disk space that the snapshot may use."""
+
+    size_bytes: int
+    room_bytes: int
+
+
+def is_degraded(health: Health) -> bool:
+    """Return whether the node is ready to serve but reports low disk space."""
+    return bool(health.space_shortage) and not ready(health, needs_leader=False)
+
+
+def live(health: Health) -> str:
+    """Return the reason why the process should be restarted, or an empty string if it is live."""
+    return "the server has failed, or is shutting down" if health.is_failed else ""
+
+
+def ready(health: Health, *, needs_leader: bool) -> str:
+    """Return the reason why clients should not be routed to this node, or an empty string if it is ready."""
+    if reason := live(health):
+        return reason
+    if not (health.is_recovered or health.is_standby):
+        return "the state is not recovered yet"
+    if reason := _dependency_error(health) or _replication_error(health):
+        return reason
+    if not (health.is_clustered or health.is_standby or health.is_serving):
+        return "the server is not serving clients yet"
+    return NO_LEADER if needs_leader and not health.is_leader_known else ""
+
+
+def _dependency_error(health: Health) -> str:
+    """Return the current problem with the store or the NATS server, or an empty string."""
+    if health.store_error:
+        return health.store_error
+    if not health.is_nats_connected:
+        return "not connected to the NATS server"
+    if health.nats_refusal:
+        return f"the NATS server rejected an operation that this server requires: {health.nats_refusal}"
+    return ""
+
+
+def _replication_error(health: Health) -> str:
+    """Return the reason why the cluster cannot rely on this node for a quorum, with its cause, or an empty string."""
+    if not health.is_member:
+        reason = NOT_A_MEMBER
+    elif health.lag_entries > LAG_MAX_ENTRIES:
+        return f"{health.lag_entries} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})"
+    elif health.is_in_sync:
+        return ""
+    elif not health.is_leader_known:
+        return NO_LEADER
+    else:
+        reason = NOT_IN_SYNC
+    return "; ".join(filter(None, (health.space_shortage, reason, health.snapshot_status)))
