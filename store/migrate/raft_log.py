@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final, cast
 
+import msgpack
 from cryptography.exceptions import InvalidTag
 from google.protobuf.message import DecodeError
 
 from store.encryption.ciphers import NONCE_BYTES, Cipher, create_aead
 from store.errors import CorruptionError, DecryptionError, EncryptedSourceError
 from store.migrate.bolt import BoltFile
-from store.migrate.msgpack import decode
 from store.migrate.original_pb2 import RaftOperation
 from store.migrate.record import Buffer
 
@@ -114,6 +114,27 @@ def read_log(data: Buffer, name: str, after_index: int, opener: Opener) -> Itera
         except (ValueError, DecodeError) as error:
             raise _damaged(name, index, error) from error
         yield operation
+
+
+def decode(data: bytes) -> object:
+    """Decode the first MessagePack value in `data`. Raises ValueError.
+
+    Strings are returned as bytes, because the original uses the older format that does not distinguish the two.
+    """
+    try:
+        # Decoding allocates an array for its declared length. Skipping allocates nothing, and proves the lengths.
+        scanner = msgpack.Unpacker(max_buffer_size=len(data))
+        scanner.feed(data)
+        scanner.skip()
+        return msgpack.unpackb(data[: scanner.tell()], raw=True, strict_map_key=False, ext_hook=lambda _, value: value)
+    except msgpack.OutOfData as error:
+        raise ValueError(f"MessagePack value is truncated after {len(data)} bytes") from error
+    except msgpack.FormatError as error:
+        raise ValueError("invalid MessagePack type byte 0xc1") from error  # the only byte that the format leaves unused
+    except msgpack.StackError as error:
+        raise ValueError("MessagePack value is nested too deeply") from error
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"invalid MessagePack value: {error}") from error
 
 
 def _entries(data: Buffer, name: str, after_index: int) -> Iterator[tuple[int, bytes]]:

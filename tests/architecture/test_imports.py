@@ -58,6 +58,7 @@ def test_nobody_pays_for_what_he_does_not_use() -> None:
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     unused = {
         "aiohttp",
+        "msgpack",
         "psycopg",
         "pymysql",
         "rich",

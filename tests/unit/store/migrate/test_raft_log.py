@@ -1,17 +1,17 @@
 """Reading the operations that a clustered original logged after its last snapshot.
 
-Covers store/migrate/bolt.py, msgpack.py, raft_log.py and replay.py.
+Covers store/migrate/bolt.py, raft_log.py and replay.py.
 """
 
 import hashlib
+import tracemalloc
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from store.errors import CorruptionError, EncryptedSourceError
 from store.migrate.bolt import BoltFile
-from store.migrate.msgpack import decode
-from store.migrate.raft_log import log_opener, read_log
+from store.migrate.raft_log import decode, log_opener, read_log
 from store.migrate.replay import Replay
 from tests.support.original_cluster import (
     CLOSE,
@@ -77,6 +77,30 @@ def test_unknown_msgpack():
     """The one byte that begins nothing."""
     with pytest.raises(ValueError, match="invalid MessagePack type byte"):
         decode(b"\xc1")
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        pytest.param(b"", "truncated after 0 bytes", id="empty"),
+        pytest.param(b"\xdd\xff\xff\xff\xff", "truncated after 5 bytes", id="huge array"),
+        pytest.param(b"\xdf\xff\xff\xff\xff", "truncated after 5 bytes", id="huge map"),
+        pytest.param(b"\xdb\xff\xff\xff\xff", "truncated after 5 bytes", id="huge string"),
+        pytest.param(b"\xdc\xff\xff" * 500 + bytes(70_000), "truncated", id="nested long arrays"),
+        pytest.param(b"\x91" * 100_000, "nested too deeply", id="deep nesting"),
+        pytest.param(b"\x81\x90\x01", "invalid MessagePack value", id="array as key"),
+        pytest.param(b"\xd4\xff\x00", "invalid MessagePack value", id="short timestamp"),
+    ],
+)
+def test_damaged_msgpack(data, text):
+    """Damage is a ValueError that says what is wrong, and no memory is allocated for a length that is only claimed."""
+    tracemalloc.start()
+    try:
+        with pytest.raises(ValueError, match=text):
+            decode(data)
+        assert tracemalloc.get_traced_memory()[1] < 4 * 1024 * 1024
+    finally:
+        tracemalloc.stop()
 
 
 def test_encrypted_entries(tmp_path):
