@@ -7,10 +7,12 @@ Applied entries must not be lost or acknowledged before they are stored, so the 
 import logging
 import threading
 from collections.abc import Callable
-from time import monotonic, sleep
+from time import monotonic, monotonic_ns, sleep
 from typing import Final, TypeVar
 
 from store.errors import DatabaseError, DatabaseLostError, DatabaseUnreachableError
+from store.go_text import SECOND_NS
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 
@@ -18,8 +20,8 @@ PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 1.0
 """Maximum pause between attempts, in seconds. The pause starts at PAUSE_MIN_S and doubles after each attempt."""
 
-LOG_INTERVAL_S: Final = 30.0
-"""Interval at which an unchanged error is logged again, in seconds."""
+LOG_INTERVAL_NS: Final = 30 * SECOND_NS
+"""Interval at which an unchanged error is logged again."""
 
 STOP_TIMEOUT_S: Final = 3.0
 """Time for which retries continue after shutdown has begun, in seconds."""
@@ -67,17 +69,17 @@ class Outage:
 
         Raises the last DatabaseError after `timeout_s`, or STOP_TIMEOUT_S after `stopping` was set.
         """
-        begin = logged_at = monotonic()
+        begin = monotonic()
         deadline = begin + self._timeout_s
         pause_s = PAUSE_MIN_S
+        log_limit = RateLimit(LOG_INTERVAL_NS, keys_max=1)  # an error that differs from the last is logged at once
         while True:
             try:
                 result = work()
             except DatabaseError as error:
                 now = monotonic()
-                if self.reason != str(error) or now - logged_at >= LOG_INTERVAL_S:
+                if log_limit.admit(str(error), monotonic_ns()) is not None:
                     logger.error("%s", error)  # noqa: TRY400  a traceback does not explain a database error
-                    logged_at = now
                 self.reason = str(error)
                 if self._stopping.is_set():
                     deadline = min(deadline, now + STOP_TIMEOUT_S)
