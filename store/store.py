@@ -139,10 +139,9 @@ class Store:
         """True if a callback is already scheduled to encode more state changes for the next backend transaction."""
         self._backend = backend
         self._start_reading()
-        guard = None if self._directory is None else self._directory.guard
         delay_s = WRITE_DELAY_S if isinstance(backend, LmdbBackend) else 0.0
         self._writer = Writer(
-            backend.place, self._wake, has_pause=not self.is_commit_point, delay_s=delay_s, guard=guard
+            backend.place, self._wake, has_pause=not self.is_commit_point, delay_s=delay_s, directory=self._directory
         )
         self._hidden: deque[Block] = deque()
 

@@ -38,9 +38,9 @@ class LmdbReader:
     """
 
     def __init__(self, environment: Environment) -> None:
-        self.switch_to(environment)
+        self._switch_to(environment)
 
-    def switch_to(self, environment: Environment) -> None:
+    def _switch_to(self, environment: Environment) -> None:
         self._environment = environment
         self._messages = environment.databases[layout.MESSAGES]
 
@@ -131,7 +131,7 @@ class Space:
     """Whether the last compaction was abandoned."""
 
 
-class LmdbBackend:
+class LmdbBackend(LmdbReader):
     """Persists the state in the LMDB `environment`, which it owns.
 
     `store_directory` contains the data file. It is None for the MEMORY store, whose file is unlinked. If `archiver` is
@@ -144,7 +144,7 @@ class LmdbBackend:
     def __init__(
         self, environment: Environment, store_directory: Path | None, archiver: Archiver | None = None
     ) -> None:
-        self._environment = environment
+        super().__init__(environment)
         self._store_directory = store_directory
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
@@ -154,9 +154,6 @@ class LmdbBackend:
         self._compaction: Compaction | None = None
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage().file_bytes
-        self._reader = reader = LmdbReader(environment)
-        self.block_at, self.lengths_at, self.sizes_from = reader.block_at, reader.lengths_at, reader.sizes_from
-        self.next_block = reader.next_block
 
     @property
     def place(self) -> str:
@@ -218,8 +215,7 @@ class LmdbBackend:
             return None
         with self._switching:
             replaced, self._shared = self._shared, SharedEnvironment(compaction.result)
-        self._environment = compaction.result
-        self._reader.switch_to(compaction.result)
+        self._switch_to(compaction.result)
         self._peak_bytes = compaction.peak_bytes
         file_bytes = compaction.result.usage().file_bytes
 

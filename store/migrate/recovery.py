@@ -106,7 +106,7 @@ class Recovery:
             if not is_text(state):
                 self._note(channel, state, f"dropped: {NOT_UTF8_REASON}")
             elif state.queue_group:
-                groups[_group_key(state)].append(one)
+                groups[group_names(state.queue_group, is_durable=state.is_durable)].append(one)
             elif state.durable_name:
                 key = (state.client_id, state.durable_name)
                 if key in durables:
@@ -126,13 +126,9 @@ class Recovery:
     def _plain(self, channel: Channel, stored: StoredSubscription) -> Iterator[Operation]:
         """Yield the operations that recreate a non-queue subscription, including which messages it has acknowledged."""
         last_sent = stored.state.last_sent
-        pending = self._pending(channel, stored)
-        floor = pending[0] - 1 if pending else last_sent
+        floor, acked = acked_ranges(self._pending(channel, stored), last_sent)
         subscribe = self._subscribe(channel, stored.state, floor)
         yield subscribe
-        acked = tuple(
-            (before + 1, after - 1) for before, after in pairwise((*pending, last_sent + 1)) if before + 1 < after
-        )
         yield Progress(subscription_id=subscribe.subscription_id, last_sent=last_sent, floor=floor, acked=acked)
 
     def _add_group(self, channel: Channel, durable_name: str, name: str, stored: Sequence[StoredSubscription]) -> None:
@@ -204,12 +200,22 @@ def described(channel: str, one: SubState | SubscriptionRequest) -> str:
     return ", ".join(names)
 
 
-def _group_key(state: SubState) -> tuple[str, str]:
-    """Return the durable name (empty if not durable) and the queue group name of a queue member."""
-    if not state.is_durable:
-        return "", state.queue_group
-    durable_name, _, name = state.queue_group.partition(":")
+def group_names(stored_name: str, *, is_durable: bool) -> tuple[str, str]:
+    """Split a queue group's name, as the original stores it, into its durable name (or "") and its own name."""
+    if not is_durable:
+        return "", stored_name
+    durable_name, _, name = stored_name.partition(":")
     return durable_name, name
+
+
+def acked_ranges(pending: Sequence[int], last_sent: int) -> tuple[int, tuple[tuple[int, int], ...]]:
+    """Convert a subscription's sorted pending sequences to its ack floor and the acknowledged ranges above it.
+
+    Every message up to the ack floor is acknowledged.
+    """
+    floor = pending[0] - 1 if pending else last_sent
+    neighbours = pairwise((*pending, last_sent + 1))
+    return floor, tuple((before + 1, after - 1) for before, after in neighbours if before + 1 < after)
 
 
 def _progress(group_id: int, holders: Mapping[int, int], floor: int, last_sent: int) -> Iterable[GroupProgress]:

@@ -14,6 +14,7 @@ from typing import Final
 
 from store.constants import WRITE_PAUSE_S
 from store.errors import WriteError
+from store.files.directory import DataDirectory
 from store.persistence.backend import Transaction
 
 THREAD_NAME: Final = "store-writer"
@@ -29,12 +30,12 @@ class Writer:
         *,
         has_pause: bool = True,
         delay_s: float = 0.0,
-        guard: Callable[[], None] | None = None,
+        directory: DataDirectory | None = None,
     ) -> None:
         """Start the thread.
 
-        `place` describes the backend in error messages. `delay_s` extends the pause after each transaction. `guard` is
-        called before each transaction, and raises if writing is no longer allowed.
+        `place` describes the backend in error messages. `delay_s` extends the pause after each transaction. Nothing is
+        written once this process has lost the lock on `directory`.
         """
         self.failure: WriteError | None = None
         self.is_idle = True
@@ -43,7 +44,7 @@ class Writer:
         self._wake = wake
         self._has_pause = has_pause
         self._delay_s = delay_s
-        self._guard = guard
+        self._directory = directory
         self._transactions: SimpleQueue[Transaction | None] = SimpleQueue()
         self._events: deque[Transaction | WriteError | None] = deque()
         self._new_event = threading.Condition()
@@ -100,8 +101,8 @@ class Writer:
     def _run(self) -> None:
         while (transaction := self._transactions.get()) is not None:
             try:
-                if self._guard is not None:
-                    self._guard()
+                if self._directory is not None:
+                    self._directory.guard()
                 transaction.commit()
             except BaseException as error:  # noqa: BLE001 - the owner stops the process on any error
                 self._post_events(WriteError(self._place, error))

@@ -66,14 +66,14 @@ class SqlBackend:
         self._stopping = threading.Event()
         self._write_outage = Outage(database.place, self._stopping)
         self._bounded_outage = Outage(database.place, self._stopping, WAIT_MAX_S)
-        self._traces: list[list[Row]] | None = None
+        self._activity_markers: list[list[Row]] | None = None
         """Earlier query results that change if the original Go server writes to the database. Comparing them detects
         whether that server is still running.
 
         They are kept from the time this server opens such a database until its first write. See store/sql/sessions.py.
         """
         self._purge = Purge(database)
-        self.reader = TableReader(database, lambda: keeper.last_error)
+        self.reader = TableReader(database, keeper)
         self._tables: Tables | None = None
         self._sizes: Sizes | None = None
         self.message_max_bytes = self.cluster_record_max_bytes = 0
@@ -110,7 +110,7 @@ class SqlBackend:
             state, self._tables = load_tables(
                 connection, self.place, found, is_caching=self._is_caching, takes_unicode=self._takes_unicode
             )
-            self._traces = activity_markers(connection) if found.identity is None else None
+            self._activity_markers = activity_markers(connection) if found.identity is None else None
         self._claim(found.info)
         self._purge.recover()
         self._sizes = Sizes(self._database, state.channels.values())
@@ -128,9 +128,7 @@ class SqlBackend:
 
     def _open_encryption(self, connection: Connection, found: opening.StoredInfo) -> opening.StoredInfo:
         """Open the encryption keys, and store any change to them before they are used to encrypt anything."""
-        self._encryption = open_encryption(
-            found.info, self._operator_key, lambda: opening.original_messages(connection)
-        )
+        self._encryption = open_encryption(found.info, self._operator_key, opening.original_messages(connection))
         self.reader.cipher = self._row_cipher
         info_bytes = found.info.SerializeToString()
         if self._encryption is None or info_bytes == found.info_bytes:
@@ -174,13 +172,15 @@ class SqlBackend:
 
         def attempt() -> None:
             with self._database.transaction() as connection:
-                if self._traces is not None:  # the original may have started since the last check, or be hidden
-                    opening.refuse_original(connection, self._database, self._traces)
+                if (
+                    self._activity_markers is not None
+                ):  # the original may have started since the last check, or be hidden
+                    opening.refuse_original(connection, self._database, self._activity_markers)
                 write(connection, batch, self.place, self._row_cipher)
                 self._keeper.lock_row.confirm(connection)
 
         self._write_outage.retry(attempt)
-        self._traces = None
+        self._activity_markers = None
         self._keeper.last_error = ""
         for channel_id in batch.deleted_channels:
             self._purge.add(channel_id)

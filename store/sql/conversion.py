@@ -37,7 +37,7 @@ def convert(
     Raises EncryptionKeyError before anything is changed. Also raises CorruptionError, LockLostError and DatabaseError,
     in which case the chunks already converted stay converted.
     """
-    encryption = _update_info(database, lock, lambda info: open_encryption(info, operator_key, tuple))
+    encryption = _update_info(database, lock, lambda info: open_encryption(info, operator_key, ()))
     if encryption is None:
         return
     with database.transaction() as connection:

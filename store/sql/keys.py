@@ -4,7 +4,7 @@ A wrong operator key is therefore rejected before anything is changed, and after
 not needed. The original server stores no keys, so in its databases the key is checked by decrypting messages.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
@@ -45,22 +45,22 @@ def wrapped_keys(info: pb.ServerInfo) -> bytes | None:
 
 
 def open_encryption(
-    info: pb.ServerInfo, operator_key: OperatorKey | None, original_messages: Callable[[], Iterable[bytes]]
+    info: pb.ServerInfo, operator_key: OperatorKey | None, original_messages: Iterable[bytes]
 ) -> Encryption | None:
     """Return the ciphers for the database that `info` describes, and record any change to its keys in `info`.
 
     Return None if the database is not encrypted and encryption is not requested. Otherwise this also settles
     `operator_key.must_encrypt`: an encrypted database stays encrypted unless the operator turns encryption off.
 
-    `original_messages` returns a sample of the messages that the original server wrote. Raises EncryptionKeyError, in
-    which case `info` is unchanged.
+    `original_messages` is a sample of the stored messages, which is read only if the original wrote the database.
+    Raises EncryptionKeyError, in which case `info` is unchanged.
     """
     wrapped = wrapped_keys(info)
     known = stored_keyring(wrapped, operator_key)
     has_original_rows = info.encryption.has_original_rows
     if known is None:
         has_original_rows = not info.HasField("position")
-        encrypted = _encrypted_samples(original_messages()) if has_original_rows else []
+        encrypted = _encrypted_samples(original_messages) if has_original_rows else []
         if encrypted:
             _check_key(encrypted, operator_key)
         elif operator_key is None or not operator_key.must_encrypt:

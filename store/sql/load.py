@@ -15,7 +15,7 @@ from store.errors import CorruptionError
 from store.machine import extension_state
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
 from store.migrate.original_pb2 import ClientInfo, ServerInfo, SubState
-from store.migrate.recovery import Recovery
+from store.migrate.recovery import Recovery, acked_ranges, group_names
 from store.migrate.stored import ChannelState, StoredSubscription, subjects
 from store.migrate.target import NoBlocks, apply_all
 from store.migrate.texts import NOT_UTF8_REASON, readable
@@ -30,7 +30,6 @@ from store.sql.rows import (
     decode_channel,
     decode_client,
     decode_info,
-    group_names,
 )
 
 logger = logging.getLogger(__name__)
@@ -213,9 +212,9 @@ def _add_plain(state: State, stored: _LoadedSubscription, place: str) -> None:
     is_online = not record.is_closed
     if is_online and client is None:
         raise CorruptionError(place, f"the client {record.client_id} of subscription {record.subscription_id}", "none")
-    floor, acked = _acked(stored.last_sent, stored.pending)
+    floor, acked = acked_ranges(sorted(stored.pending), stored.last_sent)
     subscription = _subscription(record, record.durable_name, "", channel)
-    subscription.last_sent, subscription.floor, subscription.acked = stored.last_sent, floor, acked
+    subscription.last_sent, subscription.floor, subscription.acked = stored.last_sent, floor, Ranges(acked)
     subscription.is_online, subscription.suspect_to = is_online, record.suspect_to
     subscription.offline_since_ns = record.offline_since_ns
     state.add_subscription(subscription)
@@ -241,11 +240,12 @@ def _load_groups(state: State, stored: list[_LoadedSubscription], place: str) ->
 
 
 def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], held: Mapping[int, int]) -> Group:
-    channel, (durable_name, name) = records[0].channel, group_names(records[0].record)
-    exact = records[0].record.holders
+    first = records[0]
+    durable_name, name = group_names(first.record.queue_group, is_durable=first.record.is_durable)
+    exact = first.record.holders
     group = Group(
         group_id=group_id,
-        channel_id=channel.channel_id,
+        channel_id=first.channel.channel_id,
         durable_name=durable_name,
         name=name,
         holders=Holders.decode(exact) if exact else Holders.of(max(one.last_sent for one in records), held),
@@ -283,16 +283,6 @@ def _subscription(record: pb.SubState, durable_name: str, queue_group: str, chan
         floor=0,
         acked=Ranges(),
     )
-
-
-def _acked(last_sent: int, pending: frozenset[int]) -> tuple[int, Ranges]:
-    """Return the ack floor, up to which every message is acknowledged, and the acknowledged ranges above it."""
-    if not pending:
-        return last_sent, Ranges()
-    ascending = sorted(pending)
-    ends = [*ascending[1:], last_sent + 1]
-    between = ((seq + 1, end - 1) for seq, end in zip(ascending, ends, strict=True) if end > seq + 1)
-    return ascending[0] - 1, Ranges(between)
 
 
 def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]) -> None:

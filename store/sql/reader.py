@@ -4,7 +4,7 @@ The sizes are read first, so that a range is bounded in bytes however large its 
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import accumulate
 from typing import Final, cast
@@ -15,6 +15,7 @@ from store.errors import CorruptionError, DatabaseError, UnreadableError
 from store.machine.reading import search
 from store.sql.database import Connection, Database
 from store.sql.dialect import Row
+from store.sql.lock_keeper import LockKeeper
 from store.sql.sealing import RowCipher
 
 READ_MAX_COUNT: Final = 2048
@@ -28,9 +29,9 @@ class TableReader:
     Its methods raise CorruptionError, or its subclass UnreadableError if a query fails.
     """
 
-    def __init__(self, database: Database, outage: Callable[[], str]) -> None:
-        """Create the reader. While `outage` returns why the database is unreachable, reads fail without a query."""
-        self._database, self._outage = database, outage
+    def __init__(self, database: Database, keeper: LockKeeper) -> None:
+        """While the lock renewals of `keeper` find the database unreachable, reads fail without a query."""
+        self._database, self._keeper = database, keeper
         self.cipher: RowCipher | None = None
         """The cipher that decrypts payloads, or None if the database is not encrypted."""
 
@@ -79,7 +80,7 @@ class TableReader:
     def _reading(self, channel_id: int, seq: int) -> Iterator[Connection]:
         """Open a snapshot, because the writer may remove rows between two queries."""
         where = f"channel {channel_id}, sequence {seq}"
-        if reason := self._outage():
+        if reason := self._keeper.last_error:
             raise UnreadableError(where, reason)
         try:
             with self._database.transaction(is_snapshot=True) as connection:

@@ -214,14 +214,3 @@ def encode_offline_group(group: Group) -> bytes:
         last_client_id=last.client_id,
         offline_since_ns=last.offline_since_ns,
     ).SerializeToString()
-
-
-def group_names(record: pb.SubState) -> tuple[str, str]:
-    """Return the durable name and the queue group name of a stored queue subscription.
-
-    The durable name is empty if the queue group is not durable.
-    """
-    if not record.is_durable:
-        return "", record.queue_group
-    durable_name, _, name = record.queue_group.partition(":")
-    return durable_name, name

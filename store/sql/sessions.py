@@ -46,7 +46,7 @@ STATEMENTS_MIN: Final = 40
 That server prepares its statements at start-up, so a lower count shows that it is not running.
 """
 
-TRACES: Final = (
+ACTIVITY_QUERIES: Final = (
     (
         "SELECT id, (SELECT seq FROM Messages WHERE Messages.id=Channels.id ORDER BY seq DESC LIMIT 1) FROM Channels"
         " WHERE deleted=FALSE ORDER BY id"
@@ -74,7 +74,7 @@ def activity_markers(connection: Connection) -> list[list[Row]]:
 
     Comparing two results shows whether another server is using the database. Raises DatabaseError.
     """
-    return [connection.rows(statement) for statement in TRACES]
+    return [connection.rows(statement) for statement in ACTIVITY_QUERIES]
 
 
 def detect_original(connection: Connection, driver: Driver) -> Detection:

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 from store.entries import block
 from store.entries.message import timestamp_ns
 from store.errors import LostCommitsError, RowExistsError, StoreError
+from store.migrate.messages import TIMESTAMP_BYTES
 from store.sql import chunked, pending
 from store.sql import rows_pb2 as pb
 from store.sql.collect import RowBatch
@@ -23,7 +24,6 @@ KEYS_MAX: Final = 1000
 
 REPLACE_INFO: Final = "UPDATE ServerInfo SET proto=%s WHERE uniquerow=1 AND proto=%s"
 
-TIMESTAMP_BYTES: Final = 10
 TIMESTAMP_MIN_NS: Final = 1 << 56
 """The earliest timestamp (in 1972) whose protobuf field has the full length of TIMESTAMP_BYTES bytes.
 

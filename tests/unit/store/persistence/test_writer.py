@@ -1,6 +1,7 @@
 """The writer thread: writing a batch, signalling, pausing, and exiting after a failure."""
 
 import threading
+from types import SimpleNamespace
 
 import lmdb
 import pytest
@@ -58,7 +59,7 @@ def test_guard_is_asked_first(backend):
     def refuse() -> None:
         raise LockLostError("/d")
 
-    writer = Writer(backend.place, lambda: None, guard=refuse)
+    writer = Writer(backend.place, lambda: None, directory=SimpleNamespace(guard=refuse))
     writer.submit(transaction(backend, 1))
     writer.wait()
     assert writer.take_events() == []
