@@ -94,9 +94,9 @@ def oneof_codecs(
     """
     fields_by_type = {kind.__name__: (name, kind) for name, kind in _field_types(message_class).items()}
     readers, writers = {}, {}
-    for one in classes:
-        name, kind = fields_by_type[one.__name__]
-        readers[name], writers[one] = by_hand.get(one) or codec_of(one, kind, inside=name)
+    for value_class in classes:
+        name, kind = fields_by_type[value_class.__name__]
+        readers[name], writers[value_class] = by_hand.get(value_class) or codec_of(value_class, kind, inside=name)
     if unmatched := {field.name for field in message_class.DESCRIPTOR.oneofs[0].fields} - readers.keys():
         raise TypeError(f"message {message_class.__name__} has fields without a class: {sorted(unmatched)}")
     return readers, writers

@@ -335,7 +335,9 @@ class Store:
     def copy_bytes(self) -> int:
         """Estimate the size of a snapshot in bytes. An SQL database reports no size, so its messages are added up."""
         space = self.space()
-        return sum(one.total_bytes for one in self.state.channels.values()) if space is None else space.live_bytes
+        return (
+            sum(channel.total_bytes for channel in self.state.channels.values()) if space is None else space.live_bytes
+        )
 
     def copy_key(self) -> bytes:
         """See `Backend.copy_key`."""
@@ -499,7 +501,7 @@ def _free_gradually(state: State) -> None:
     """Free a replaced state one record at a time. Freeing a large state at once would stall all threads."""
     for channel in state.channels.values():
         state.tail.drop_all(channel.tail)
-    for mapping in (getattr(state, one.name) for one in fields(state) if one.default_factory is dict):
+    for mapping in (getattr(state, field.name) for field in fields(state) if field.default_factory is dict):
         while mapping:
             mapping.popitem()
 

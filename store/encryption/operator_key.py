@@ -56,7 +56,7 @@ class OperatorKey:
         """
         self.cipher = cipher
         self.must_encrypt = must_encrypt
-        self._texts = [bytearray(one) for one in (text, *older)]
+        self._texts = [bytearray(passphrase) for passphrase in (text, *older)]
         self._derived: dict[tuple[int, bytes], WrappingKey] = {}
 
     def new_wrapping(self) -> WrappingKey:

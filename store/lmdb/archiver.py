@@ -375,7 +375,7 @@ class Archiver:
                 if self._payloads is not None:
                     # The nonce is fully random because a recreated channel reuses its sequences.
                     self._payloads.begin(current.channel, os.urandom(NONCE_BYTES))
-                    found = [with_data(one, partial(self._payloads.seal, current.channel)) for one in found]
+                    found = [with_data(message, partial(self._payloads.seal, current.channel)) for message in found]
                 yield begin, found
 
     def _blocks(self, cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int) -> Iterator[tuple[int, bytes]]:

@@ -51,7 +51,7 @@ class LogEnd:
         This log must be the most recent among the nodes in `compared`. If those nodes form a quorum, it has every
         acknowledged entry. Otherwise all other voters are returned.
         """
-        others = [one for one in self.voters if one not in compared]
+        others = [voter for voter in self.voters if voter not in compared]
         return None if 2 * len(others) < len(self.voters) else others
 
 
@@ -71,7 +71,7 @@ def read_end(data: Buffer, name: str, snapshot: LogEnd) -> LogEnd:
 def _voters(configuration: bytes) -> tuple[str, ...]:
     """Return the node IDs of the voters in an encoded configuration. Raises KeyError, TypeError or ValueError."""
     servers = cast("dict[bytes, list[dict[bytes, object]]]", decode(configuration))[b"Servers"]
-    return tuple(cast("bytes", one[b"ID"]).decode() for one in servers if one[b"Suffrage"] == VOTER)
+    return tuple(cast("bytes", server[b"ID"]).decode() for server in servers if server[b"Suffrage"] == VOTER)
 
 
 def log_opener(key_text: bytes) -> Opener:

@@ -127,7 +127,7 @@ def checksum(polynomial: int) -> Checksum:
 
 def guess(data: bytes, found: int) -> int | None:
     """Return the well-known polynomial with which `data` has the checksum `found`, or None."""
-    return next((one for one in (IEEE, CASTAGNOLI, KOOPMAN) if checksum(one)(data) == found), None)
+    return next((polynomial for polynomial in (IEEE, CASTAGNOLI, KOOPMAN) if checksum(polynomial)(data) == found), None)
 
 
 def _remainder(byte: int, polynomial: int) -> int:

@@ -101,25 +101,25 @@ class Recovery:
     def _add(self, channel: Channel, stored: Sequence[StoredSubscription]) -> None:
         durables: dict[tuple[str, str], StoredSubscription] = {}
         groups: dict[tuple[str, str], list[StoredSubscription]] = defaultdict(list)
-        for one in stored:
-            state = one.state
+        for subscription in stored:
+            state = subscription.state
             if not is_text(state):
                 self._note(channel, state, f"dropped: {NOT_UTF8_REASON}")
             elif state.queue_group:
-                groups[group_names(state.queue_group, is_durable=state.is_durable)].append(one)
+                groups[group_names(state.queue_group, is_durable=state.is_durable)].append(subscription)
             elif state.durable_name:
                 key = (state.client_id, state.durable_name)
                 if key in durables:
                     self._note(channel, durables[key].state, "dropped: the same durable was stored again later")
-                durables[key] = one
+                durables[key] = subscription
             elif state.client_id in self.clients:
-                self._online += self._plain(channel, one)
+                self._online += self._plain(channel, subscription)
             else:
                 self._note(channel, state, "dropped: it is not durable, and its client is not registered")
-        for one in durables.values():
-            is_online = one.state.client_id in self.clients and not one.state.is_closed
-            target = self._online if is_online else self._offline[one.state.client_id]
-            target += self._plain(channel, one)
+        for subscription in durables.values():
+            is_online = subscription.state.client_id in self.clients and not subscription.state.is_closed
+            target = self._online if is_online else self._offline[subscription.state.client_id]
+            target += self._plain(channel, subscription)
         for (durable_name, name), members in groups.items():
             self._add_group(channel, durable_name, name, members)
 
@@ -136,24 +136,24 @@ class Recovery:
 
         In a durable queue group, the pending messages of offline members are distributed round-robin to online members.
         """
-        members = [one for one in stored if one.state.client_id in self.clients]
-        offline = [one for one in stored if one.state.client_id not in self.clients]
+        members = [member for member in stored if member.state.client_id in self.clients]
+        offline = [member for member in stored if member.state.client_id not in self.clients]
         if not durable_name:
-            for one in offline:
-                self._note(channel, one.state, "dropped: its client is not registered")
+            for member in offline:
+                self._note(channel, member.state, "dropped: its client is not registered")
             offline = []
         if not members and not offline:
             return
-        last_sent = max(one.state.last_sent for one in members + offline)
-        holders = {seq: slot for slot, one in enumerate(members, 1) for seq in self._pending(channel, one)}
-        unassigned = sorted({seq for one in offline for seq in self._pending(channel, one)} - holders.keys())
+        last_sent = max(member.state.last_sent for member in members + offline)
+        holders = {seq: slot for slot, member in enumerate(members, 1) for seq in self._pending(channel, member)}
+        unassigned = sorted({seq for member in offline for seq in self._pending(channel, member)} - holders.keys())
         holders |= zip(unassigned, cycle(range(1, len(members) + 1)) if members else repeat(1), strict=False)
         floor = min(holders, default=last_sent + 1) - 1
-        joining = [self._subscribe(channel, one.state, floor) for one in members or offline[:1]]
+        joining = [self._subscribe(channel, member.state, floor) for member in members or offline[:1]]
         if not members:
             joining = [replace(joining[0], client_id=PLACEHOLDER_CLIENT)]
         target = self._online if members else self._offline[PLACEHOLDER_CLIENT]
-        target += [replace(one, durable_name=durable_name, queue_group=name) for one in joining]
+        target += [replace(subscribe, durable_name=durable_name, queue_group=name) for subscribe in joining]
         target += _progress(joining[0].subscription_id, holders, floor, last_sent)
 
     def _subscribe(self, channel: Channel, state: SubState, floor: int) -> Subscribe:
@@ -190,12 +190,16 @@ class Recovery:
         self.changes.append(Change(described(channel.name, state), what))
 
 
-def described(channel: str, one: SubState | SubscriptionRequest) -> str:
+def described(channel: str, subscription: SubState | SubscriptionRequest) -> str:
     """Return a description of a subscription for reports: its channel, client, durable name and queue group."""
     names = [f'channel "{readable(channel)}"']
-    if isinstance(one, SubState):
-        names.append(f"subscription {one.id}")
-    for what, name in (("client", one.client_id), ("durable", one.durable_name), ("queue group", one.queue_group)):
+    if isinstance(subscription, SubState):
+        names.append(f"subscription {subscription.id}")
+    for what, name in (
+        ("client", subscription.client_id),
+        ("durable", subscription.durable_name),
+        ("queue group", subscription.queue_group),
+    ):
         names += [f'{what} "{readable(name)}"'] * bool(name)
     return ", ".join(names)
 

@@ -80,9 +80,9 @@ class Replay:
     def _disconnect(self, client_id: str) -> None:
         self.clients.pop(client_id, None)
         for channel in self.channels.values():
-            for one in list(channel.subscriptions.values()):
-                if one.state.client_id == client_id and not one.state.is_closed:
-                    _leave(channel, one, is_unsubscribe=False)
+            for stored in list(channel.subscriptions.values()):
+                if stored.state.client_id == client_id and not stored.state.is_closed:
+                    _leave(channel, stored, is_unsubscribe=False)
 
     def _subscribe(self, operation: AddSubscription) -> None:
         """Add a subscription, or resume an offline durable or durable queue group with its pending messages."""
@@ -104,14 +104,14 @@ class Replay:
             is_durable=is_durable,
         )
         known = list(_matching(channel, state))
-        resumed = next((one for one in known if not state.queue_group or not one.state.client_id), None)
+        resumed = next((stored for stored in known if not state.queue_group or not stored.state.client_id), None)
         if resumed is not None:
             state.id, state.last_sent = resumed.state.id, resumed.state.last_sent
             resumed.state = state
             return
         state.id = max(channel.subscriptions, default=0) + 1
         if known:
-            state.last_sent = max(one.state.last_sent for one in known)
+            state.last_sent = max(stored.state.last_sent for stored in known)
         else:
             last_seq = channel.last_seq
             starts = {LAST_RECEIVED: last_seq - 1, AT_SEQUENCE: request.start_sequence - 1, FIRST: 0}
@@ -146,15 +146,15 @@ class Replay:
 
 def _matching(channel: ChannelState, state: SubState) -> Iterator[StoredSubscription]:
     """Yield the stored subscriptions that are the same durable as `state`, or members of the same queue group."""
-    for one in channel.subscriptions.values():
+    for stored in channel.subscriptions.values():
         if state.queue_group:
-            if one.state.queue_group == state.queue_group:
-                yield one
-        elif state.durable_name and (one.state.client_id, one.state.durable_name) == (
+            if stored.state.queue_group == state.queue_group:
+                yield stored
+        elif state.durable_name and (stored.state.client_id, stored.state.durable_name) == (
             state.client_id,
             state.durable_name,
         ):
-            yield one
+            yield stored
 
 
 def _find(channel: ChannelState, ack_inbox: str) -> StoredSubscription | None:
@@ -162,9 +162,13 @@ def _find(channel: ChannelState, ack_inbox: str) -> StoredSubscription | None:
 
     Clients may send the delivery inbox instead (B100), so that is tried second.
     """
-    online = [one for one in channel.subscriptions.values() if one.state.client_id and not one.state.is_closed]
-    by_inbox = [one for one in online if one.state.inbox == ack_inbox]
-    return next((one for one in online if one.state.ack_inbox == ack_inbox), by_inbox[-1] if by_inbox else None)
+    online = [
+        stored for stored in channel.subscriptions.values() if stored.state.client_id and not stored.state.is_closed
+    ]
+    by_inbox = [stored for stored in online if stored.state.inbox == ack_inbox]
+    return next(
+        (stored for stored in online if stored.state.ack_inbox == ack_inbox), by_inbox[-1] if by_inbox else None
+    )
 
 
 def _leave(channel: ChannelState, stored: StoredSubscription, *, is_unsubscribe: bool) -> None:
@@ -174,11 +178,11 @@ def _leave(channel: ChannelState, stored: StoredSubscription, *, is_unsubscribe:
     stay with the offline queue group.
     """
     state = stored.state
-    others = [one for one in _matching(channel, state) if one is not stored and one.state.client_id]
+    others = [member for member in _matching(channel, state) if member is not stored and member.state.client_id]
     if state.queue_group and others:
         others[0].state.last_sent = max(others[0].state.last_sent, state.last_sent)
-        for seq, one in zip(sorted(stored.pending), cycle(others), strict=False):
-            one.pending.add(seq)
+        for seq, member in zip(sorted(stored.pending), cycle(others), strict=False):
+            member.pending.add(seq)
     if (state.is_durable or state.durable_name) and not is_unsubscribe and not (state.queue_group and others):
         if state.queue_group:
             state.client_id = ""

@@ -128,12 +128,12 @@ def read_snapshot(data: bytes, name: str) -> tuple[dict[str, ClientInfo], dict[s
         raise damage(name, 0, f"{size} bytes after the {SNAPSHOT_SIZE_BYTES}-byte length", f"{len(content)}")
     snapshot = _decoded(RaftSnapshot, Record(SNAPSHOT_SIZE_BYTES, 0, content), name)
     channels = {
-        file_name(one.name): ChannelState(
-            {sub.state.id: StoredSubscription(sub.state, set(sub.pending)) for sub in one.subscriptions},
-            one.last_seq,
-            one.first_seq,
+        file_name(channel.name): ChannelState(
+            {sub.state.id: StoredSubscription(sub.state, set(sub.pending)) for sub in channel.subscriptions},
+            channel.last_seq,
+            channel.first_seq,
         )
-        for one in snapshot.channels
+        for channel in snapshot.channels
     }
     return {info.client_id: info for info in snapshot.clients}, channels
 

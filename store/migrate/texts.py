@@ -15,7 +15,7 @@ NOT_UTF8_REASON: Final = "its name is not valid UTF-8, which this server require
 
 def is_text(message: Message) -> bool:
     """Return whether all string fields of `message` are valid UTF-8."""
-    found = (value for one, value in message.ListFields() if one.type == FieldDescriptor.TYPE_STRING)
+    found = (value for field, value in message.ListFields() if field.type == FieldDescriptor.TYPE_STRING)
     return all(isinstance(value, str) for value in found)
 
 

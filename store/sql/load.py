@@ -103,26 +103,26 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
     state = decode_info(rows.info)
     tables = Tables(rows.info, rows.info_bytes, is_caching=is_caching, takes_unicode=rows.takes_unicode)
     subscriptions = list(rows.subscriptions)
-    _load_channels(state, tables, rows, {one[0]: one[3] for one in subscriptions if one[1] == REST_ID})
+    _load_channels(state, tables, rows, {row[0]: row[3] for row in subscriptions if row[1] == REST_ID})
     _load_clients(state, tables, rows, is_ours=is_ours)
     pending_rows: dict[int, list[PendingRow]] = defaultdict(list)
     for row in rows.pending:
         pending_rows[row[0]].append(row)
     stored = _stored_subscriptions(
-        state, tables, rows.place, pending_rows, [one for one in subscriptions if one[1] != REST_ID]
+        state, tables, rows.place, pending_rows, [row for row in subscriptions if row[1] != REST_ID]
     )
     if is_ours:
         _load_groups(state, stored, rows.place)
-        for one in stored:
-            if not one.record.queue_group:
-                _add_plain(state, one, rows.place)
+        for loaded in stored:
+            if not loaded.record.queue_group:
+                _add_plain(state, loaded, rows.place)
     else:
         state.next_channel_id = rows.max_channel_id + 1
-        state.next_subscription_id = max((one[1] for one in subscriptions), default=0) + 1
+        state.next_subscription_id = max((row[1] for row in subscriptions), default=0) + 1
         _take_over(state, rows, stored)
     tables.counts.recover(state, pending_rows)
     _load_extension_state(state, pending_rows)
-    for subid in sorted(one for one in pending_rows if CLOSED_SUBID <= one < 2 * CLOSED_SUBID):
+    for subid in sorted(subid for subid in pending_rows if CLOSED_SUBID <= subid < 2 * CLOSED_SUBID):
         state.closed.load(subid - CLOSED_SUBID, bytes(pending_rows[subid][0][4] or b""))
     tables.first_seqs = {channel_id: channel.first_seq for channel_id, channel in state.channels_by_id.items()}
     return state, tables
@@ -167,7 +167,7 @@ def _load_clients(state: State, tables: Tables, rows: StoredRows, *, is_ours: bo
             tables.add_client(number, key)
             state.changes.clients[number] = None
             state.next_client_number = number + 1
-    for client in sorted(clients, key=lambda one: one.number):  # the later client wins a shared connection ID
+    for client in sorted(clients, key=lambda client: client.number):  # the later client wins a shared connection ID
         state.add_client(client)
 
 
@@ -184,7 +184,7 @@ def _stored_subscriptions(
     """
     found: list[_LoadedSubscription] = []
     for channel_id, subscription_id, column_last_sent, proto, is_deleted in sorted(
-        subscriptions, key=lambda one: one[1]
+        subscriptions, key=lambda row: row[1]
     ):
         channel = state.channels_by_id.get(channel_id)
         if channel is None:
@@ -222,20 +222,22 @@ def _add_plain(state: State, stored: _LoadedSubscription, place: str) -> None:
 
 def _load_groups(state: State, stored: list[_LoadedSubscription], place: str) -> None:
     members: dict[int, list[_LoadedSubscription]] = defaultdict(list)
-    for one in stored:
-        if one.record.queue_group:
-            members[one.record.group_id].append(one)
+    for loaded in stored:
+        if loaded.record.queue_group:
+            members[loaded.record.group_id].append(loaded)
     for group_id, records in members.items():
-        held = {seq: one.record.slot for one in records for seq in one.pending}
+        held = {seq: loaded.record.slot for loaded in records for seq in loaded.pending}
         group = _add_group(state, group_id, records, held)
-        for one in records:
-            if not one.record.client_id:  # this record represents a group without members
-                group.last_member = _former_member(one.record)
+        for loaded in records:
+            if not loaded.record.client_id:  # this record represents a group without members
+                group.last_member = _former_member(loaded.record)
                 continue
-            if one.record.client_id not in state.clients:
-                raise CorruptionError(place, f"the client {one.record.client_id} of queue group {group.name}", "none")
-            member = _subscription(one.record, group.durable_name, group.name, one.channel)
-            member.group_id, member.slot = group_id, one.record.slot
+            if loaded.record.client_id not in state.clients:
+                raise CorruptionError(
+                    place, f"the client {loaded.record.client_id} of queue group {group.name}", "none"
+                )
+            member = _subscription(loaded.record, group.durable_name, group.name, loaded.channel)
+            member.group_id, member.slot = group_id, loaded.record.slot
             state.add_subscription(member)
 
 
@@ -248,8 +250,8 @@ def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], 
         channel_id=first.channel.channel_id,
         durable_name=durable_name,
         name=name,
-        holders=Holders.decode(exact) if exact else Holders.of(max(one.last_sent for one in records), held),
-        suspect_to=max(one.record.suspect_to for one in records),
+        holders=Holders.decode(exact) if exact else Holders.of(max(loaded.last_sent for loaded in records), held),
+        suspect_to=max(loaded.record.suspect_to for loaded in records),
     )
     state.add_group(group)
     return group
@@ -291,16 +293,16 @@ def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]
     They are recreated under new IDs, and their old rows are scheduled for deletion.
     """
     state.former_subjects = subjects(ServerInfo.FromString(rows.info_bytes))
-    for one in stored:
-        channel = one.channel
-        if not channel.count and one.last_sent > channel.last_seq:  # all expired: continue the sequence (O510)
-            channel.first_seq, channel.last_seq = one.last_sent + 1, one.last_sent
+    for loaded in stored:
+        channel = loaded.channel
+        if not channel.count and loaded.last_sent > channel.last_seq:  # all expired: continue the sequence (O510)
+            channel.first_seq, channel.last_seq = loaded.last_sent + 1, loaded.last_sent
             state.changes.channels.add(channel.channel_id)
     channels = {name: ChannelState() for name in state.channels}
-    for one in stored:
-        record = SubState.FromString(one.record.SerializeToString())
-        record.last_sent = min(one.last_sent, one.channel.last_seq)
-        channels[one.channel.name].subscriptions[record.id] = StoredSubscription(record, set(one.pending))
+    for loaded in stored:
+        record = SubState.FromString(loaded.record.SerializeToString())
+        record.last_sent = min(loaded.last_sent, loaded.channel.last_seq)
+        channels[loaded.channel.name].subscriptions[record.id] = StoredSubscription(record, set(loaded.pending))
         state.changes.subscriptions.add(record.id)
     recovery = Recovery(state, original_clients(rows))
     apply_all(state, list(recovery.operations(channels)), (), 1, NoBlocks())

@@ -288,6 +288,8 @@ def _fill_channel(connection: Connection, channel_id: int, name: str, seq: int) 
                 for begin in range(seq, found, CHUNK_ROWS):
                     missing = range(begin, min(begin + CHUNK_ROWS, found))
                     connection.insert(
-                        "Messages", MESSAGE_COLUMNS, [(channel_id, one, time_ns, len(data), data) for one in missing]
+                        "Messages",
+                        MESSAGE_COLUMNS,
+                        [(channel_id, lost_seq, time_ns, len(data), data) for lost_seq in missing],
                     )
             seq, time_ns = found + 1, found_ns

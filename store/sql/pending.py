@@ -127,7 +127,7 @@ class PendingTable:
         pending: set[int] = set()
         row_count = next_row = 0
         is_single = True
-        for _, row, seq, row_last_sent, added, acked in sorted(rows, key=lambda one: one[1]):
+        for _, row, seq, row_last_sent, added, acked in sorted(rows, key=lambda stored_row: stored_row[1]):
             row_count += 1
             next_row = row + 1
             last_sent = max(last_sent, seq, row_last_sent)

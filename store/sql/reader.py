@@ -47,7 +47,7 @@ class TableReader:
             )
         messages = self._messages(rows, channel_id, seq)
         is_gap = is_lost(messages[0])  # a block never mixes placeholders and real messages
-        end = next((number for number, one in enumerate(messages) if is_lost(one) != is_gap), len(messages))
+        end = next((number for number, message in enumerate(messages) if is_lost(message) != is_gap), len(messages))
         return seq, block.encode(messages[:end])
 
     def next_block(self, channel_id: int, seq: int) -> int:

@@ -70,7 +70,7 @@ class Sizes:
         """Start reading the sizes of the messages in `channels`, the stored channels, in a background thread."""
         self._database = database
         self._channels = defaultdict(
-            _ChannelSizes, {one.channel_id: _ChannelSizes(one.last_seq + 1) for one in channels}
+            _ChannelSizes, {channel.channel_id: _ChannelSizes(channel.last_seq + 1) for channel in channels}
         )
         self._stopped = threading.Event()
         threading.Thread(target=self._run, name=THREAD_NAME, daemon=True).start()

@@ -140,7 +140,7 @@ def replace_all(
     for table in TABLES:
         connection.execute(f"DELETE FROM {table}")  # noqa: S608  schema names only
     add(connection, batch)
-    lasts = {one.channel_id: (one.last_seq, one.last_timestamp_ns) for one in state.channels.values()}
+    lasts = {channel.channel_id: (channel.last_seq, channel.last_timestamp_ns) for channel in state.channels.values()}
     for chunk in _chunks(copy.environment, state):
         chunk.last_timestamps = lasts
         add(connection, chunk, cipher)

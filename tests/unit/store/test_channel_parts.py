@@ -72,9 +72,11 @@ def values(channel, names=STORED_FIELDS):
 def test_every_field_is_declared():
     """A new field needs a part in store/machine/channel_parts.py, unless it does not belong to a channel."""
     changes = [name for part in PARTS for name in part.changes]
-    assert sorted(FIELDS) == sorted(one.name for one in fields(Channel))
-    assert sorted([*INDEXES, *CLUSTER_WIDE]) == sorted(one.name for one in fields(State))
-    assert sorted([*changes, "is_cluster_changed", "clients", "closed"]) == sorted(one.name for one in fields(Changes))
+    assert sorted(FIELDS) == sorted(field.name for field in fields(Channel))
+    assert sorted([*INDEXES, *CLUSTER_WIDE]) == sorted(field.name for field in fields(State))
+    assert sorted([*changes, "is_cluster_changed", "clients", "closed"]) == sorted(
+        field.name for field in fields(Changes)
+    )
 
 
 def test_every_field_and_table_is_exercised():

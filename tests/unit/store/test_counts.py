@@ -119,7 +119,7 @@ def test_parallelism_survives_a_restart(driver, tmp_path):
         with opened(place) as (store, _):
             store.apply([log_entry(index, operations)])
     with opened(place) as (store, _):
-        assert store.state.groups[1].peak_in_flight == sum(one.max_in_flight for one in members)
+        assert store.state.groups[1].peak_in_flight == sum(member.max_in_flight for member in members)
 
 
 @both_kinds

@@ -266,7 +266,7 @@ def test_what_is_dropped_is_free_at_once(tmp_path):
             store.apply([log_entry(store.last_applied()[0] + 1, [CloseClient("me"), DeleteChannel(1)])])
             held()
             gc.collect()
-            kinds = {type(one) for one in gc.garbage}
+            kinds = {type(garbage) for garbage in gc.garbage}
         assert [kind for kind in kinds if kind.__module__.startswith("store.")] == []
     finally:
         gc.set_debug(0)

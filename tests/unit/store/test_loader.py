@@ -97,7 +97,7 @@ def test_background_reads_agree_with_direct_ones(driver, tail_max_bytes, monkeyp
         store.flush()
         channel, posted = store.state.channels["foo"], SimpleQueue()
         times = [0, *(store.timestamp_of(channel, seq) + more for seq in range(5, 61, 5) for more in (0, 1))]
-        reads = [(store.first_message_at_or_after, channel, one) for one in times]
+        reads = [(store.first_message_at_or_after, channel, time_ns) for time_ns in times]
         reads += [(store.read_messages, channel, seq, 1, 1) for seq in range(1, 62, 4)]
         reads += [(store.next_block, channel, 7)]
         expected = [read(*arguments) for read, *arguments in reads]
@@ -112,5 +112,5 @@ def test_background_reads_agree_with_direct_ones(driver, tail_max_bytes, monkeyp
                     while missing.load.result is None:
                         posted.get(timeout=DEADLINE_S)()
 
-        assert [loaded(*one) for one in reads] == expected
+        assert [loaded(*read) for read in reads] == expected
         assert len({*expected[: len(times)]}) > 5

@@ -49,7 +49,9 @@ OPERATIONS = [
 ]
 
 
-@pytest.mark.parametrize(("operation", "released"), OPERATIONS, ids=[type(one).__name__ for one, _ in OPERATIONS])
+@pytest.mark.parametrize(
+    ("operation", "released"), OPERATIONS, ids=[type(operation).__name__ for operation, _ in OPERATIONS]
+)
 def test_operations_of_a_log_entry(operation, released):
     """The operation follows the length of the envelope and its version."""
     blocks = [b""] if isinstance(operation, Append) else []

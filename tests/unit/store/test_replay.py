@@ -15,7 +15,10 @@ from tests.unit.store.random_log import RandomLog
 
 def comparable(results):
     return [
-        [(one.first_seq, bytes(one.data), one.index) if isinstance(one, Block) else one for one in entry]
+        [
+            (result.first_seq, bytes(result.data), result.index) if isinstance(result, Block) else result
+            for result in entry
+        ]
         for entry in results
     ]
 

@@ -147,11 +147,11 @@ def test_much_is_collected_in_turns(tmp_path):
 def test_pending_bytes_are_those_not_written(place):
     """The memory bound counts both the bytes being written and those that are waiting."""
     with opened(place) as (store, host):
-        (first, one), (second, two) = append(1, 1, messages(1, 5)), append(1, 6, messages(6, 5))
-        store.apply([log_entry(1, [*SETUP, first], [one])])  # handed over at once
-        assert store.pending_bytes == len(one)
-        store.apply([log_entry(2, [second], [two])])  # waits
-        assert store.pending_bytes == len(one) + len(two)
+        (first, first_block), (second, second_block) = append(1, 1, messages(1, 5)), append(1, 6, messages(6, 5))
+        store.apply([log_entry(1, [*SETUP, first], [first_block])])  # handed over at once
+        assert store.pending_bytes == len(first_block)
+        store.apply([log_entry(2, [second], [second_block])])  # waits
+        assert store.pending_bytes == len(first_block) + len(second_block)
         host.run_until(lambda: store.durable_index() == 2)
         assert store.pending_bytes == 0
 
@@ -535,6 +535,6 @@ def test_memory_of_given_messages_is_bounded(tmp_path):
         blocks = []
         while channel.total_bytes < 2 * SPLIT_MAX_BYTES:
             blocks.append(publish_own(store, messages(channel.last_seq + 1, 10, size=100_000)))
-        kept = sum(one.size for one in blocks if one.messages is not None)
+        kept = sum(cached.size for cached in blocks if cached.messages is not None)
         assert SPLIT_MAX_BYTES / 2 < kept <= SPLIT_MAX_BYTES
         assert store.read_messages(channel, 1, 1, 1 << 20) == (1, messages(1, 1, size=100_000))

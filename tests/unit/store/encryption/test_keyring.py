@@ -52,7 +52,7 @@ def test_nonces_never_repeat() -> None:
     again = open_keyring(first.wrapped(), given)
     copied = Keyring.new(Cipher.AES).joined(first.exported())
     assert again is not None
-    values = [sealed(one) for one in (first, again, first.joined(b""), copied) for _ in range(100)]
+    values = [sealed(keyring) for keyring in (first, again, first.joined(b""), copied) for _ in range(100)]
     assert len({value[:33] for value in values}) == len(values)
     assert all(copied.open(value, PLACE) == b"data" for value in values)
 

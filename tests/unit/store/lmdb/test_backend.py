@@ -79,7 +79,7 @@ def test_damaged_block_names_channel_and_sequence(environment, change):
 def test_lengths_of_a_block(environment):
     """Message lengths can be read for any block. Damage is detected by their sum, and then by the checksum."""
     reader = LmdbReader(environment)
-    expected = [len(one) for one in messages(5, 5)]
+    expected = [len(encoded) for encoded in messages(5, 5)]
     assert reader.lengths_at(2, 7) == (5, expected)
     damage(environment, layout.MESSAGE_KEY.pack(2, 5), lambda data: data[:9] + bytes([data[9] ^ 1]) + data[10:])
     for seq in (7, 4):
@@ -100,7 +100,7 @@ def test_no_read_transaction_stays_open(environment):
 def test_sizes_of_consecutive_blocks(environment):
     """From one that begins there, up to the channel's last; none from the middle of a block."""
     reader = LmdbReader(environment)
-    sizes = [(len(one), sum(map(len, one))) for one in (messages(5, 5), messages(10, 3))]
+    sizes = [(len(run), sum(map(len, run))) for run in (messages(5, 5), messages(10, 3))]
     assert list(reader.sizes_from(2, 5)) == sizes
     assert list(reader.sizes_from(2, 10)) == sizes[1:]
     assert list(reader.sizes_from(2, 6)) == list(reader.sizes_from(3, 1)) == []

@@ -142,5 +142,5 @@ def test_bound_is_exact(extra, groups):
 
 def test_lost_messages_stay_alone():
     """A reader skips the whole block."""
-    lost, one = block.encode([message.lost(1)]), block.encode([b"a"])
-    assert list(runs([one, lost, lost, one, one])) == [(0, [one]), (1, [lost, lost]), (3, [one, one])]
+    lost, intact = block.encode([message.lost(1)]), block.encode([b"a"])
+    assert list(runs([intact, lost, lost, intact, intact])) == [(0, [intact]), (1, [lost, lost]), (3, [intact, intact])]

@@ -37,7 +37,7 @@ def test_state_comes_back(machine, environment):
     assert digest_state(state) == digest_state(machine.state)
     assert state.clients_by_conn_id.keys() == machine.state.clients_by_conn_id.keys()
     assert state.clients_by_conn_id[b"same"].client_id == "b"  # the later one (B46)
-    assert {key: one.subscription_id for key, one in state.durables.items()} == {
+    assert {key: durable.subscription_id for key, durable in state.durables.items()} == {
         ("me", 1, "d"): 2,
         ("me", 1, "off"): 3,
     }

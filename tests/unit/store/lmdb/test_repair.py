@@ -189,11 +189,17 @@ def test_store_that_does_not_say_what_it_is(directory, key):
 def test_damaged_extension_state_is_refused_until_repair_drops_it(directory, caplog):
     """O556, O700: the other channel keeps its values."""
     with opened(directory) as (store, _):
-        store.apply([log_entry(store.last_applied()[0] + 1, [SetExtensionState(one, "k", b"v") for one in (1, 2)])])
+        store.apply(
+            [
+                log_entry(
+                    store.last_applied()[0] + 1, [SetExtensionState(channel_id, "k", b"v") for channel_id in (1, 2)]
+                )
+            ]
+        )
     damage(directory, layout.META, layout.EXTENSION_KEY + layout.ID_KEY.pack(1))
     with pytest.raises(CorruptionError), opened(directory):
         pass
     repair_store(directory / "store")
     assert "dropped a record" in caplog.text
     with opened(directory) as (store, _):
-        assert [one.extension_state for one in store.state.channels.values()] == [{}, {"k": b"v"}]
+        assert [channel.extension_state for channel in store.state.channels.values()] == [{}, {"k": b"v"}]

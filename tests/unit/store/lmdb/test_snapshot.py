@@ -397,8 +397,8 @@ def test_environment_is_open_while_it_is_used(environment):
 def test_last_user_closes_what_its_owner_is_done_with(environment):
     """The owner need not wait."""
     shared = SharedEnvironment(environment)
-    with shared.in_use() as one, shared.in_use():
+    with shared.in_use() as used, shared.in_use():
         shared.close(must_wait=False)
-        assert load(one)[1:] == (77, 5)
+        assert load(used)[1:] == (77, 5)
     with pytest.raises(lmdb.Error):
         environment.handle.begin()

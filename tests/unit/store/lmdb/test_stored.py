@@ -120,7 +120,7 @@ def test_damaged_block_names_its_place(tmp_path):
 def test_small_block_that_is_extended(tmp_path):
     """A sealed last block is merged like a plain one, and full ones take no more pages."""
     store = Store(tmp_path, operator_key())
-    expected = [one for seq in range(1, 6) for one in store.publish(seq, 1, size=10)]
+    expected = [encoded for seq in range(1, 6) for encoded in store.publish(seq, 1, size=10)]
     assert store.read(3) == expected
     for seq in range(6, 400):
         store.publish(seq, 1, size=1000)
@@ -180,7 +180,7 @@ def test_copy_for_another_node(tmp_path, sends_encrypted, receives_encrypted):
     prepared = prepare_copy(copy, IDENTITY, is_synced=False, keyring_of=keyring_of)
     assert (SECRET in (copy / "data.mdb").read_bytes()) != receives_encrypted
     reader = LmdbReader(prepared.environment)
-    assert [one for seq in (1, 11) for one in block.split(reader.block_at(1, seq)[1])] == content
+    assert [encoded for seq in (1, 11) for encoded in block.split(reader.block_at(1, seq)[1])] == content
     assert (prepared.environment.keyring is not None) == receives_encrypted
     prepared.install(None).close()
 

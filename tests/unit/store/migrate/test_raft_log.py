@@ -203,8 +203,12 @@ def test_replay(tmp_path, entries, expected):
         return
     stored = replay.channels["foo"].subscriptions
     assert {
-        number: (one.state.client_id + " closed" * one.state.is_closed, one.state.last_sent, one.pending)
-        for number, one in stored.items()
+        number: (
+            subscription.state.client_id + " closed" * subscription.state.is_closed,
+            subscription.state.last_sent,
+            subscription.pending,
+        )
+        for number, subscription in stored.items()
     } == expected
 
 
@@ -214,5 +218,5 @@ def test_client_that_comes_again(tmp_path):
     replay = Replay({}, {})
     for found in read_log(written(tmp_path, *CONNECTED, subscribe("a", "i"), again), "raft.log", 1, log_opener(b"")):
         replay.apply(found)
-    assert {name: one.heartbeat_inbox for name, one in replay.clients.items()} == {"b": "hb.b", "a": "new"}
+    assert {name: client.heartbeat_inbox for name, client in replay.clients.items()} == {"b": "hb.b", "a": "new"}
     assert replay.channels["foo"].subscriptions == {}

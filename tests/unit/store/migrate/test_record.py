@@ -18,7 +18,7 @@ CHECKED = b"123456789"
 
 def read(data, *, is_typed=True, crc=zlib.crc32):
     """Kinds and payloads of a whole file."""
-    return [(one.kind, one.payload) for one in read_records(data, "file", crc, is_typed=is_typed)]
+    return [(parsed.kind, parsed.payload) for parsed in read_records(data, "file", crc, is_typed=is_typed)]
 
 
 @given(payloads, st.integers(0, 40))

@@ -31,7 +31,13 @@ def recovered(*subscriptions, clients=LIVING):
         name: ClientInfo(client_id=name, heartbeat_inbox=f"hb.{name}", conn_id=name.encode()) for name in clients
     }
     recovery = Recovery(survey.state, peer_infos)
-    survey.apply(list(recovery.operations({"foo": ChannelState({one.state.id: one for one in subscriptions})})))
+    survey.apply(
+        list(
+            recovery.operations(
+                {"foo": ChannelState({subscription.state.id: subscription for subscription in subscriptions})}
+            )
+        )
+    )
     return survey.state, [change.what for change in recovery.changes]
 
 
@@ -47,8 +53,8 @@ def pending(state: State, subscription):
 @given(st.sets(st.integers(1, 20)), st.booleans(), st.booleans())
 def test_plain_subscription(seqs, is_durable, is_living):
     """B282, B284: exactly what was pending is pending; without its client a durable waits, and no other is left."""
-    one = stored(1, "a" if is_living else "gone", seqs, durable_name="d" if is_durable else "")
-    state, changes = recovered(one)
+    subscription = stored(1, "a" if is_living else "gone", seqs, durable_name="d" if is_durable else "")
+    state, changes = recovered(subscription)
     if not is_living and not is_durable:
         assert state.subscriptions == {}
         assert changes == ["dropped: it is not durable, and its client is not registered"]
@@ -63,7 +69,10 @@ def test_plain_subscription(seqs, is_durable, is_living):
 def test_closed_durable_of_a_living_client():
     """B283: it waits until the client subscribes again."""
     state, _ = recovered(stored(1, "a", [5], durable_name="d", is_closed=True), stored(2, "a"))
-    assert [(one.durable_name, one.is_online) for one in state.subscriptions.values()] == [("d", False), ("", True)]
+    assert [(subscription.durable_name, subscription.is_online) for subscription in state.subscriptions.values()] == [
+        ("d", False),
+        ("", True),
+    ]
     assert list(state.clients["a"].subscription_ids) == [2]
 
 
@@ -92,8 +101,8 @@ def test_queue_group(is_durable, holders, chunk):
         )
         for number, client in enumerate(LIVING, 1)
     ]
-    for one in members:
-        one.state.last_sent = max(one.state.last_sent, *one.pending, 0)
+    for subscription in members:
+        subscription.state.last_sent = max(subscription.state.last_sent, *subscription.pending, 0)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "HOLDERS_MAX", chunk)
         state, _ = recovered(*members)
@@ -101,7 +110,7 @@ def test_queue_group(is_durable, holders, chunk):
     assert (found.durable_name, found.name) == ("d" if is_durable else "", "g")
     assert [found.members[slot].client_id for slot in (1, 2)] == list(LIVING)
     assert {seq: found.holders.at(seq) for seq in found.holders.held()} == holders
-    assert found.holders.last == max(one.state.last_sent for one in members)
+    assert found.holders.last == max(subscription.state.last_sent for subscription in members)
 
 
 def test_durable_group_without_members():
@@ -121,7 +130,11 @@ def test_leftovers_of_a_durable_group():
     ghost = {"queue_group": "d:g", "is_durable": True}
     state, changes = recovered(stored(1, "gone", [4], **ghost), stored(2, "a", [5], **ghost))
     (found,) = state.groups.values()
-    assert ([one.client_id for one in found.members.values()], found.holders.held(), changes) == (["a"], [4, 5], [])
+    assert ([subscription.client_id for subscription in found.members.values()], found.holders.held(), changes) == (
+        ["a"],
+        [4, 5],
+        [],
+    )
     state, changes = recovered(stored(1, "gone", [4], **ghost), stored(2, "lost", [5], **ghost))
     (found,) = state.groups.values()
     assert (found.members, found.holders.held(), changes) == ({}, [4, 5], [])

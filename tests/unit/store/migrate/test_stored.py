@@ -16,7 +16,7 @@ def replayed(directory, channel="foo"):
     found = {}
     data = (directory / channel / "subs.dat").read_bytes()
     replay_subscriptions(read_records(data, "subs.dat", zlib.crc32, is_typed=True), found, "subs.dat")
-    return {number: (one.state.last_sent, one.pending) for number, one in found.items()}
+    return {number: (subscription.state.last_sent, subscription.pending) for number, subscription in found.items()}
 
 
 def test_server(tmp_path):

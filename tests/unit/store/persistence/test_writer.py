@@ -41,7 +41,7 @@ def test_pause_is_kept_unless_somebody_waits(backend, monkeypatch):
         writer.submit(transaction(backend, index))
         assert not writer.is_idle
         assert woken.acquire(timeout=DEADLINE_S)
-        assert [one.index for one in writer.take_events()] == [index]
+        assert [committed.index for committed in writer.take_events()] == [index]
         assert not woken.acquire(timeout=NOTHING_S)
         assert not writer.is_idle
         writer.wait()

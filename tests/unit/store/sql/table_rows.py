@@ -34,8 +34,8 @@ class TableRows:
         for key in batch.removed_clients:
             del self.clients[key]
         for channel_id, ids in batch.removed_subscriptions.items():
-            for one in ids:
-                self.subscriptions.pop((channel_id, one), None)  # a deleted channel's are gone
+            for subscription_id in ids:
+                self.subscriptions.pop((channel_id, subscription_id), None)  # a deleted channel's are gone
         pending = batch.pending
         self.pending = {key: row for key, row in self.pending.items() if key[0] not in pending.removed}
         for subscription_id, seqs in pending.acked.items():
@@ -50,10 +50,13 @@ class TableRows:
         for key, inbox, proto in batch.clients:
             assert key.lower() not in map(str.lower, self.clients)
             self.clients[key] = (inbox, proto)
-        for channel_id, one, last_sent, proto, is_deleted in batch.subscriptions:
-            _add(self.subscriptions, (channel_id, one), (last_sent, proto, is_deleted))
-        for channel_id, one, last_sent in batch.last_sent:
-            self.subscriptions[channel_id, one] = (last_sent, *self.subscriptions[channel_id, one][1:])
+        for channel_id, subscription_id, last_sent, proto, is_deleted in batch.subscriptions:
+            _add(self.subscriptions, (channel_id, subscription_id), (last_sent, proto, is_deleted))
+        for channel_id, subscription_id, last_sent in batch.last_sent:
+            self.subscriptions[channel_id, subscription_id] = (
+                last_sent,
+                *self.subscriptions[channel_id, subscription_id][1:],
+            )
         for subscription_id, number, *row in pending.rows:
             _add(self.pending, (subscription_id, number), tuple(row))
         for channel_id, seq, time_ns, size, message in message_rows(batch):

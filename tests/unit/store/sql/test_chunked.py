@@ -54,11 +54,13 @@ def test_channels_of_all_sizes_are_counted(driver):
     tables = Tables(driver, created(driver))
     sizes = {1: 4, 2: 10, 3: 0, 4: 35, 5: 1, 6: 9, 7: 11}
     with opened(tables) as (store, _):
-        store.apply([log_entry(1, [*SETUP, *(CreateChannel(one, f"c{one}", UNLIMITED) for one in range(2, 8))])])
+        store.apply(
+            [log_entry(1, [*SETUP, *(CreateChannel(number, f"c{number}", UNLIMITED) for number in range(2, 8))])]
+        )
         for channel_id, count in sizes.items():
             fill(store, count, channel_id=channel_id)
         store.apply([log_entry(store.last_applied()[0] + 1, [Expire(4, 3)])])
         expected = digest(store)
     with opened(tables) as (store, _):
         assert digest(store) == expected
-        assert [one.count for one in store.state.channels_by_id.values()] == [4, 10, 0, 33, 1, 9, 11]
+        assert [channel.count for channel in store.state.channels_by_id.values()] == [4, 10, 0, 33, 1, 9, 11]

@@ -56,7 +56,7 @@ class Conflict:
                 wait_until(lambda: self._failed() >= set(victims))
 
     def _failed(self):
-        return {one.name for one in self._caplog.records if re.search(REASONS[self._kind], one.getMessage())}
+        return {record.name for record in self._caplog.records if re.search(REASONS[self._kind], record.getMessage())}
 
 
 @pytest.fixture(params=[(driver, kind) for driver in DRIVERS for kind in REASONS], ids="-".join)
@@ -92,7 +92,7 @@ def test_writer_and_lease_try_again(conflict):
         host.run_ready()
         assert (host.fatal, store.write_error) == ([], "")
         expected = digest(store)
-    assert rows(conflict.plain, "SELECT data FROM Messages ORDER BY seq") == [(one,) for one in messages(1, 30)]
+    assert rows(conflict.plain, "SELECT data FROM Messages ORDER BY seq") == [(encoded,) for encoded in messages(1, 30)]
     with opened(conflict.plain) as (store, _):
         assert digest(store) == expected
 
@@ -147,7 +147,7 @@ def test_purge_tries_again(conflict, caplog, monkeypatch):
         with conflict.at("Messages", "id=1 AND seq=5", PURGE):
             delete_first(store)
         assert_only_second_is_left(conflict.plain)
-    assert next(one.levelname for one in caplog.records if one.name == PURGE) == "DEBUG"
+    assert next(record.levelname for record in caplog.records if record.name == PURGE) == "DEBUG"
 
 
 @pytest.mark.parametrize("driver", DRIVERS)

@@ -80,7 +80,7 @@ def check_content(tables, given):
             seq, some = store.read_messages(channel, seq, 9999, 1 << 30)
             found += some
             seq += len(some)
-        assert found == [one for one in PLAIN if not is_lost(one)]
+        assert found == [encoded for encoded in PLAIN if not is_lost(encoded)]
 
 
 def test_all_rows_have_the_new_key_or_none(tables):
@@ -94,7 +94,7 @@ def test_all_rows_have_the_new_key_or_none(tables):
             converted(tables, wrong)
         assert (info_of(tables), rows_of(tables)) == before
     progress = []
-    converted(tables, key(b"c", b"b"), lambda *one: progress.append(one))
+    converted(tables, key(b"c", b"b"), lambda *report: progress.append(report))
     assert progress == sorted(progress)
     assert progress[-1][0] == progress[-1][1] > 300_000
     rows = rows_of(tables)

@@ -37,7 +37,9 @@ def standby(primary: PostgresServer) -> Iterator[PostgresStandby]:
 
 def both(source: str, *servers: PostgresServer) -> str:
     """Data source that names these servers, in that order."""
-    return make_conninfo(source, host=",".join([HOST] * len(servers)), port=",".join(str(one.port) for one in servers))
+    return make_conninfo(
+        source, host=",".join([HOST] * len(servers)), port=",".join(str(server.port) for server in servers)
+    )
 
 
 def test_the_server_that_takes_writes_is_found(primary: PostgresServer, standby: PostgresStandby) -> None:

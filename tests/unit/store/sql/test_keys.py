@@ -60,11 +60,11 @@ def test_keys_and_ciphers_change(tables):
         key(b"b", must_encrypt=False),
         key(b"b"),
     )
-    for number, one in enumerate(given, 1):
-        with opened(tables._replace(operator_key=one), tail_max_bytes=0) as (store, _):
+    for number, operator_key in enumerate(given, 1):
+        with opened(tables._replace(operator_key=operator_key), tail_max_bytes=0) as (store, _):
             fill(store, 10)
             expected = digest(store)
-            assert one.must_encrypt is (number != 4)
+            assert operator_key.must_encrypt is (number != 4)
     refused(tables, REQUIRED, None)
     refused(tables, WRONG, key(b"a"))
     with opened(tables._replace(operator_key=key(b"c", b"b"))):
@@ -78,7 +78,7 @@ def test_keys_and_ciphers_change(tables):
     with database.transaction() as connection:
         rows = [bytes(data) for (data,) in connection.rows("SELECT data FROM Messages ORDER BY seq")]
     database.close()
-    assert [at for at, (row, one) in enumerate(zip(rows, messages(1, 60), strict=True)) if one == row] == [
+    assert [at for at, (row, encoded) in enumerate(zip(rows, messages(1, 60), strict=True)) if encoded == row] == [
         *range(10),
         *range(40, 50),
     ]

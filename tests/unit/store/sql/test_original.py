@@ -44,13 +44,16 @@ def test_everything_is_taken_over(tables):
         assert store.read_messages(foo, 1, 99, 9999) == (
             3, [message(seq) for seq in range(3, 9)],
         )  # fmt: skip
-        subscriptions = {(one.durable_name, one.queue_group): one for one in state.subscriptions.values()}
+        subscriptions = {
+            (subscription.durable_name, subscription.queue_group): subscription
+            for subscription in state.subscriptions.values()
+        }
         assert set(subscriptions) == {("dur", ""), ("", ""), ("d", "g"), ("", "plain")}
         plain, durable = subscriptions["", ""], subscriptions["dur", ""]
         assert (plain.floor, plain.last_sent) == (7, 8)
         assert (durable.client_id, durable.is_online, durable.ack_inbox) == ("me", True, "_INBOX.acks1")
         assert (durable.floor, durable.last_sent, list(durable.acked.ranges())) == (2, 7, [(4, 5)])
-        groups = {(one.durable_name, one.name): one for one in state.groups.values()}
+        groups = {(group.durable_name, group.name): group for group in state.groups.values()}
         assert groups["d", "g"].holders.held() == [3, 5]
         assert (groups["d", "g"].holders.last, groups["x", "y"].holders.last) == (5, 20)
         assert state.next_channel_id == 4
@@ -112,7 +115,7 @@ def test_the_original_may_have_had_it_in_between(tables):
         state = store.state
         assert set(state.clients) == {"me", "old", "new"}
         assert state.channels["foo"].last_seq == 9
-        groups = {(one.channel_id, one.durable_name, one.name) for one in state.groups.values()}
+        groups = {(group.channel_id, group.durable_name, group.name) for group in state.groups.values()}
         assert groups == {(1, "d", "g"), (1, "", "plain"), (2, "x", "y"), (1, "", "fresh"), (2, "", "fresh")}
         expected = digest(store)
         store.apply([no_op(1)])
@@ -280,10 +283,12 @@ def test_names_that_no_client_can_use(tables, caplog):
             state = store.state
             assert set(state.channels) == {"foo", "bar", "c" * 1000}
             durables = {
-                one.durable_name for one in state.subscriptions.values() if one.durable_name and not one.group_id
+                subscription.durable_name
+                for subscription in state.subscriptions.values()
+                if subscription.durable_name and not subscription.group_id
             }
             assert durables == {"dur", long.decode()}
-            assert {one.name for one in state.groups.values()} == {"g", "y", "plain", long.decode()}
+            assert {group.name for group in state.groups.values()} == {"g", "y", "plain", long.decode()}
             store.apply([no_op(store.last_applied()[0] + 1)])
     assert [line.partition(", client")[2] for line in caplog.messages if "not valid UTF-8" in line] == [
         r' "me", durable "f\xff": dropped: its name is not valid UTF-8, which this server requires',

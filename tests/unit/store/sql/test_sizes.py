@@ -39,13 +39,13 @@ def filled(driver):
             fill(store, 1, size=size * size)
         fill(store, 3, channel_id=3)
         _, found = store.read_messages(store.state.channels["foo"], 1, COUNT, 1 << 20)
-        return tables, store.state.channels.values(), [len(one) for one in found]
+        return tables, store.state.channels.values(), [len(encoded) for encoded in found]
 
 
 def wait_until_read():
     """Return when no thread reads sizes any more."""
     end, pause = monotonic() + DEADLINE_S, threading.Event()
-    while any(one.name == THREAD_NAME for one in threading.enumerate()):
+    while any(thread.name == THREAD_NAME for thread in threading.enumerate()):
         assert monotonic() < end
         pause.wait(0.01)
 
@@ -86,8 +86,8 @@ def test_removal_counts_as_with_files(driver):
     random, tables, host = Random(7), Tables(driver, created(driver)), Host()
     with opened(None) as (model, _):
         store = host.open(tables, tail_max_bytes=0)
-        for one in (model, store):
-            one.apply([log_entry(1, [*SETUP, CreateChannel(2, "b", Limits(25, 0, 0))])])
+        for target in (model, store):
+            target.apply([log_entry(1, [*SETUP, CreateChannel(2, "b", Limits(25, 0, 0))])])
         for _ in range(ROUNDS):
             channel = model.state.channels["foo"]
             count, size, channel_id = random.randrange(1, 15), random.randrange(300), random.randrange(1, 3)
@@ -97,13 +97,13 @@ def test_removal_counts_as_with_files(driver):
                     Expire(1, random.randint(channel.first_seq, channel.last_seq + 1)),
                 ]
             )
-            for one in (model, store):
-                fill(one, count, per_block=random.choice([3, 20]), size=size, channel_id=channel_id)
-            for one in (model, store):
+            for target in (model, store):
+                fill(target, count, per_block=random.choice([3, 20]), size=size, channel_id=channel_id)
+            for target in (model, store):
                 if random.random() < 0.3:
-                    one.flush()
-            for one in (model, store):
-                one.apply([log_entry(one.last_applied()[0] + 1, [change])])
+                    target.flush()
+            for target in (model, store):
+                target.apply([log_entry(target.last_applied()[0] + 1, [change])])
             assert digest_state(store.state) == digest_state(model.state)
             if random.random() < 0.2:
                 store.close()
