@@ -103,6 +103,5 @@ def oneof_codecs(
 
 
 def _field_types(message_class: type[Message]) -> dict[str, type]:
-    """Return the Python type of each field of a protobuf message class, keyed by field name."""
     empty = message_class()
     return {field.name: type(getattr(empty, field.name)) for field in empty.DESCRIPTOR.fields}

@@ -16,48 +16,45 @@ it already, and would not be sent a snapshot.
 """
 
 SEALING_BYTES: Final = 64
-"""The maximum number of bytes that encryption at rest adds to a stored block of messages."""
+"""The maximum number of bytes that encryption at rest adds to a block."""
 
 BLOCK_MAX_BYTES: Final = 16 * 4096 - 16 - SEALING_BYTES
-"""The maximum size in bytes of a block, a run of consecutive messages that is stored as one LMDB value.
+"""The maximum size of a block, which is stored as one LMDB value.
 
 It is 16 LMDB pages, less the page header and the encryption overhead. Measurements showed that each larger block needs
 a memory mapping of its own. A block with a single message may be larger.
 """
 
 BLOCK_SMALL_BYTES: Final = 8 * 1024
-"""The size in bytes below which new messages are merged into a channel's last stored block of messages.
-
-If that block is larger, or the new messages are, they start a new one.
-"""
+"""New messages are merged into a channel's last stored block if both they and that block are smaller than this."""
 
 TAIL_MAX_BYTES: Final = 48 * 1024 * 1024
-"""The default size limit of the in-memory cache of the newest messages, for all channels together, in bytes."""
+"""The default size limit of the in-memory cache of the newest messages, for all channels together."""
 
 TAIL_MAX_BLOCKS: Final = 16 * 1024
-"""The maximum number of blocks in that cache. Small blocks take more memory for their objects than for messages."""
+"""The most blocks in the cache of the newest messages. A small block's objects take more memory than its messages."""
 
 SPLIT_MAX_BYTES: Final = 8 * 1024 * 1024
 """Byte limit on the newest message blocks that are also cached as lists of single messages, for fast delivery."""
 
 READ_CACHE_MAX_BYTES: Final = 8 * 1024 * 1024
-"""The size limit of the cache of older messages that were read from storage for slow subscribers, in bytes."""
+"""The size limit of the cache of older messages that were read from the backend for slow subscribers."""
 
 PENDING_MAX_BYTES: Final = 128 * 1024 * 1024
-"""The size limit of the message data that is applied in memory but not yet written to LMDB or SQL, in bytes.
+"""The size limit of the messages that are applied in memory but not yet written to the backend.
 
 A leader stops proposing before this limit. On followers and during replay, applying pauses when it is reached.
 """
 
 WRITE_PAUSE_S: Final = 0.02
-"""The shortest pause between two of the store's write transactions to LMDB or SQL, in seconds.
+"""The shortest pause between two write transactions of the backend.
 
 The pause makes transactions fewer and larger. That is faster (measured), because each transaction has to release and
 reacquire the GIL.
 """
 
 WRITE_DELAY_S: Final = 0.23
-"""How much longer the pause between two LMDB transactions lasts unless a write is requested, in seconds.
+"""The time added to WRITE_PAUSE_S between two LMDB transactions, unless a write is requested sooner.
 
 A transaction rewrites the record and often the last block of each channel that it touches, so its cost depends more on
 the number of channels than on the number of messages. The journal holds the entries in the meantime.
@@ -70,7 +67,7 @@ WRITE_DUE_BLOCKS: Final = 16 * 1024
 """The number of unwritten blocks at which a write is requested, because small blocks cost more than their size."""
 
 WAIT_MAX_S: Final = 20.0
-"""The longest time that the state machine waits for an unreachable database, in seconds.
+"""The longest time that the state machine waits for an unreachable database.
 
 The wait blocks everything else, including shutdown, so the node exits with an error when it times out.
 """
@@ -83,16 +80,16 @@ unclean stop, at most this many new messages per subscription are flagged as red
 """
 
 LMDB_MAP_MIN_BYTES: Final = 512 * 1024**2
-"""The smallest LMDB map size to fall back to if the operating system refuses a larger one, in bytes."""
+"""The smallest LMDB map size to fall back to if the operating system refuses a larger one."""
 
 MEMORY_DIRECTORY_FREE_MIN_BYTES: Final = 1024**3
-"""The free space that a tmpfs must have to be used for the MEMORY store, in bytes."""
+"""The free space that a tmpfs must have to be used for the MEMORY store."""
 
 ARCHIVE_RETRY_S: Final = 10.0
-"""The minimum interval in seconds between retries after a failure to archive messages that limits removed."""
+"""The minimum interval between retries after an archive slice could not be written."""
 
 FILE_MESSAGE_OVERHEAD: Final = 40
-"""Bytes of overhead that the FILE store counts per message against max_bytes, like the original Go server (O511)."""
+"""Bytes of overhead that the FILE store counts per message against max_bytes, like the original (O511)."""
 
 assert BLOCK_SMALL_BYTES < BLOCK_MAX_BYTES
 assert WRITE_DUE_BLOCKS <= TAIL_MAX_BLOCKS

@@ -2,10 +2,10 @@
 
     StoreError
     ├── DirectoryInUseError           operator: another process is using the data directory
-    │   └── OriginalRunningError      operator: the original server is using the database
+    │   └── OriginalRunningError      operator: the original is using the database
     ├── LockLostError                 operator: the lock was lost, so this process must exit
     │   └── LostCommitsError          operator: the database reverted to an earlier state
-    ├── ForeignDirectoryError         operator: the directory contains the original server's data
+    ├── ForeignDirectoryError         operator: the directory contains the original's data
     ├── IdentityError                 operator: the directory belongs to another cluster or node
     ├── FormatVersionError            operator: the data was written by a newer release
     ├── EncryptionKeyError            operator: the encryption key is missing or wrong
@@ -55,10 +55,7 @@ class DirectoryInUseError(StoreError):
 
 
 class OriginalRunningError(DirectoryInUseError):
-    """The original server is using the database `place`, possibly without holding its lock.
-
-    `session` describes the original server's database session.
-    """
+    """The original is using the database `place` in the described `session`, possibly without holding its lock."""
 
     def __init__(self, place: str, session: str) -> None:
         super().__init__(place)
@@ -84,7 +81,7 @@ class LostCommitsError(LockLostError):
 
 
 class ForeignDirectoryError(StoreError):
-    """The data directory contains files of the original server, and no store of this server (O531)."""
+    """The data directory contains files of the original, and no store of this server (O531)."""
 
     def __init__(self, directory: str) -> None:
         super().__init__(
@@ -123,10 +120,7 @@ class DecryptionError(StoreError, ValueError):
 
 
 class EncryptedSourceError(StoreError):
-    """The original Go server's file `name` contains encrypted messages that no supplied key decrypts (O580).
-
-    `seq` is the first such message that was found.
-    """
+    """The original's file `name` has encrypted messages, the first at `seq`, that no supplied key decrypts (O580)."""
 
     def __init__(self, name: str, seq: int, *, has_key: bool = False) -> None:
         reason = "was encrypted with a different key" if has_key else "looks encrypted, and no key was given"
@@ -161,7 +155,10 @@ class Load(Protocol):
 
 
 class NotLoadedError(StoreError):
-    """A read must be repeated when `load` is done. It can then raise this error again, for other messages."""
+    """The messages are being read in the background, so the caller must repeat its read when `load` is done.
+
+    The repeated read can raise this error again, for other messages.
+    """
 
     def __init__(self, load: Load) -> None:
         super().__init__()
@@ -173,10 +170,7 @@ class SourceError(StoreError):
 
 
 class DatabaseError(StoreError):
-    """The SQL database rejected `statement` with the error message `reason` (O565).
-
-    Neither contains passwords or parameter values.
-    """
+    """The database rejected `statement` for `reason` (O565). Neither contains passwords or parameter values."""
 
     def __init__(self, statement: str, reason: str) -> None:
         shown = shorten(statement, STATEMENT_MAX_CHARACTERS, placeholder=" …")

@@ -1,4 +1,4 @@
-"""Parses durations and quotes strings as Go does, to match the formats of the original Go server. Pure.
+"""Parses durations and quotes strings as Go does, to match the formats of the original. Pure.
 
 Durations are integers in nanoseconds (O4) and, as in Go, must fit into 64 bits.
 """

@@ -18,10 +18,9 @@ class RateLimit:
         self._admitted: OrderedDict[str, tuple[int, int]] = OrderedDict()  # key -> admitted at, suppressed since
 
     def admit(self, key: str, now_ns: int) -> int | None:
-        """Decide whether a rate-limited log line with `key` may be written at the monotonic time `now_ns`.
+        """Decide whether a line with `key` may be logged at the monotonic time `now_ns`.
 
-        Return None if it must be suppressed, or else the number of lines suppressed for `key` since the last one
-        written.
+        Return None if not, or else the number of lines with `key` that were suppressed since the last one logged.
         """
         admitted_ns, suppressed = self._admitted.get(key, (None, 0))
         if admitted_ns is not None and now_ns - admitted_ns < self._interval_ns:

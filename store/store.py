@@ -62,9 +62,7 @@ class EncodedEntry(Protocol):
         ...
 
     @property
-    def term(self) -> int:
-        """The Raft term of the leader that created the entry."""
-        ...
+    def term(self) -> int: ...
 
     @property
     def data(self) -> memoryview:
@@ -136,7 +134,7 @@ class Store:
         self._durable_index = self._written_index = self._reported_index = index
         self._writing_bytes = 0
         self._is_collecting = False
-        """True if a callback is already scheduled to encode more state changes for the next backend transaction."""
+        """True if a callback is already scheduled to encode more changes for the next transaction."""
         self._backend = backend
         self._start_reading()
         delay_s = WRITE_DELAY_S if isinstance(backend, LmdbBackend) else 0.0
@@ -221,7 +219,7 @@ class Store:
                 self._hidden.append(created)
 
     def _reveal_durable(self) -> None:
-        """Allow delivery of the new messages that were withheld until they were durable and are now on disk."""
+        """Allow delivery of the hidden messages that have become durable."""
         while self._hidden and self._hidden[0].index <= self._durable_index:
             created = self._hidden.popleft()
             channel = self.state.channels_by_id.get(created.channel_id)
@@ -236,7 +234,7 @@ class Store:
         return self._backend.message_max_bytes
 
     def owners_refusal(self, name: str) -> str:
-        """Return why the store cannot record an owner of the channel `name`, or "" if it can."""
+        """Return why the store has no room to record which cluster group owns the channel `name`, or "" if it has."""
         return owners.size_refusal(self.state, name, self._backend.cluster_record_max_bytes)
 
     @property
@@ -272,17 +270,14 @@ class Store:
         self.resume_work()
 
     def resume_work(self) -> None:
-        """Start a backend transaction if removed messages are still waiting to be written to archive files.
-
-        Archiving only happens during transactions, so it would otherwise wait for the next log entry.
-        """
+        """Start a transaction if archiving or compaction needs one. They would otherwise wait for the next entry."""
         self.write_soon()
         self._wake()
 
     # ---- reading
 
     def read_in_background(self, reader: SlowReader) -> None:
-        """Read the backend through `reader` on a thread. From now on, the reads below can raise NotLoadedError."""
+        """Read old messages through `reader` on a thread. From now on, reading messages can raise NotLoadedError."""
         self._slow_reader = reader
         self._start_reading()
 
@@ -301,9 +296,8 @@ class Store:
     def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
 
-        The result has at most `max_count` messages and `max_bytes` bytes, but a first message that is larger is still
-        returned. It is empty beyond the end of the channel. Raises CorruptionError, naming the channel and the
-        sequence.
+        The result has at most `max_count` messages and `max_bytes` bytes, but a larger first message is still returned.
+        It is empty beyond the end of the channel. Raises CorruptionError, naming the channel and the sequence.
         """
         return self._reading.messages(channel, seq, max_count, max_bytes)
 
@@ -329,7 +323,7 @@ class Store:
     # ---- snapshots
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """See `Backend.copy`. The store continues to work meanwhile."""
+        """Write a snapshot of the durable state, as `Backend.copy` describes. The store continues to work meanwhile."""
         return self._backend.copy(directory)
 
     def copy_bytes(self) -> int:
@@ -340,7 +334,7 @@ class Store:
         )
 
     def copy_key(self) -> bytes:
-        """See `Backend.copy_key`."""
+        """Return the data keys that another node needs to read this store's snapshots, if any. Thread-safe."""
         return self._backend.copy_key()
 
     def prepare(self, directory: Path, key: bytes = b"") -> Prepared:

@@ -1,13 +1,13 @@
-"""Writes messages that limits have removed to files for the operator's archive script, and tracks its runs (O553).
+"""Writes archive slices to files for the operator's archive script, and tracks which of them it has processed (O553).
 
-Each slice (range of consecutive messages) has two files and a marker:
+Each slice has two files and a marker:
 
     archive/CHANNEL/msgs.N.dat.bak    per message: u32 length, encoded message
     archive/CHANNEL/msgs.N.idx.bak    per message: u64 sequence, u64 offset in the data file, i64 timestamp, u32 size
     archive/.due/ID-FIRST-LAST        marker, kept until the script exits: a dangling symlink to CHANNEL/msgs.N
 
 Numbers are little-endian. N is the slice's first sequence, or the next free number if an earlier slice's files have
-that name.
+that name. On a nearly full disk, a slice is divided into small *parts*, each of which is written like a slice (O606).
 
 The files and the marker are durable before the messages are deleted. The files get their final names only after the
 marker exists, so a slice that a crash interrupts is either written again or found by `unfinished_slices`.
@@ -29,13 +29,9 @@ from store.files.system import sync_directory
 from store.files.volume import check_free_space, read_volume
 
 DIRECTORY: Final = "archive"
-"""Name of the archive directory within the data directory."""
 
 DUE_DIRECTORY: Final = ".due"
-"""Name of the directory that has one marker for each archive file that the archive script has yet to process.
-
-It cannot clash with a channel's directory, as no channel name begins with a dot (B61).
-"""
+"""The directory of the markers. It cannot clash with a channel's, as no channel name begins with a dot (B61)."""
 
 LENGTH: Final = Struct("<I")
 INDEX: Final = Struct("<QQqI")
@@ -43,29 +39,24 @@ DATA_SUFFIX: Final = ".dat.bak"
 TEMPORARY_SUFFIX: Final = ".tmp"
 
 SLICES_MAX: Final = 64
-"""Maximum number of archive file pairs (data and index) that are fsynced together. It limits the open files."""
+"""Maximum number of slices whose files are fsynced together. It limits the number of open files."""
 
 SYNCS_MAX: Final = 16
 """Maximum number of files that are fsynced concurrently."""
 
 PART_MAX_BYTES: Final = 4 * 1024 * 1024
-"""Maximum bytes of archive files written on a nearly full disk before waiting for the archive script to take them."""
+"""Maximum total size of the parts that are written before waiting for the archive script to process them."""
 
 PART_RESERVE_SHARE: Final = 0.25
-"""Fraction of the reserved disk space that must stay free when messages are archived in small files on a full disk.
+"""Fraction of the disk reserve that must stay free when a part is written.
 
-The reserve is the space kept for the Raft log and the store. Archive files of normal size leave half of it free. The
-small files may use more, because publishes can fill the disk to that level.
+Whole slices leave half of it free. Parts may use more, because publishes can fill the disk to that level.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class ArchivedSlice:
-    """The data file and index file of a range of archived messages.
-
-    `mark` is a symlink that exists until the operator's archive script has processed them, so that a crash cannot skip
-    the script.
-    """
+    """The paths of a written slice's two files and of its marker, which keeps a crash from skipping the script."""
 
     channel: str
     data_file: Path
@@ -84,7 +75,7 @@ class ArchivedSlice:
 
 
 class SliceWriter:
-    """Writes ranges of removed messages (slices) to archive files in the data directory.
+    """Writes slices to the archive in the data directory.
 
     The files of several slices are fsynced together, which takes little longer than for one slice (measured). Use the
     writer as a context manager: leaving the block waits for outstanding fsyncs.
@@ -95,7 +86,7 @@ class SliceWriter:
         self._due = directory / DIRECTORY / DUE_DIRECTORY
         self._syncs = ThreadPoolExecutor(SYNCS_MAX, "archive-sync")
         self._unsynced: dict[ArchivedSlice, list[Future[None]]] = {}
-        """The archive files written since the last `finish` call, with the futures of their fsyncs."""
+        """The slices added since the last `finish` call, with the futures of their fsyncs."""
 
     def __enter__(self) -> Self:
         return self
@@ -105,13 +96,13 @@ class SliceWriter:
 
     @property
     def is_full(self) -> bool:
-        """Whether so many archive files are open that `finish` should fsync and close them before more are added."""
+        """Whether so many files are open that `finish` should be called before more slices are added."""
         return len(self._unsynced) >= SLICES_MAX
 
-    def add(self, archive_slice: ArchiveSlice, parts: Iterable[tuple[int, list[bytes]]]) -> int:
+    def add(self, archive_slice: ArchiveSlice, blocks: Iterable[tuple[int, list[bytes]]]) -> int:
         """Write messages to temporary archive files, unless that was done before a crash. Return the bytes written.
 
-        `parts` yields (first sequence, consecutive messages) pairs. The slice is archived only once `finish` has
+        `blocks` yields (first sequence, consecutive messages) pairs. The slice is archived only once `finish` has
         returned. This call blocks. Raises OSError, in which case the slice's files are removed.
         """
         mark = self._due / f"{archive_slice.channel_id}-{archive_slice.first_seq}-{archive_slice.last_seq}"
@@ -134,7 +125,7 @@ class SliceWriter:
             with ExitStack() as opened:
                 data, index = (opened.enter_context(_temporary_path(file).open("wb")) for file in files)
                 offset = 0
-                for first_seq, messages in parts:
+                for first_seq, messages in blocks:
                     records, indexes = _encoded(first_seq, messages, offset)
                     data.write(records)
                     index.write(indexes)
@@ -187,7 +178,7 @@ def fits(directory: Path, size: int) -> bool:
 
 
 def part_bytes(directory: Path) -> int:
-    """Return how many bytes of archive files to write at a time if the disk is too full for a whole file."""
+    """Return how many bytes of parts may be written at a time on the volume of `directory`."""
     with suppress(OSError):  # writing the part reports the error
         return min(PART_MAX_BYTES, read_volume(directory).reserve_bytes // 8)
     return PART_MAX_BYTES
@@ -204,7 +195,7 @@ def archived_bytes(directory: Path) -> int:
 
 
 def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
-    """Return the archive files that the operator's archive script has yet to process, by channel ID and sequence.
+    """Return the slices that the archive script has yet to process, ordered by channel ID and sequence.
 
     Those whose data file the script has already removed are omitted. Raises OSError.
     """
@@ -227,7 +218,7 @@ def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
 
 
 def _rename_files(archive_slice: ArchivedSlice) -> None:
-    """Rename the temporary data and index files of archived messages to their final names.
+    """Give the slice's temporary files their final names.
 
     No fsync is needed, because `unfinished_slices` repeats a rename that a crash has undone.
     """
@@ -237,7 +228,7 @@ def _rename_files(archive_slice: ArchivedSlice) -> None:
 
 
 def _remove(archive_slice: ArchivedSlice) -> None:
-    """Clean up after a failed write of archive files: remove the temporary files and the script's to-do marker."""
+    """Remove the slice's temporary files and its marker after a failed write."""
     for path in (
         archive_slice.mark,
         _temporary_path(archive_slice.data_file),

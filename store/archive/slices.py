@@ -1,4 +1,4 @@
-"""Divides a channel's messages into archive slices, the sets of messages that are archived together. Pure.
+"""Divides a channel's messages into archive slices. Pure.
 
 A message begins a new slice when the previous slice has reached one of its limits (O550), so the slices depend only on
 the messages and the limits. The last slice of a channel is open, because future messages may still belong to it.
@@ -30,7 +30,7 @@ BoundsOf = Callable[[str], SliceBounds]
 
 @dataclass(frozen=True, slots=True)
 class ArchiveSlice:
-    """A complete archive slice: a range of a channel's messages that are written to the same files."""
+    """The sequence range of a complete slice."""
 
     channel: str
     channel_id: int
@@ -42,19 +42,13 @@ class ArchiveSlice:
 
 @dataclass(slots=True)
 class OpenSlice:
-    """A channel's next archive slice (a range of messages that are archived together), whose end is not yet known.
-
-    It records how far the messages have been scanned for the point at which a count, size or age limit ends the slice.
-    """
+    """A slice whose end is not yet known, with the progress of the search for that end."""
 
     first_seq: int
     next_seq: int
-    """Sequence of the first message not yet examined in the search for the end of this archive slice."""
+    """The first sequence that the search for the slice's end has not examined."""
     size: int = 0
-    """Bytes counted so far towards the archive slice's size limit.
-
-    This covers its messages before `next_seq`, including the fixed per-message overhead.
-    """
+    """The bytes of the slice's messages before `next_seq`, including the fixed per-message overhead."""
     first_timestamp_ns: int = 0
 
     @classmethod
@@ -62,10 +56,7 @@ class OpenSlice:
         return cls(seq, seq)
 
     def find_end(self, bounds: SliceBounds, block_first_seq: int, data: bytes, last: int, overhead: int) -> int:
-        """Search a block of messages for the point at which this archive slice reaches one of its `bounds`.
-
-        The messages from `next_seq` to `last` are scanned. Return the sequence that begins the next slice, or 0 if no
-        limit is reached.
+        """Scan the messages from `next_seq` to `last`. Return the first sequence of the next slice if found, or else 0.
 
         `data` is a verified block that begins at `block_first_seq`. `last` must be in the block, and not before
         `next_seq`.

@@ -1,4 +1,4 @@
-"""Encryption at rest, both of single payloads in the Go server's format and of whole values in this server's.
+"""Encryption at rest, both of single payloads in the original's format and of whole values in this server's.
 
 Values are encrypted with random data keys, which are stored wrapped (encrypted) with the operator's key. Changing the
 operator's key therefore only requires rewrapping the data keys. The store and the journal have separate data keys,

@@ -11,7 +11,7 @@ TAG_BYTES: Final = 16
 
 
 class Cipher(IntEnum):
-    """The supported ciphers. Their values are the codes that the original Go server uses for them (O574)."""
+    """The supported ciphers. Their values are the codes that the original uses for them (O574)."""
 
     AES = 1
     """AES-256-GCM."""

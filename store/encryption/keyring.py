@@ -58,10 +58,7 @@ class Keyring:
         is_sealing: bool = True,
         is_renewing: bool = False,
     ) -> None:
-        """`keys` maps key IDs to data encryption keys, newest first.
-
-        `wrapping` is the key that encrypts them for storage. Without it, they cannot be stored.
-        """
+        """`keys` maps key IDs to data keys, newest first. They can be stored only if `wrapping` is given."""
         self.newest_id = next(iter(keys))
         self.is_sealing = is_sealing
         """True if new values are to be encrypted. Existing values can be decrypted either way."""
@@ -91,10 +88,7 @@ class Keyring:
         return self._prefix + number.to_bytes(8, "little"), self._sealer.encrypt(nonce, data, bound_to)
 
     def open(self, sealed: bytes, bound_to: bytes) -> bytes:
-        """Decrypt a value that `seal` encrypted. Raises DecryptionError.
-
-        `bound_to` is the associated data that is authenticated with the value, and must be the same as at encryption.
-        """
+        """Decrypt a value that `seal` encrypted with the same `bound_to`. Raises DecryptionError."""
         if len(sealed) >= OVERHEAD_BYTES:
             prefix, number = sealed[: HEAD.size - 8], sealed[HEAD.size - 8 : HEAD.size]
             cipher = self._ciphers.get(prefix)
@@ -121,10 +115,7 @@ class Keyring:
     # ---- data keys
 
     def wrapped(self) -> bytes:
-        """Return the keyring in its stored form, encrypted with the wrapping key that protects it at rest.
-
-        It contains the data encryption keys, and whether a key rotation is in progress.
-        """
+        """Return the keyring's stored form: the wrapped data keys, and whether a key rotation is in progress."""
         assert self.wrapping is not None
         return self.wrapping.wrap((_UNFINISHED if self.is_renewing else _FINISHED) + self.exported())
 
@@ -165,11 +156,10 @@ def key_id(sealed: bytes | memoryview) -> bytes:
 
 
 def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | None:
-    """Return the keys that encrypt the data, or None if nothing is or will be encrypted.
+    """Unwrap the stored data keys with the operator's key, `given`. Return None if nothing is or will be encrypted.
 
-    `wrapped` is the stored keys, which are themselves encrypted with the operator's key, `given`. If there are none and
-    encryption is enabled, a new keyring is created. The caller must store the keyring if it is new or the operator's
-    key has changed: see `must_store`. Raises EncryptionKeyError if the operator's key is missing or wrong.
+    If no keys are stored and encryption is enabled, a new keyring is created. The caller must store the keyring if
+    `must_store` says so. Raises EncryptionKeyError if the operator's key is missing or wrong.
     """
     if wrapped is None:
         return Keyring.new(given.cipher, given.new_wrapping()) if given is not None and given.must_encrypt else None
@@ -189,18 +179,12 @@ def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | 
 
 
 def stored_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | None:
-    """Decrypt the stored data encryption keys with the operator's key, for reading only. No keys are created.
-
-    Return None if nothing is encrypted.
-    """
+    """Unwrap the stored data keys, or return None if there are none. Unlike `open_keyring`, this creates no keys."""
     return None if wrapped is None else open_keyring(wrapped, given)
 
 
 def must_store(wrapped: bytes | None, keyring: Keyring | None) -> bool:
-    """Return whether the stored keys, `wrapped`, must be overwritten with `keyring`.
-
-    They must if the keyring is new, or if the operator's key, which encrypts them, has changed.
-    """
+    """Return whether `keyring` must replace the stored keys, because it is new or the operator's key has changed."""
     if keyring is None or keyring.wrapping is None:
         return False
     return wrapped is None or not wrapped.startswith(keyring.wrapping.salt)

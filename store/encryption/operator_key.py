@@ -81,7 +81,7 @@ class OperatorKey:
         return None
 
     def payload_keys(self) -> list[bytes]:
-        """Return one key per passphrase, for message payloads in the original Go server's encryption format."""
+        """Return one key per passphrase, for message payloads in the original's encryption format."""
         return [master_key(text) for text in self._texts]
 
     def forget(self) -> None:

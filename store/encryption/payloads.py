@@ -1,4 +1,4 @@
-"""Encrypts and decrypts individual message payloads in the original server's format (O573, O574, O580). Pure.
+"""Encrypts and decrypts individual message payloads in the original's format (O573, O574, O580). Pure.
 
     u8 cipher (1 AES, 2 CHACHA) | 12-byte nonce | ciphertext | 16-byte tag
 
@@ -34,7 +34,7 @@ def master_key(key_text: str | bytes | bytearray) -> bytes:
 
 
 def looks_encrypted(payload: bytes, seq: int) -> bool:
-    """Return whether the payload of message `seq` appears to have been encrypted by the original server.
+    """Return whether the payload of message `seq` appears to have been encrypted by the original.
 
     The original's nonce ends with a 64-bit counter that never exceeds the sequence, so a plaintext payload is very
     unlikely to match by accident.
@@ -46,11 +46,7 @@ class PayloadCipher:
     """Encrypts payloads with one cipher and decrypts those of either cipher, using a separate key per channel."""
 
     def __init__(self, key: str | bytes | bytearray, cipher: str = "AES", *, is_text: bool = True) -> None:
-        """Set up payload encryption with the algorithm named `cipher`, AES or CHACHA.
-
-        `key` is the operator's passphrase if `is_text` is true, and otherwise the hash that `master_key` returns for
-        it.
-        """
+        """`key` is the operator's passphrase if `is_text`, or else its `master_key`. `cipher` is AES or CHACHA."""
         self._cipher = Cipher[cipher]
         self._master_key = master_key(key) if is_text else bytes(cast("bytes", key))
         self._ciphers: dict[tuple[str, int], AESGCM | ChaCha20Poly1305] = {}

@@ -27,15 +27,11 @@ MARK_BYTES: Final = 16
 """The size of the random token that a process writes into the lock file, to detect if another takes the lock over."""
 
 CONFIRMED_MAX_NS: Final = 2_000_000_000
-"""How long a check that this process still holds the directory lock is trusted, in nanoseconds.
-
-It is twice the interval between the checks.
-"""
+"""How long a check that this process still holds the lock is trusted: twice the interval between the checks."""
 
 LOCK_ATTEMPTS: Final = 20
 """The number of attempts to take the lock. One is not enough, because `is_in_use` holds the lock briefly."""
 LOCK_RETRY_INTERVAL_S: Final = 0.01
-"""The pause between two attempts to take the lock, in seconds."""
 
 STORE_DIRECTORY: Final = "store"
 """The subdirectory of the data directory that contains the LMDB environment."""
@@ -44,7 +40,7 @@ SNAPSHOT_DIRECTORY: Final = "snapshots"
 """The subdirectory for snapshots. It is in the data directory so that a snapshot can be renamed into place."""
 
 FOREIGN_FILE: Final = "server.dat"
-"""The file whose presence shows that a data directory was written by the original Go server, not this one (O530)."""
+"""The file whose presence shows that the original wrote a data directory (O530)."""
 
 SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - used only if it is a tmpfs
 MEMORY_PREFIX: Final = "streaming-store-"
@@ -58,7 +54,7 @@ class DirectoryLock:
 
         Raises:
             DirectoryInUseError: another process holds the lock.
-            ForeignDirectoryError: the directory belongs to the original server (O531).
+            ForeignDirectoryError: the directory belongs to the original (O531).
         """
         self.directory = directory
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -70,10 +66,7 @@ class DirectoryLock:
             raise DirectoryInUseError(str(directory))
         self._confirming = threading.Lock()
         self._confirmed_ns = math.inf
-        """When the last successful check of the lock (`confirm`) began.
-
-        Infinite until the first check, so that `guard` does not consider one overdue.
-        """
+        """When the last successful `confirm` began. It is infinite before the first, so that none is overdue."""
         self._mark = os.urandom(MARK_BYTES)
         try:
             write_at(self._descriptor, [self._mark], 0)
@@ -109,7 +102,7 @@ class DirectoryLock:
             self.confirm()
 
     def release(self) -> None:
-        """Release the lock on the data directory. The lock must not be checked with `confirm` afterwards."""
+        """Release the lock. `confirm` must not be called afterwards."""
         os.close(self._descriptor)
 
 

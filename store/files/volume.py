@@ -1,8 +1,4 @@
-"""Describes the volume that a directory is on: its type of file system, its free space and its reserve.
-
-The *reserve* is the free space that publishes may not use, so that the journal and the store can still be written
-(O600).
-"""
+"""Describes the volume that a directory is on: its type of file system, its free space and its disk reserve (O600)."""
 
 import errno
 import os
@@ -14,10 +10,7 @@ from typing import Final
 
 RESERVE_MIN_BYTES: Final = 32 * 1024 * 1024
 RESERVE_MAX_BYTES: Final = 256 * 1024 * 1024
-"""The upper bound of the disk reserve, the free space that publishes may not use.
-
-The reserve is 1/16 of the volume, kept between RESERVE_MIN_BYTES and this bound, but never more than 1/4 of it.
-"""
+"""The reserve is 1/16 of the volume, kept between RESERVE_MIN_BYTES and this bound, but never more than 1/4 of it."""
 
 SIZE_MIN_BYTES: Final = 1024 * 1024
 """A file system that reports a smaller size than this is not believed, because it could not hold a store."""
@@ -74,10 +67,7 @@ def read_volume(directory: Path) -> Volume:
 
 
 def check_free_space(directory: Path, size: int = 0, *, reserve_share: float = 0.5) -> None:
-    """Raise OSError (ENOSPC) unless writing `size` bytes leaves `reserve_share` of the disk reserve free.
-
-    The reserve is the free space that is set aside so that the Raft log and the store can still be written.
-    """
+    """Raise OSError (ENOSPC) unless writing `size` bytes leaves the fraction `reserve_share` of the reserve free."""
     volume = read_volume(directory)
     needed = size + int(volume.reserve_bytes * reserve_share)
     if volume.free_bytes < needed:

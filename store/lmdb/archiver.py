@@ -1,9 +1,9 @@
 """Writes messages that limits have removed to archive files, before they are deleted from LMDB (O553).
 
-A message that limits have removed is called dead. Dead messages stay in LMDB until their archive slice (one file's
-worth of consecutive messages) is complete and written, so the files do not depend on how the messages were removed. The
-`archived` records store where each channel's oldest unarchived slice begins. If a slice cannot be written, its messages
-stay in LMDB and the write is retried.
+A message that limits have removed is *dead*. Dead messages stay in LMDB until their archive slice is complete and
+written, so the files do not depend on how the messages were removed. The `archived` records store where each channel's
+oldest unarchived slice, its *open slice*, begins. If a slice cannot be written, its messages stay in LMDB and the write
+is retried.
 
 A slice that does not fit on the disk is written in small parts, and so are the dead messages of an open slice after
 `drain` (O606). Each part has its own files and its own run of the archive script. Further parts wait until the script
@@ -51,10 +51,7 @@ The time is limited because no other change of the store becomes durable meanwhi
 
 
 class Archiver:
-    """Writes removed messages to archive files in the data directory, one slice (range of messages) at a time.
-
-    It calls `on_archived` for each slice once its messages are deleted from LMDB.
-    """
+    """Archives dead messages, and calls `on_archived` for each slice once its messages are deleted from LMDB."""
 
     def __init__(
         self,
@@ -66,22 +63,19 @@ class Archiver:
         """`on_archived` is called on the writer thread. `payloads`, if given, encrypts the archived payloads."""
         self._payloads = payloads
         self.bounds_of = bounds_of
-        """Returns the limits on a channel's archive files, given its name. The function may be replaced at any time."""
+        """Returns a channel's slice limits, given its name. The function may be replaced at any time."""
         self._directory = directory
         self._on_archived = on_archived
         self._keyring: Keyring | None = None
         self._written: list[ArchivedSlice] = []
-        """Archive slices (ranges of messages) whose files are written but not yet reported to `on_archived`."""
+        """The slices whose files are written but not yet reported to `on_archived`."""
         self.begin()
 
     def begin(self) -> None:
-        """Forget which messages were being archived, because the store is new or replaced.
-
-        No transaction may be in progress.
-        """
+        """Reset all archiving progress, because the store is new or replaced. No transaction may be in progress."""
         self._open: dict[int, OpenSlice] = {}
         self._unsynced: dict[int, tuple[str, OpenSlice]] = {}
-        """Maps the ID of each channel whose archive files await fsync to its name and the next range to archive."""
+        """The name and next open slice of each channel whose archive files await fsync, by channel ID."""
         self._deferred: set[int] = set()
         """IDs of the channels whose archiving was postponed because the last transaction ran out of time."""
         self._failing: set[int] = set()
@@ -90,24 +84,16 @@ class Archiver:
         self._is_retrying = False
         self._has_scanned_all = False
         self._requested: set[int] = set()
-        """IDs of the channels whose removed messages the next transaction must archive early, to free disk space.
-
-        Only the thread that owns the store uses this set.
-        """
+        """IDs of the channels that `drain` selected for the next transaction. Only the store's thread uses it."""
         self._draining: set[int] = set()
-        """IDs of the channels whose removed messages this transaction archives early, to free disk space."""
+        """IDs of the channels whose dead messages this transaction archives early, to free disk space."""
         self._splits: dict[int, int] = {}
-        """Channels whose next range of messages is archived in several small files, because the disk is nearly full.
-
-        Maps the channel ID to the first sequence after that range.
-        """
+        """The first sequence after each slice that is being written in parts, by channel ID."""
         self._parts: list[ArchivedSlice] = []
-        """The small archive files written last because the disk is nearly full. The archive script may still need
-        them."""
+        """The parts that were written last, which the archive script may still be processing."""
         self._parts_written_s = 0.0
         self._budget_bytes = 0
-        """Bytes that this transaction may still write to archive files on a nearly full disk, or -1 if not computed
-        yet."""
+        """Bytes of parts that this transaction may still write, or -1 if not computed yet."""
 
     @property
     def is_behind(self) -> bool:
@@ -116,17 +102,11 @@ class Archiver:
 
     @property
     def is_splitting(self) -> bool:
-        """Whether messages are being archived in several small files because the disk is nearly full.
-
-        If so, more archiving work can become due at any moment (see `is_behind`).
-        """
+        """Whether a slice is being written in parts. If so, `is_behind` can become true at any moment."""
         return bool(self._splits)
 
     def drain(self, state: State) -> None:
-        """Request that all messages that limits have removed be archived now, because disk space is low.
-
-        This includes messages whose archive slice is not complete yet.
-        """
+        """Request that all dead messages be archived now, even in incomplete slices, because disk space is low."""
         for channel_id, channel in state.channels_by_id.items():
             current = self._open.get(channel_id)
             has_dead = not self._has_scanned_all if current is None else current.first_seq < channel.first_seq
@@ -137,11 +117,11 @@ class Archiver:
         return bool(self._failing) and monotonic() - self._last_attempt_s > ARCHIVE_RETRY_S
 
     def _ready_splits(self) -> set[int]:
-        """Return the IDs of the channels whose next small archive file, on a nearly full disk, is due now."""
+        """Return the IDs of the channels whose next part can be written now."""
         return set() if not self._splits or self._awaits_script() else self._splits.keys() - self._failing
 
     def _awaits_script(self) -> bool:
-        """Return whether the archive script is still processing the files last written on a nearly full disk.
+        """Return whether the archive script is still processing the parts that were written last.
 
         The wait has a timeout, because a script that could not be started never finishes.
         """
@@ -168,12 +148,10 @@ class Archiver:
         ends: Collection[ChannelEnd],
         keyring: Keyring | None = None,
     ) -> list[tuple[int, int]]:
-        """Write messages that limits have removed to archive files, for the channels in `ends`.
+        """Archive the complete slices of dead messages of the channels in `ends`.
 
-        Only complete slices (one file's worth of messages) are written. The archived position is saved in
-        `transaction`, which must already contain all other changes. `keyring` decrypts the stored blocks.
-
-        Returns (channel ID, sequence) pairs: the blocks below that sequence are archived and may be deleted.
+        The archived position is saved in `transaction`, which must already contain all other changes. Returns (channel
+        ID, sequence) pairs: the blocks below that sequence are archived and may be deleted.
         """
         self._keyring = keyring
         self._deferred = set()
@@ -225,9 +203,9 @@ class Archiver:
         messages: "lmdb.Cursor[memoryview]",
         channel_id: int,
     ) -> OpenSlice | None:
-        """Read from LMDB where the channel's next archive file must begin. Return None if it has no stored messages.
+        """Read from LMDB where the channel's open slice begins. Return None if it has no stored messages.
 
-        The file begins after the last archived message, or at the first stored block if later messages were deleted
+        The slice begins after the last archived message, or at the first stored block if later messages were deleted
         without being archived.
         """
         first_seq = next((first_seq for first_seq, _ in self._blocks(messages, channel_id, 0)), None)
@@ -249,10 +227,7 @@ class Archiver:
         end: ChannelEnd,
         deadline_s: float,
     ) -> None:
-        """Write the channel's removed messages to archive files, from `current` on, until the time `deadline_s`.
-
-        The deadline does not apply to a deleted channel.
-        """
+        """Write the channel's slices from `current` on. Stop at `deadline_s`, unless the channel is deleted."""
         while complete := self._next_slice(messages, current, end):
             if not self._write(writer, complete, messages, is_deleted=end.is_deleted):
                 return
@@ -268,7 +243,7 @@ class Archiver:
     def _next_slice(
         self, messages: "lmdb.Cursor[memoryview]", current: OpenSlice, end: ChannelEnd
     ) -> ArchiveSlice | None:
-        """Return the channel's next range of messages to archive now (a slice or part of one), or None."""
+        """Return the channel's next slice or part that can be written now, or None."""
         up_to = partial(ArchiveSlice, end.name, end.channel_id, current.first_seq)
         bounds = self.bounds_of(end.name)
         stop = self._splits.pop(end.channel_id, 0)
@@ -299,10 +274,7 @@ class Archiver:
     def _find_end(
         self, messages: "lmdb.Cursor[memoryview]", current: OpenSlice, end: ChannelEnd, bounds: SliceBounds
     ) -> int:
-        """Return the sequence at which the archive file (slice) after `current` begins, or 0 if `current` must wait.
-
-        A slice can be archived when it is complete and limits have removed all its messages.
-        """
+        """Return the first sequence after the slice `current`, or 0 until it is complete and all of it is dead."""
         last = min(end.first_seq, end.last_seq)  # the first retained message may begin the next slice
         if current.next_seq > last:
             return 0
@@ -354,7 +326,7 @@ class Archiver:
         return True
 
     def _record_failure(self, current: ArchiveSlice, error: OSError) -> None:
-        """Schedule a retry after writing messages to archive files failed. Log only a channel's first failure."""
+        """Schedule a retry of a slice that could not be written. Log only a channel's first failure."""
         self._last_attempt_s = monotonic()
         if current.channel_id not in self._failing:
             self._failing.add(current.channel_id)

@@ -64,7 +64,6 @@ class LmdbReader:
         return first_seq, data
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """Return the first sequence of the next block that starts after `seq`, or 0 if none. Raises CorruptionError."""
         with (
             translate_errors(self._environment.data_path),
             self._environment.handle.begin(db=self._messages) as transaction,
@@ -150,7 +149,7 @@ class LmdbBackend(LmdbReader):
         self._shared = SharedEnvironment(environment)
         self._collector = Collector()
         self._switching = threading.Lock()
-        """Lock held while `_shared`, the open LMDB environment, is replaced, or another thread starts to use it."""
+        """Held while `_shared` is replaced after a compaction, and while another thread starts to use it."""
         self._compaction: Compaction | None = None
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage().file_bytes
@@ -283,10 +282,7 @@ class LmdbBackend(LmdbReader):
         return b"" if keyring is None else keyring.exported()
 
     def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
-        """Verify and load a snapshot from another node, and give it this node's identity.
-
-        May be called from any thread. Raises the same errors as `prepare_copy`.
-        """
+        """Verify and load another node's snapshot, on any thread. Raises the same errors as `prepare_copy`."""
         own = self._environment.keyring
         return prepare_copy(
             directory,
@@ -296,7 +292,6 @@ class LmdbBackend(LmdbReader):
         )
 
     def install(self, prepared: Prepared) -> "LmdbBackend":
-        """Replace the data file with the prepared snapshot, and return a backend for it. Raises WriteError."""
         assert isinstance(prepared, PreparedCopy)
         self._cancel_compaction()
         if not MOVES_OPEN_FILES:

@@ -23,10 +23,7 @@ PART: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class ChannelEnd:
-    """The range of sequences that a channel still retains.
-
-    Retention limits have removed the messages before `first_seq`, which may still have to be archived.
-    """
+    """The sequences that a channel retains. The messages before `first_seq` may still have to be archived."""
 
     channel_id: int
     name: str
@@ -45,20 +42,14 @@ class Batch:
     index: int
     term: int
     block_bytes: int
-    """Total bytes of the message blocks appended since the last batch, even if retention limits have removed them."""
+    """Total size of the blocks appended since the last batch, even if limits have removed them."""
     records: dict[bytes, Collection[Item]]
     """The (key, record) pairs to write, by database name. A record equal to `REMOVED` deletes its key."""
     deleted_channels: list[int]
     first_seqs: list[tuple[int, int]]
-    """(channel ID, first retained sequence) pairs for the channels whose oldest messages retention limits removed.
-
-    The stored message blocks below that sequence can be deleted.
-    """
+    """(channel ID, first retained sequence) of the channels that limits trimmed. Older blocks can be deleted."""
     blocks: dict[int, list[Stored]]
-    """The new blocks of messages to write, by channel ID, in sequence order.
-
-    Blocks that retention limits have already removed are included only if they have to be archived.
-    """
+    """The new blocks by channel ID, in order. Those that limits have removed are included only for archiving."""
     ends: list[ChannelEnd] = field(default_factory=list)
     """The retained sequence ranges of the channels to check for removed messages that need archiving."""
 
@@ -74,20 +65,17 @@ class Collector:
         self._records = _empty_records()
 
     def collect_part(self, state: State) -> bool:
-        """Encode a limited number of changed records in advance, so that building the next LMDB batch is quick.
-
-        Return whether any were encoded. Nothing is done if only a few records have changed.
-        """
+        """If many records have changed, encode some of them ahead of `collect` and return True."""
         if state.changes.record_count <= self._part:
             return False
         self._encode(islice(_pop_changes(state, state.changes), self._part))
         return True
 
     def collect(self, state: State, index: int, term: int, archived: Iterable[int] | None = None) -> Batch:
-        """Return a batch for one LMDB transaction with all changes since the last call, as of Raft entry `index`.
+        """Return a batch with all changes since the last call, as of entry `index`.
 
-        `archived` is None if messages that retention limits remove are not archived. Otherwise it lists the IDs of
-        channels to check for such messages even if the channels have not changed.
+        `archived` is None if archiving is off. Otherwise it lists the IDs of channels that the archiver must check even
+        if they have not changed.
         """
         changes, state.changes = state.changes, Changes()
         self._encode(_pop_changes(state, changes))
@@ -126,7 +114,7 @@ class Collector:
 
 
 def collect(state: State, index: int, term: int) -> Batch:
-    """Return a batch for one LMDB transaction with all unwritten changes of `state`, encoded in a single call."""
+    """Return a batch with all unwritten changes of `state`, encoded in a single call."""
     return Collector().collect(state, index, term)
 
 
@@ -168,10 +156,7 @@ def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, bytes,
 
 
 def _ends(state: State, numbers: Iterable[int], deleted: Iterable[Channel]) -> dict[int, ChannelEnd]:
-    """Return the first and last retained sequence of each given channel, by ID, to decide which messages to archive.
-
-    The channels are those with the IDs `numbers`, and those in `deleted`.
-    """
+    """Return the retained sequences of the channels with the IDs `numbers` and of those in `deleted`, by ID."""
     channels = [state.channels_by_id[number] for number in numbers if number in state.channels_by_id]
     return {
         channel.channel_id: ChannelEnd(

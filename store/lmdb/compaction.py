@@ -47,12 +47,12 @@ STEP_BYTES: Final = 512 * 1024
 """Bytes copied in one step. Each step ends with an fsync, and the journal's next fsync may have to wait for it."""
 
 KEY_COST_BYTES: Final = 1024
-"""Minimum bytes that each record counts towards a compaction step's budget, so that small records cannot prolong it."""
+"""Minimum bytes that each record counts towards a step's budget, so that small records cannot prolong the step."""
 
 TRUNCATE_STEP_BYTES: Final = 4 * 1024 * 1024
 """The replaced data file is freed by truncating it this much at a time."""
 TRUNCATE_PAUSE_S: Final = 0.01
-"""The pause after each truncation step, in seconds, so that writes to the Raft journal can use the disk."""
+"""The pause after each truncation of the replaced data file, so that the journal can use the disk."""
 
 
 class Compaction:
@@ -74,10 +74,7 @@ class Compaction:
         """The compacted copy of the database, once it is complete. It must replace the source before any write."""
         self.has_failed = False
         self.peak_bytes = 0
-        """The highest number of bytes of records that the compacted copy has contained so far.
-
-        The final size may be lower, because messages can be deleted after they were copied.
-        """
+        """The most live bytes that the copy has held. It shrinks when messages are deleted after being copied."""
         self._source = source
         self._directory = directory
         self._reserve_bytes = reserve_bytes
@@ -89,14 +86,13 @@ class Compaction:
 
     @property
     def is_withheld(self) -> bool:
-        """Whether the file system still holds the space of holes in the data file, which a later attempt may free."""
+        """Whether the file system has yet to free the space of holes punched in the data file (see reclaiming.py)."""
         return self.result is None and self._reclaiming is not None and self._reclaiming.is_withheld
 
     def step(self, batch: Batch, message_keys: Iterable[bytes]) -> None:
-        """Do one step of compaction, after the store has committed the changes in `batch`.
+        """Apply `batch`, which the store has just committed, to the copy, and then copy more records.
 
-        The step applies those changes to the compacted copy of the data file, and then copies more records into it.
-        `message_keys` are the keys of the message records that the transaction stored or deleted.
+        `message_keys` are the keys of the blocks that the transaction stored or deleted.
         """
         try:
             if self._target is None and self._make_space():
@@ -253,10 +249,7 @@ class Compaction:
 
 
 def _changed_keys(batch: Batch, message_keys: Iterable[bytes]) -> dict[bytes, list[bytes]]:
-    """Return the keys that committing `batch` may have stored or deleted, by LMDB database name.
-
-    Compaction must update these keys in its copy.
-    """
+    """Return the keys that committing `batch` may have stored or deleted, by LMDB database name."""
     changed = {name: [key for key, _ in items] for name, items in batch.records.items()}
     changed[layout.META] += [layout.archived_key(end.channel_id) for end in batch.ends]
     changed[layout.MESSAGES] = list(message_keys)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import lmdb
 
 STEP_BYTES: Final = 16 * 1024 * 1024
-"""Bytes of stored messages that one transaction rewrites when an existing data file is encrypted or decrypted."""
+"""The size of the blocks that one transaction rewrites."""
 
 
 def data_key_ids(environment: Environment) -> set[bytes]:

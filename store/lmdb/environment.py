@@ -100,10 +100,7 @@ class Environment:
         return Usage((self.handle.info()["last_pgno"] + 1) * page_bytes, live_pages * page_bytes)
 
     def disk_free_bytes(self) -> int:
-        """Return the free bytes on the file system that holds the data file.
-
-        If the file's directory has been removed, the nearest existing ancestor is measured.
-        """
+        """Return the free space of the data file's volume, measured at its nearest directory that still exists."""
         return read_volume(next(parent for parent in Path(self.data_path).parents if parent.exists())).free_bytes
 
     def close(self) -> None:
@@ -236,7 +233,7 @@ def open_existing(
 def environment_of(
     handle: lmdb.Environment, data_path: str, keyring_of: Callable[[bytes | None], Keyring | None], *, is_synced: bool
 ) -> Environment:
-    """Return the environment of an existing store, whoever owns it. `keyring_of` receives its wrapped data keys."""
+    """Describe the store that `handle` has open, whichever node owns it. `keyring_of` unwraps its data keys."""
     databases = {name: handle.open_db(name, create=False) for name in layout.DATABASES}
     with handle.begin() as transaction:
         identity = checked_identity(transaction, databases[layout.META], data_path)
@@ -389,7 +386,7 @@ def decode_block(key: bytes, value: bytes, data_path: str, keyring: Keyring | No
 
 @contextmanager
 def _locate_corruption(key: bytes, data_path: str) -> "Iterator[None]":
-    """Add the location to a CorruptionError raised for the message block under `key`: file, channel and sequence."""
+    """Add the file, channel and sequence to a CorruptionError raised for the block under `key`."""
     try:
         yield
     except CorruptionError as error:

@@ -19,16 +19,10 @@ if TYPE_CHECKING:
 
 
 RECORDS_PER_PAUSE: Final = 500
-"""Number of records loaded between short sleeps that release the GIL.
-
-The sleeps keep the event loop responsive while another thread loads a snapshot.
-"""
+"""Number of records loaded between sleeps, which let the event loop run while another thread loads a snapshot."""
 
 PAUSE_S: Final = 0.00005
-"""Duration in seconds of each sleep that releases the GIL while the store is loaded.
-
-A shorter sleep would end before another thread, such as the event loop's, could wake up.
-"""
+"""The sleep that releases the GIL during loading. A shorter one would end before another thread could wake up."""
 
 OnDamage = Callable[[CorruptionError], None]
 
@@ -80,7 +74,7 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
 
 
 def _channel(state: State, channel_id: int, owned: str, path: str) -> Channel:
-    """Return the channel that the record `owned` refers to. Raises CorruptionError."""
+    """Return the channel, or raise CorruptionError that names `owned`, the record that refers to it."""
     if channel_id not in state.channels_by_id:
         raise CorruptionError(path, f"the channel {channel_id} of {owned}", "none")
     return state.channels_by_id[channel_id]

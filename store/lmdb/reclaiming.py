@@ -43,13 +43,10 @@ EXTENT_MAX_BYTES: Final = 128 * 1024 * 1024
 """The size of the largest btrfs extent. Data that is further than this from a hole shares no extent with it."""
 
 RELEASED_MIN_BYTES: Final = 1024 * 1024
-"""The size of the holes below which their effect cannot be told from that of other writes to the volume."""
+"""Holes of a smaller total size change the free space too little to be distinguished from other writes."""
 
 STEP_PAGES: Final = 8192
-"""Number of LMDB pages examined per step when free pages are returned to the file system by punching holes.
-
-Steps are bounded because the file system locks the file while it frees the pages.
-"""
+"""Number of pages examined per step. Steps are bounded because the file system locks the file while it frees pages."""
 
 _PAGE_HEADER: Final = struct.Struct("=Q2xHH2x")
 """LMDB page header: page number, flags, and the end of the node offsets that follow the header."""
@@ -97,7 +94,7 @@ class Reclaiming:
             yield from self._rewrite()
 
     def _rewrite(self) -> Iterator[bool]:
-        """Write the data around the holes again, unless that uses up space, as it does if a snapshot shares it."""
+        """Write the data around the holes again. Stop if that uses up space, as under a file system snapshot."""
         floor = max(self._environment.disk_free_bytes() - self._reserve_bytes // 2, self._reserve_bytes // 5)
         offset = 0
         while offset >= 0:
@@ -127,7 +124,7 @@ class Reclaiming:
         return -1 if budget else offset
 
     def _has_free(self, size: int) -> bool:
-        """Return whether the volume has `size` bytes free, counting what it frees at its next commit."""
+        """Return whether the volume has `size` bytes free, counting what the file system's next commit frees."""
         if self._environment.disk_free_bytes() < size:
             sync_file_system(self._path)
         return self._environment.disk_free_bytes() >= size

@@ -118,10 +118,7 @@ def decode_channel(channel_id: int, content: bytes) -> Channel:
 
 
 def encode_leader_limits(channel: Channel) -> bytes:
-    """Encode a channel's limits on subscriptions, message age and inactivity, which the Raft leader enforces.
-
-    They are stored in a record separate from the channel's main record. The result is empty if they are not recorded.
-    """
+    """Encode the record of the channel's limits that only the leader enforces, or return b"" if it has none."""
     limits = channel.limits.by_leader
     return b"" if limits is None else LEADER_LIMITS.pack(limits.max_subs, limits.max_age_ns, limits.max_inactivity_ns)
 

@@ -58,17 +58,14 @@ class PreparedCopy:
     index: int
     term: int
     is_consumed: bool = field(default=False, init=False)
-    """Whether this temporary copy of the store has been installed as the node's store or discarded."""
+    """Whether the copy has been installed or discarded."""
 
     @property
     def configuration(self) -> bytes:
         return self.state.configuration
 
     def begin_cluster(self, configuration: bytes) -> None:
-        """Durably turn the copy into the initial state of a new cluster with the given Raft `configuration`.
-
-        The configuration is encoded by the Raft layer and is opaque to the store.
-        """
+        """Durably turn the copy into the initial state of a new cluster with the encoded Raft `configuration`."""
         self.state.configuration = configuration
         self.index = max(self.index, NEW_STORE_INDEX)
         changed = {
@@ -268,7 +265,7 @@ def prepare_copy(
 
 
 def _convert(environment: Environment) -> tuple[bool, Keyring | None]:
-    """Make the encryption of a copy of the store, such as a received snapshot, match this node's settings.
+    """Make the encryption of a received copy match this node's settings.
 
     Unencrypted message blocks are encrypted if this node encrypts, and all blocks are decrypted if it has no encryption
     key. Returns whether blocks were rewritten, and a keyring with only the keys that the copy still needs.

@@ -18,10 +18,7 @@ from store.errors import CorruptionError, DecryptionError, EncryptionKeyError
 
 HEAD: Final = struct.Struct("<III")
 COUNTS: Final = struct.Struct("<II")
-"""The first two u32 of a stored block. The message count is the first, or the second if the block is encrypted.
-
-An encrypted block has 0 in place of the first.
-"""
+"""The first two u32 of a stored block. The message count is the first if it is plain, and the second if sealed."""
 
 assert HEAD.size + OVERHEAD_BYTES <= SEALING_BYTES
 
@@ -44,7 +41,7 @@ def sizes(value: bytes | memoryview) -> tuple[int, int]:
 
 
 def data_key_id(value: bytes | memoryview) -> bytes:
-    """Return the ID of the key that decrypts a stored block of messages, or PLAIN_ID if it is not encrypted."""
+    """Return the ID of the data key of a sealed block, or PLAIN_ID for a plain one."""
     return PLAIN_ID if value[:4] != SEALED else key_id(value[HEAD.size :])
 
 
@@ -73,10 +70,7 @@ def from_stored(key: bytes, value: bytes, keyring: Keyring | None) -> bytes:
 
 
 def verify(key: bytes, value: bytes, keyring: Keyring | None) -> None:
-    """Verify a stored block. Raises CorruptionError.
-
-    Without a keyring, only the outer checksum of an encrypted block is verified.
-    """
+    """Raise CorruptionError if a block is damaged. Without `keyring`, only a sealed block's checksum is verified."""
     if keyring is None and value[:4] == SEALED:
         _verify_sealed(value)
     else:

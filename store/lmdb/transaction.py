@@ -73,7 +73,7 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") 
 
 
 def _delete_dead(cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: list[tuple[int, int]]) -> list[bytes]:
-    """Delete the message blocks of deleted channels, and those that limits have removed. Return the deleted keys.
+    """Delete the blocks of deleted channels, and those that limits have removed. Return their keys.
 
     `first_seqs` holds (channel ID, first sequence to keep) pairs.
     """
@@ -86,7 +86,7 @@ def _delete_dead(cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: li
 
 
 def _delete_below(cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int) -> list[bytes]:
-    """Delete the channel's blocks of messages that end before sequence `first_seq`. Return their keys."""
+    """Delete the channel's blocks that end before `first_seq`. Return their keys."""
     deleted = []
     key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, 0)) else b""
     while key:

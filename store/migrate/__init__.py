@@ -1,1 +1,1 @@
-"""Reads the storage formats of the original Go server, and converts their contents for import into a new store."""
+"""Reads the storage formats of the original, and converts their contents for import into a new store."""

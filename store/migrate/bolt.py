@@ -1,4 +1,4 @@
-"""A minimal reader that lists a bucket in BoltDB, in which the original Go server stores its Raft log. Pure.
+"""A minimal reader that lists a bucket in BoltDB, in which the original stores its Raft log. Pure.
 
 Pages are little-endian. Each has the header `u64 ID | u16 flags | u16 count | u32 overflow pages`, followed by elements
 whose offsets are relative to the element itself. A branch element is `u32 offset | u32 key size | u64 page`, and a leaf

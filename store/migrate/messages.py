@@ -1,10 +1,10 @@
-"""Reads a channel's messages from the original Go server's file slices (`msgs.<n>.dat`), and reports any losses. Pure.
+"""Reads a channel's messages from the original's file slices (`msgs.<n>.dat`), and reports any losses. Pure.
 
-- A message is imported byte for byte if its encoding is canonical, which the original Go server's always is.
+- A message is imported byte for byte if its encoding is canonical, which the original's always is.
 - This server allows no gaps in sequences. A missing message is replaced by a placeholder that is never delivered:
   subscriptions skip it (B204).
-- Damage raises CorruptionError, unless the reader is salvaging, in which case it resumes at the next intact record.
-- Bytes that the original Go server's own index skips are treated as neither messages nor damage.
+- Damage raises CorruptionError, unless the reader is *salvaging*, in which case it resumes at the next intact record.
+- Bytes that the original's own index skips are treated as neither messages nor damage.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -58,10 +58,7 @@ class Loss:
 
 @dataclass(slots=True)
 class MessageReader:
-    """Reads one channel's messages, in order, from the original Go server's message files (slices) for import.
-
-    `next_seq` is the next expected sequence, and is 0 until a message is read.
-    """
+    """Reads one channel's messages in order. `next_seq` is the next expected sequence, or 0 before the first."""
 
     channel: str
     checksum: Checksum
@@ -130,8 +127,7 @@ class MessageReader:
     ) -> int:
         """Return the offset at which to resume reading after `error` was found at `offset`.
 
-        Raises `error` unless the reader is salvaging (set to skip damaged data) or all messages in the index have
-        already been read.
+        Raises `error` unless the reader is salvaging or all messages in the index have already been read.
         """
         if index is not None and self.next_seq > index.last_seq:
             self._note_skipped(name, offset, len(data))
@@ -171,7 +167,7 @@ class MessageReader:
     def fill(self, last_seq: int, time_ns: int, name: str) -> Iterator[Run]:
         """Yield placeholders for the missing messages from `next_seq` to `last_seq`.
 
-        Raises CorruptionError if the reader is not salvaging (set to skip damaged data), or the gap exceeds FILL_MAX.
+        Raises CorruptionError if the reader is not salvaging, or the gap exceeds FILL_MAX.
         """
         first_seq = self.next_seq
         count = last_seq + 1 - first_seq
@@ -195,7 +191,7 @@ class MessageReader:
         return self.accepted(record.payload, name, offset), offset + HEAD.size + len(record.payload)
 
     def accepted(self, payload: bytes, name: str, offset: int) -> bytes:
-        """Validate and decrypt a message stored by the original Go server, and return its canonical encoding.
+        """Validate and decrypt a message stored by the original, and return its canonical encoding.
 
         The message must belong to the channel and have the next sequence or a later one. Raises CorruptionError.
         """

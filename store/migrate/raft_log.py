@@ -1,4 +1,4 @@
-"""Reads the original Go server's `raft.log`, which holds a cluster node's operations since its last snapshot. Pure.
+"""Reads the original's `raft.log`, which holds a cluster node's operations since its last snapshot. Pure.
 
 The log may end with entries that were never committed. They are imported too, because they cannot be distinguished from
 committed entries, and acknowledged messages must not be lost.
@@ -75,7 +75,7 @@ def _voters(configuration: bytes) -> tuple[str, ...]:
 
 
 def log_opener(key_text: bytes) -> Opener:
-    """Return a function that decrypts the original Go server's Raft log entries (O580).
+    """Return a function that decrypts the original's Raft log entries (O580).
 
     The function raises DecryptionError on failure. Encrypted entries have the same format as encrypted message
     payloads, but their key is derived differently.

@@ -1,4 +1,4 @@
-"""Reads the checksummed records of the original Go server's file store. Pure.
+"""Reads the checksummed records of the original's file store. Pure.
 
 A file begins with `u32 version = 1`, followed by records of the form `u32 head | u32 payload checksum | payload`, all
 little-endian. The head is the payload size, and in some files its highest byte is the record type. A head and checksum
@@ -37,7 +37,7 @@ Checksum = Callable[[bytes], int]
 
 
 class Record(NamedTuple):
-    """One record of a data file of the original Go server. `kind` is its type, or 0 if the file has no record types."""
+    """One record of a file. `kind` is its type, or 0 if the file has no record types."""
 
     offset: int
     kind: int

@@ -1,4 +1,4 @@
-"""Converts the original Go server's clients and subscriptions to operations that recreate them in this server. Pure.
+"""Converts the original's clients and subscriptions to operations that recreate them in this server. Pure.
 
 The rules are those that the original applies at a restart. A non-durable subscription survives only if its client is
 registered, while durables and durable queue groups survive without a client. Connected clients therefore see only a
@@ -30,7 +30,7 @@ from store.migrate.stored import ChannelState, StoredSubscription
 from store.migrate.texts import NOT_UTF8_REASON, is_text, readable
 
 HOLDERS_MAX: Final = 1 << 20
-"""Maximum number of message sequences covered by one operation that imports a queue group's unacknowledged messages."""
+"""Maximum number of sequences covered by one operation that imports a queue group's pending messages."""
 
 PLACEHOLDER_CLIENT: Final = ""
 """ID of a temporary client that the import registers in order to create queue groups that have no members.
@@ -124,7 +124,7 @@ class Recovery:
             self._add_group(channel, durable_name, name, members)
 
     def _plain(self, channel: Channel, stored: StoredSubscription) -> Iterator[Operation]:
-        """Yield the operations that recreate a non-queue subscription, including which messages it has acknowledged."""
+        """Yield the operations that recreate a plain subscription, including which messages it has acknowledged."""
         last_sent = stored.state.last_sent
         floor, acked = acked_ranges(self._pending(channel, stored), last_sent)
         subscribe = self._subscribe(channel, stored.state, floor)
@@ -172,10 +172,7 @@ class Recovery:
         )
 
     def _pending(self, channel: Channel, stored: StoredSubscription) -> list[int]:
-        """Return the sorted sequences of the subscription's unacknowledged messages that are still in the channel.
-
-        The number of those that no longer exist is added to the import report.
-        """
+        """Return the sorted pending sequences that are still in the channel, and note the rest for the report."""
         pending = sorted(seq for seq in stored.pending if channel.first_seq <= seq <= stored.state.last_sent)
         missing = len(stored.pending) - len(pending)
         if missing:
@@ -223,10 +220,7 @@ def acked_ranges(pending: Sequence[int], last_sent: int) -> tuple[int, tuple[tup
 
 
 def _progress(group_id: int, holders: Mapping[int, int], floor: int, last_sent: int) -> Iterable[GroupProgress]:
-    """Yield the operations that restore a queue group's unacknowledged messages after sequence `floor`.
-
-    `holders` maps each such sequence to the number of the queue member to which it was delivered.
-    """
+    """Yield the operations that restore a queue group's pending messages. `holders` maps their sequences to slots."""
     for first in range(floor + 1, last_sent + 1, HOLDERS_MAX):
         last = min(first + HOLDERS_MAX - 1, last_sent)
         slots = array("H", (holders.get(seq, 0) for seq in range(first, last + 1)))

@@ -1,4 +1,4 @@
-"""Replays the original Go server's Raft log to bring its clients and subscriptions up to date for an import. Pure."""
+"""Replays the original's Raft log to bring its clients and subscriptions up to date for an import. Pure."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -28,7 +28,7 @@ FIRST: Final = 4
 
 @dataclass(slots=True)
 class Replay:
-    """Rebuilds the original Go server's clients (by ID) and channels (by name) from its Raft log, for an import."""
+    """The original's clients (by ID) and channels (by name), as of the operations replayed so far."""
 
     clients: dict[str, ClientInfo]
     channels: dict[str, ChannelState]
@@ -41,7 +41,6 @@ class Replay:
     """
 
     def apply(self, operation: RaftOperation) -> None:
-        """Update the imported clients and subscriptions with one operation from the original Go server's Raft log."""
         match operation.kind:
             case RaftOperation.SUBSCRIBE:
                 self._subscribe(operation.subscribe)

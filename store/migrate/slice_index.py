@@ -1,6 +1,6 @@
-"""Reads the original server's index file `msgs.<n>.idx`, which lists the valid records of one message file. Pure.
+"""Reads the original's index file `msgs.<n>.idx`, which lists the valid records of one message file. Pure.
 
-That server trusts the index at startup. A crash or a full disk can leave partial records, zeros or complete records
+The original trusts the index at startup. A crash or a full disk can leave partial records, zeros or complete records
 after the last indexed message. These bytes stay in the message file (the "slice") permanently: later messages are
 written after them, and reuse the sequences of any complete records among them.
 
@@ -21,13 +21,13 @@ CHECKSUM_BYTES: Final = 4
 
 
 class SliceIndex:
-    """Maps message sequences to offsets in one message file of the original Go server, using that file's index."""
+    """Maps sequences to offsets in one message file."""
 
     @classmethod
     def of(cls, entries: Buffer, messages: Buffer, checksum: Checksum) -> Self | None:
         """Parse the index file content `entries`. Return None if it is empty or does not match the file `messages`.
 
-        In that case the original Go server also ignores the index and scans the whole message file.
+        In that case the original also ignores the index and scans the whole message file.
         """
         count, rest = divmod(max(len(entries) - VERSION_FIELD.size, 0), ENTRY.size)
         index = cls(entries, 0 if rest else count, checksum)
@@ -71,7 +71,7 @@ class SliceIndex:
         return offset if self._checksum(content) == expected else None
 
     def trim_unindexed(self, first_seq: int, messages: list[bytes], end: int) -> int:
-        """Drop the trailing `messages` that are stale records, left in the file by a crash of the original Go server.
+        """Drop the trailing `messages` that are stale records, which a crash left in the file.
 
         A record is stale if the index gives another offset for its sequence. `messages` are consecutive from
         `first_seq`, and their records end at byte `end`. Return the new end offset.

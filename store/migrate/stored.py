@@ -1,4 +1,4 @@
-"""Reads the server information, clients and subscriptions from the file store of the original Go server. Pure.
+"""Reads the server information, clients and subscriptions from the file store of the original. Pure.
 
 The client and subscription files are append-only logs, so the state is obtained by applying their records in order.
 """
@@ -30,20 +30,19 @@ _M = TypeVar("_M", bound=Message)
 
 @dataclass(slots=True)
 class StoredSubscription:
-    """A subscription in the files of the original Go server. It may be an offline durable or a queue group member."""
+    """A subscription in the original's files. It may be an offline durable or a queue member."""
 
     state: SubState
     pending: set[int] = field(default_factory=set)
-    """Sequences that were sent and not acknowledged."""
 
 
 Subscriptions = dict[int, StoredSubscription]
-"""The subscriptions of one channel in order of creation, keyed by the ID that the original Go server gave them."""
+"""The subscriptions of one channel in order of creation, keyed by the ID that the original gave them."""
 
 
 @dataclass(slots=True)
 class ChannelState:
-    """A channel's subscriptions and sequence range, without its messages, as the original Go server stored them."""
+    """A channel's subscriptions and sequence range, without its messages, as the original stored them."""
 
     subscriptions: Subscriptions = field(default_factory=dict)
     last_seq: int = 0
@@ -64,7 +63,7 @@ def read_server(data: Buffer, name: str, checksum: Checksum) -> ServerInfo:
 
 
 def subjects(info: ServerInfo) -> ClientSubjects:
-    """Return the NATS subjects on which the original Go server received client requests.
+    """Return the NATS subjects on which the original received client requests.
 
     Old stores have no subject for closing subscriptions, so a default is used.
     """
@@ -118,10 +117,7 @@ def replay_subscriptions(records: Iterable[Record], subscriptions: Subscriptions
 
 
 def read_snapshot(data: bytes, name: str) -> tuple[dict[str, ClientInfo], dict[str, ChannelState]]:
-    """Return the clients and channels in `state.bin`, a Raft snapshot that the original Go server wrote.
-
-    Raises CorruptionError.
-    """
+    """Return the clients and channels in `state.bin`, the original's Raft snapshot. Raises CorruptionError."""
     size = int.from_bytes(data[:SNAPSHOT_SIZE_BYTES], "little")
     content = data[SNAPSHOT_SIZE_BYTES : SNAPSHOT_SIZE_BYTES + size]
     if len(data) < SNAPSHOT_SIZE_BYTES or len(content) < size:

@@ -62,10 +62,7 @@ class TargetStore:
         self._wait()
 
     def commit(self) -> None:
-        """Start writing the data imported since the last commit, in one background transaction. Raises WriteError.
-
-        The call first waits for the previous transaction to finish.
-        """
+        """Wait for the previous transaction, then start writing the data imported since. Raises WriteError."""
         self._wait()
         self.index += 1
         transaction = self._backend.collect(self.state, self.index, TERM)
@@ -87,10 +84,7 @@ class TargetStore:
 
 
 class Survey:
-    """The destination of a dry-run import, which counts the imported data in memory and writes nothing to disk.
-
-    It has the interface of `TargetStore`, the real destination. Channels are added first, then all other state.
-    """
+    """The target of a dry run. It has the interface of `TargetStore`, but only counts messages and writes nothing."""
 
     def __init__(self) -> None:
         self.state = State()
@@ -99,20 +93,15 @@ class Survey:
         return find_or_create(self.state, name, first_seq, NoBlocks())
 
     def append(self, channel: Channel, run: Run) -> None:
-        """Count the consecutive messages in `run` as imported into `channel`, without storing them (a dry run)."""
         channel.last_seq += len(run.messages)
         channel.total_bytes += sum(map(len, run.messages))
 
     def apply(self, operations: Iterable[Operation]) -> None:
-        """Apply `operations`, such as registering clients, to the dry-run import's in-memory state as one log entry."""
         apply_all(self.state, list(operations), (), 1, NoBlocks())
 
 
 def find_or_create(state: State, name: str, first_seq: int, reader: BlockReader) -> Channel:
-    """Return the channel `name` of the data being imported.
-
-    If it does not exist, create it empty, so that its first message gets the sequence `first_seq`.
-    """
+    """Return the channel `name`. If it does not exist, create it so that its first message gets `first_seq`."""
     channel = state.channels.get(name)
     if channel is None:
         apply_all(state, [CreateChannel(state.next_channel_id, name, NO_LIMITS)], (), 1, reader)
@@ -132,7 +121,7 @@ def apply_all(
 
 
 class NoBlocks:
-    """A block reader that always raises, for a dry-run import or the takeover of the original server's database.
+    """A block reader that always raises, for a dry-run import or the takeover of the original's database.
 
     Blocks are read only to remove messages, which neither of them does.
     """

@@ -1,7 +1,7 @@
 """Handles names in imported data that are not valid UTF-8. Pure.
 
-The original Go server and its Go clients accept any bytes in a name, but this server and most other clients do not. The
-records of `original.proto` are parsed without UTF-8 validation, so an invalid string field is returned as bytes.
+The original and its Go clients accept any bytes in a name, but this server and most other clients do not. The records
+of `original.proto` are parsed without UTF-8 validation, so an invalid string field is returned as bytes.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""The interface between the store and its persistent backend, which is an LMDB file or an SQL database.
+"""The interface between the store and its backend, which `LmdbBackend` and `SqlBackend` implement.
 
 A transaction is atomic. It contains every change since the previous transaction, and the index of the last applied
 entry. It writes the state as it was when the changes were collected, regardless of when it is committed.
@@ -15,7 +15,7 @@ from store.machine.state import State
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """A prepared atomic write that brings the persistent store up to date with Raft log entry `index`."""
+    """A prepared write that brings the backend up to date with entry `index`."""
 
     index: int
     block_bytes: int
@@ -28,7 +28,7 @@ class Transaction:
 class Prepared(Protocol):
     """Another node's snapshot that has been verified, loaded and given this node's identity.
 
-    It must be either installed or discarded.
+    It must be either installed or discarded. `store.lmdb.snapshot.PreparedCopy` implements this protocol.
     """
 
     @property
@@ -47,9 +47,7 @@ class Prepared(Protocol):
         ...
 
     @property
-    def state(self) -> State:
-        """The replicated state that was loaded from the snapshot."""
-        ...
+    def state(self) -> State: ...
 
     def discard(self) -> None:
         """Release the snapshot's resources. Does nothing after it has been installed. May be called from any thread."""
@@ -65,17 +63,11 @@ class Backend(BlockReader, Protocol):
         ...
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """Return the first sequence of the first block that starts after `seq`, or 0 if there is none.
-
-        Raises CorruptionError.
-        """
+        """Return the first sequence of the next block that starts after `seq`, or 0 if none. Raises CorruptionError."""
         ...
 
     def load(self) -> tuple[State, int, int]:
-        """Load the replicated state from storage, with the index and term of the last Raft log entry applied to it.
-
-        Raises CorruptionError.
-        """
+        """Return the stored state, with the index and term of its last entry. Raises CorruptionError."""
         ...
 
     @property
@@ -87,17 +79,14 @@ class Backend(BlockReader, Protocol):
         ...
 
     def collect_part(self, state: State) -> bool:
-        """Prepare part of the next write transaction in advance if `state` has many unwritten changes, and return True.
+        """If `state` has many unwritten changes, encode some of them for the next transaction and return True.
 
-        This spreads the work of building a large transaction (`collect`) over several event loop iterations.
+        This spreads the work of `collect` over several loop iterations.
         """
         ...
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
-        """Build the transaction that will persist the unwritten changes in `state`, and clear its record of changes.
-
-        `index` and `term` identify the last Raft log entry that was applied to `state`.
-        """
+        """Move `state.changes` into a new transaction. `index` and `term` identify the last applied entry."""
         ...
 
     def sizes(self) -> tuple[int, int]:
@@ -120,10 +109,7 @@ class Backend(BlockReader, Protocol):
         ...
 
     def copy_key(self) -> bytes:
-        """Return the data keys that another node needs to read the snapshots written so far. Thread-safe.
-
-        The result is empty if the snapshots are not encrypted.
-        """
+        """Return the data keys that another node needs to read the snapshots written so far, if any. Thread-safe."""
         ...
 
     def prepare(self, directory: Path, key: bytes) -> Prepared:

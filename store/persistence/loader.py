@@ -25,7 +25,7 @@ KEPT_MAX_BYTES: Final = 16 * 1024 * 1024
 """The size limit of the results that are kept for repeated reads. The newest result is kept even if it is larger."""
 
 RESULT_MIN_BYTES: Final = 64 * 1024
-"""The size that a smaller result counts as. It bounds the number of results, which are searched linearly."""
+"""Each result counts as at least this size. That bounds the number of results, which are searched linearly."""
 
 VALID_S: Final = 0.5
 """How long a result other than a block stays valid, in seconds. It is shorter than the pause after a failed read."""
@@ -34,7 +34,10 @@ T = TypeVar("T")
 
 
 class SlowReader(Protocol):
-    """The queries that a `Loader` runs on its thread. They raise CorruptionError, and old rows may vanish meanwhile."""
+    """The queries that a `Loader` runs on its thread, which `store.sql.reader.TableReader` implements.
+
+    They raise CorruptionError. Limits may remove old messages while they run.
+    """
 
     def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         """Return the first stored sequence at or after `seq`, and a block that starts there."""
@@ -97,7 +100,7 @@ class Loader:
         return self._result(channel_id, ("next", seq), partial(self._reader.next_block, channel_id, seq))
 
     def first_at_or_after(self, reading: ChannelReader, channel: Channel, time_ns: int) -> int:
-        """Search a channel by time, like `reading`, which reads through this loader.
+        """Return the channel's first sequence with a timestamp >= `time_ns`. `reading` must read through this loader.
 
         A search that needs more than the blocks in memory runs on the thread as a whole. Loading its blocks one by one
         might never end, because the search starts from the oldest message, which a limit can keep removing.

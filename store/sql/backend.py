@@ -67,10 +67,9 @@ class SqlBackend:
         self._write_outage = Outage(database.place, self._stopping)
         self._bounded_outage = Outage(database.place, self._stopping, WAIT_MAX_S)
         self._activity_markers: list[list[Row]] | None = None
-        """Earlier query results that change if the original Go server writes to the database. Comparing them detects
-        whether that server is still running.
+        """Query results that change if the original is still writing to the database (see sessions.py).
 
-        They are kept from the time this server opens such a database until its first write. See store/sql/sessions.py.
+        They are kept from the time this server opens a database of the original until its first write.
         """
         self._purge = Purge(database)
         self.reader = TableReader(database, keeper)
@@ -165,10 +164,7 @@ class SqlBackend:
         return Transaction(index, batch.block_bytes, partial(self._commit, batch))
 
     def _commit(self, batch: RowBatch) -> None:
-        """Write `batch` in one transaction, retrying while the database is unreachable.
-
-        No other batch is built meanwhile.
-        """
+        """Write `batch`, retrying while the database is unreachable. No other batch is built meanwhile."""
 
         def attempt() -> None:
             with self._database.transaction() as connection:
@@ -197,10 +193,7 @@ class SqlBackend:
         return self.reader.next_block(channel_id, seq)
 
     def sizes_from(self, _channel_id: int, _seq: int) -> Iterator[tuple[int, int]]:
-        """Yield nothing: this backend does not offer the optional shortcut of listing message sizes per block.
-
-        Callers fall back to `lengths_at`, which is cheap here because message sizes are in memory.
-        """
+        """Yield nothing, so that callers use `lengths_at`, which is cheap here because the sizes are in memory."""
         return iter(())
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
@@ -221,7 +214,7 @@ class SqlBackend:
         return sys.maxsize
 
     def reusable_bytes(self) -> int:
-        """Return the allocated but unused disk space, which is reported as 0 because the database manages it."""
+        """Return 0, because the database manages its own disk space."""
         return 0
 
     def copy(self, directory: Path) -> tuple[int, int]:
@@ -236,10 +229,7 @@ class SqlBackend:
         return None if self._encryption is None else self._encryption.copies
 
     def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
-        """Verify, decrypt and load another node's snapshot.
-
-        May be called from any thread. Raises the same errors as `prepare_copy`.
-        """
+        """Verify, decrypt and load another node's snapshot, on any thread. Raises the same errors as `prepare_copy`."""
         own = self._copies_keyring
         keyring = received_keyring(key) if own is None else own.joined(key)
         return prepare_copy(directory, self._identity, is_synced=False, keyring_of=lambda _: keyring)

@@ -69,10 +69,7 @@ class RowBatch:
     """Updates of the lastsent column of Subscriptions, each as channel ID, subscription ID and sequence."""
     messages: list[MessageRun] = field(default_factory=list)
     last_timestamps: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The last sequence and last timestamp of each channel with new messages, by channel ID.
-
-    The last message's row in the Messages table gets this value in its timestamp column.
-    """
+    """The last sequence of each channel with new messages and the timestamp column for that row, by channel ID."""
 
 
 @dataclass(slots=True)
@@ -106,11 +103,7 @@ class Tables:
         self._folded_keys.add(key.lower())
 
     def collect_part(self, state: State, part: int = PART) -> bool:
-        """Prepare the SQL rows for the new deliveries and acks of `part` subscriptions, ahead of the next transaction.
-
-        Return False and do nothing if no more than `part` subscriptions have any. This spreads the preparation of a
-        large transaction over several event loop iterations.
-        """
+        """If over `part` subscriptions have new deliveries or acks, prepare the rows of that many and return True."""
         changes = state.changes
         if len(changes.progress) <= part:
             return False
@@ -120,10 +113,7 @@ class Tables:
         return True
 
     def collect(self, state: State, index: int, term: int) -> RowBatch:
-        """Return the SQL row changes that bring the tables up to date with `state`, and reset `state.changes`.
-
-        `index` and `term` identify the last applied log entry.
-        """
+        """Move `state.changes` into a new batch. `index` and `term` identify the last applied entry."""
         changes, state.changes = state.changes, Changes()
         before, self._info_bytes = self._info_bytes, encode_info(self._info, state, index, term)
         batch = RowBatch(index, changes.block_bytes, before, self._info_bytes)
@@ -211,10 +201,7 @@ class Tables:
             self._put_group_pending(group)
 
     def _collect_progress(self, state: State, subscription_ids: Iterable[int]) -> None:
-        """Prepare the row changes that store these subscriptions' last sent and unacknowledged sequences.
-
-        Queue members are skipped.
-        """
+        """Prepare the rows for these subscriptions' last sent and pending sequences. Queue members are skipped."""
         for subscription_id in subscription_ids:
             subscription = state.subscriptions.get(subscription_id)
             if subscription is not None and not subscription.group_id:
@@ -248,7 +235,7 @@ class Tables:
         batch.subscriptions.append((row.channel_id, subscription_id, row.last_sent, proto, False))
 
     def _put_group_pending(self, group: Group) -> None:
-        """Prepare the SubsPending rows that store each queue member's unacknowledged messages.
+        """Prepare the SubsPending rows of each queue member.
 
         The queue group's last sent sequence is the highest of its members'.
         """
@@ -271,6 +258,5 @@ class Tables:
 
 
 def _pending(subscription: Subscription) -> Iterator[int]:
-    """Yield the sequences that were sent but have not been acknowledged."""
     for first, last in subscription.acked.gaps(subscription.floor + 1, subscription.last_sent):
         yield from range(first, last + 1)

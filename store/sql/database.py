@@ -159,10 +159,7 @@ class Connection:
 
 
 def _session_class(driver: Driver) -> "type[MysqlSession | PostgresSession]":
-    """Import the driver and return its session class.
-
-    The import is deferred because it takes about 0.1 s and a process needs at most one driver.
-    """
+    """Import the driver and return its session class. An import takes 0.1 s, and a process needs one driver at most."""
     if driver == "mysql":
         from .mysql import MysqlSession  # noqa: PLC0415
 

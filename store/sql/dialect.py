@@ -13,10 +13,7 @@ STREAM_ROWS: Final = 256
 """Number of rows fetched at a time when a result is streamed."""
 
 CONNECT_TIMEOUT_S: Final = 10
-"""Connect timeout in seconds if the data source sets none.
-
-Without it, one dead host would block failover to another.
-"""
+"""The timeout if the data source sets none. Without it, one dead host would block failover to another."""
 
 IDLE_TRANSACTION_MAX_S: Final = 10
 """Time in seconds after which the database aborts an idle write transaction.
@@ -28,12 +25,15 @@ StoreLock row.
 SESSION_LOCK: Final = "CONCAT('nats-streaming.', {})"
 """SQL template for the name of the lock that each MySQL session of this server holds, given its connection ID.
 
-The lock distinguishes these sessions from those of the original Go server. See store/sql/sessions.py.
+The lock distinguishes these sessions from those of the original. See store/sql/sessions.py.
 """
 
 
 class Session(Protocol):
-    """One database connection, used by one thread at a time. Its methods raise the exceptions listed in `errors`."""
+    """One database connection, used by one thread at a time. Its methods raise the exceptions listed in `errors`.
+
+    `PostgresSession` and `MysqlSession` implement this protocol.
+    """
 
     packed_sizes: str
     """SQL aggregate that concatenates message sizes in sequence order, each as a 4-byte big-endian integer."""
@@ -76,17 +76,13 @@ class Session(Protocol):
         """Commit the transaction durably."""
         ...
 
-    def rollback(self) -> None:
-        """Roll back the transaction."""
-        ...
+    def rollback(self) -> None: ...
 
     def execute(self, statement: str, parameters: Sequence[object]) -> int:
         """Execute the statement and return the number of affected rows."""
         ...
 
-    def rows(self, statement: str, parameters: Sequence[object]) -> list[Row]:
-        """Run the query and return all rows."""
-        ...
+    def rows(self, statement: str, parameters: Sequence[object]) -> list[Row]: ...
 
     def stream(self, statement: str, parameters: Sequence[object]) -> Iterator[Row]:
         """Run the query and yield its rows without loading them all into memory."""

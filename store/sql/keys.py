@@ -1,7 +1,7 @@
 """Stores the payload encryption keys in the ServerInfo row, encrypted with the operator's key (O574, O576, O577).
 
 A wrong operator key is therefore rejected before anything is changed, and after a key rotation the old operator key is
-not needed. The original server stores no keys, so in its databases the key is checked by decrypting messages.
+not needed. The original stores no keys, so in its databases the key is checked by decrypting messages.
 """
 
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ from store.sql import rows_pb2 as pb
 from store.sql.sealing import RowCipher
 
 SAMPLES_MAX: Final = 10
-"""Maximum number of the original server's messages that are decrypted to check a key."""
+"""Maximum number of the original's messages that are decrypted to check a key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +87,8 @@ def drop_old_keys(info: pb.ServerInfo, operator_key: OperatorKey) -> bool:
 
     Only the newest key remains after re-encryption, and none after decryption.
 
-    Return False if the rows must be rewritten once more. While rows written by the original Go server may exist,
-    unencrypted rows carry a PLAIN marker. The markers must be removed before the last key is, because without a key
-    they are not parsed.
+    Return False if the rows must be rewritten once more. While rows written by the original may exist, unencrypted rows
+    carry a PLAIN marker. The markers must be removed before the last key is, because without a key they are not parsed.
     """
     if operator_key.must_encrypt:
         newest = operator_key.payload_keys()[0]

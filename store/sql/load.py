@@ -1,6 +1,6 @@
 """Rebuilds the state from the rows of all tables, without reading the message data. Pure.
 
-If the original server wrote the database, this server's first transaction converts its clients and subscriptions (the
+If the original wrote the database, this server's first transaction converts its clients and subscriptions (the
 takeover). Until that commits, every start repeats the takeover with the same result.
 """
 
@@ -62,10 +62,7 @@ class MessageFigures:
 
 @dataclass(frozen=True, slots=True)
 class StoredRows:
-    """The rows read from all SQL tables at start-up. The Messages table is represented only by per-channel statistics.
-
-    `place` names the database in error messages.
-    """
+    """The rows of the database that `place` describes, with only per-channel statistics for Messages."""
 
     place: str
     info: pb.ServerInfo
@@ -95,10 +92,7 @@ class _LoadedSubscription:
 
 
 def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
-    """Return the state and a record of the tables' contents, used later to write only changed rows.
-
-    Raises CorruptionError and protobuf decoding errors.
-    """
+    """Return the state and the record of the tables' contents. Raises CorruptionError and protobuf decoding errors."""
     is_ours = rows.info.HasField("position")
     state = decode_info(rows.info)
     tables = Tables(rows.info, rows.info_bytes, is_caching=is_caching, takes_unicode=rows.takes_unicode)
@@ -178,7 +172,7 @@ def _stored_subscriptions(
     pending_rows: Mapping[int, Sequence[PendingRow]],
     subscriptions: Iterable[tuple[int, int, int, bytes, bool]],
 ) -> list[_LoadedSubscription]:
-    """Return the stored subscriptions, each with its last sent and unacknowledged sequences, ordered by ID.
+    """Return the stored subscriptions, ordered by ID.
 
     Rows that are marked as deleted or whose channel does not exist are omitted, and are deleted later.
     """
@@ -288,7 +282,7 @@ def _subscription(record: pb.SubState, durable_name: str, queue_group: str, chan
 
 
 def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]) -> None:
-    """Adopt the clients and subscriptions that the original Go server stored, as it would after a restart (O562).
+    """Adopt the clients and subscriptions that the original stored, as it would after a restart (O562).
 
     They are recreated under new IDs, and their old rows are scheduled for deletion.
     """
@@ -311,7 +305,7 @@ def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]
 
 
 def original_clients(rows: StoredRows) -> dict[str, ClientInfo]:
-    """Return the clients that the original server registered, by client ID."""
+    """Return the clients that the original registered, by client ID."""
     clients = {}
     for client_id, heartbeat_inbox, proto in rows.clients:
         client = clients[client_id] = ClientInfo.FromString(bytes(proto or b""))

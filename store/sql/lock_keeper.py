@@ -70,10 +70,7 @@ class LockKeeper:
         """The error of the last renewal, or empty if the database responded. A successful write also clears it."""
 
     def take(self) -> None:
-        """Acquire the lock and start renewing it.
-
-        Raises DirectoryInUseError if another server holds it (O459), and DatabaseError.
-        """
+        """Acquire the lock and keep renewing it. Raises DirectoryInUseError if it is held (O459), or DatabaseError."""
         if not repeat_if_lost(self._acquire):
             raise DirectoryInUseError(self._database.place)
         self._thread.start()

@@ -86,7 +86,7 @@ class LockRow:
             self.confirm(connection)
 
     def confirm(self, connection: Connection) -> None:
-        """Renew this server's database lock within the caller's write transaction, so that only the owner can commit.
+        """Renew the lock within the caller's write transaction, so that only the owner can commit.
 
         Make this the last statement, because other transactions wait for the row until the commit. Raises LockLostError
         if another server holds the lock, or LostCommitsError if the database has reverted to a state from before this

@@ -1,6 +1,6 @@
 """Opens a database: checks its tables and owner, fills the original's gaps, and reads all rows except the messages.
 
-An unusable database is rejected with the same error messages that the original Go server uses (O562).
+An unusable database is rejected with the same error messages that the original uses (O562).
 """
 
 import logging
@@ -69,36 +69,30 @@ NEXT_MESSAGES: Final = "SELECT seq, timestamp FROM Messages WHERE id=%s AND seq>
 
 @dataclass(frozen=True, slots=True)
 class StoredInfo:
-    """The ServerInfo row of a database, decoded and as stored.
-
-    It identifies the server that last wrote the database.
-    """
+    """The ServerInfo row, decoded and as stored. It identifies the server that last wrote the database."""
 
     info: pb.ServerInfo
     info_bytes: bytes
     blind_spot: str = ""
-    """Why the check for a running original server (the Go implementation) may have missed one.
-
-    Empty if no such server can be running.
-    """
+    """Why the original could be using the database undetected, or empty if it cannot be."""
 
     @property
     def identity(self) -> StoreIdentity | None:
-        """The identity of the node that owns the database, or None if the original Go server wrote it."""
+        """The identity of the node that owns the database, or None if the original wrote it."""
         if not self.info.HasField("position"):
             return None
         return StoreIdentity(self.info.cluster_id, node_id_of(self.info.position), self.info.position.incarnation)
 
     @property
     def is_clustered(self) -> bool:
-        """Whether the database was written by a Raft cluster member, which also keeps a Raft log on its own disk."""
+        """Whether the database was written by a cluster member, which also has a journal on its own disk."""
         return self.info.position.is_clustered
 
 
 def find(database: Database) -> StoredInfo | None:
     """Check the tables and return the ServerInfo row, or None if no server has used the database yet.
 
-    Raises StoreError if the database is unusable or the original Go server is using it.
+    Raises StoreError if the database is unusable or the original is using it.
     """
     return repeat_if_lost(lambda: _find(database))
 
@@ -115,10 +109,10 @@ def _find(database: Database) -> StoredInfo | None:
 
 
 def refuse_original(connection: Connection, database: Database, before: list[list[Row]] | None = None) -> str:
-    """Raise OriginalRunningError if the original Go server is using the database.
+    """Raise OriginalRunningError if the original is using the database.
 
-    Otherwise return the reason why it could be running undetected, or an empty string. `before` holds earlier results
-    of queries that reveal client activity; any change in them also counts as use.
+    Otherwise return why it could be running undetected, or an empty string. `before` is an earlier result of
+    `activity_markers`; any change in it also counts as use.
     """
     session, unseen = detect_original(connection, database.driver)
     if not session and before is not None and activity_markers(connection) != before:
@@ -156,9 +150,9 @@ def read_info(connection: Connection, place: str) -> StoredInfo | None:
 
 
 def _original_has_written(connection: Connection, position: pb.Position) -> bool:
-    """Return whether the original Go server has written to the database since this server last did.
+    """Return whether the original has written to the database since this server last did.
 
-    That server leaves the ServerInfo row unchanged, but it allocates IDs beyond the counters in `position`, and stores
+    The original leaves the ServerInfo row unchanged, but it allocates IDs beyond the counters in `position`, and stores
     clients without the serial number that this server gives them.
     """
     ((channel_id,),) = connection.rows("SELECT COALESCE(MAX(id), 0) FROM Channels")

@@ -1,8 +1,8 @@
 """Tracks the contents of the SubsPending table and computes the changes that record delivery progress. Pure.
 
-The original Go server writes the table in two formats (O567); this module reads both. With caching, a row holds JSON
-arrays of the sequences that became pending and that were acknowledged since the previous row. Without caching, each
-pending sequence has its own row.
+The original writes the table in two formats (O567); this module reads both. With caching, a row holds JSON arrays of
+the sequences that became pending and that were acknowledged since the previous row. Without caching, each pending
+sequence has its own row.
 
 This module writes the configured format. With caching it normally rewrites the whole pending set. For a large set it
 appends only the changes, until too many rows have accumulated.
@@ -27,56 +27,39 @@ PendingRow = tuple[int, int, int, int, bytes | None, bytes | None]
 COLUMNS: Final = ("subid", "row", "seq", "lastsent", "pending", "acks")
 
 FULL_REWRITE_MAX: Final = 512
-"""Number of unacknowledged sequences up to which a subscription's rows are rewritten in full on every change.
-
-For a larger set, only the differences may be written.
-"""
+"""Size up to which a subscription's pending set is rewritten in full on every change."""
 
 DELTA_DIVISOR: Final = 4
-"""Threshold for writing only the differences to a subscription's large set of unacknowledged sequences.
-
-If more than 1/DELTA_DIVISOR of the set has changed, the whole set is rewritten instead.
-"""
+"""A large pending set is also rewritten in full if more than 1/DELTA_DIVISOR of it has changed."""
 
 ROWS_MAX: Final = 32
 """Number of SubsPending rows of one subscription at which they are replaced by a full rewrite of its pending set."""
 
 ARRAY_MAX: Final = 2000
-"""Maximum number of sequences in one JSON array. The original Go server's MySQL schema limits a value to 64 KiB."""
+"""Maximum number of sequences in one JSON array. The original's MySQL schema limits a value to 64 KiB."""
 
 COUNTS_SUBID: Final = 1 << 62
-"""Offset added to a subscription or queue group ID to form the `subid` of the SubsPending rows for its counters.
-
-The offset keeps them apart from the rows of real subscriptions.
-"""
+"""Offset added to a subscription or queue group ID to form the `subid` of the rows for its counters."""
 
 LOST_ROW: Final = 1
-"""The row number, in the SubsPending table, of a subscription's count of lost messages.
+"""The number of the counter row whose `lastsent` column holds `lost`.
 
-These are the messages that channel limits removed before they were acknowledged. The count is in the `lastsent` column.
-The `pending` column, which releases before 0.4.0 ignore, holds a queue group's `peak_in_flight` in decimal digits.
+Its `pending` column, which releases before 0.4.0 ignore, holds a queue group's `peak_in_flight` in decimal digits.
 """
 
 FIRST_PAGE_ROW: Final = 2
-"""The row number, in the SubsPending table, at which a subscription's per-message delivery counts begin.
-
-The counts are split into pages. Each page is stored in the `pending` column of one row, in consecutive rows.
-"""
+"""The number of the first counter row for `tallies`. Consecutive rows hold one page each, in the `pending` column."""
 
 Rows = dict[int, tuple[int, bytes | None]]
-"""The SubsPending rows that store the counters of one subscription or queue group.
+"""The `lastsent` and `pending` columns of one subscription's or queue group's counter rows, by row number.
 
-Each row number maps to the `lastsent` and `pending` columns. The `seq` column repeats the row number, because rows are
-deleted by `seq`.
+The `seq` column repeats the row number, because rows are deleted by `seq`.
 """
 
 
 @dataclass(slots=True)
 class _Written:
-    """What the SubsPending table currently stores about one subscription's unacknowledged messages.
-
-    `is_single` means that each sequence has its own row, rather than being an element of a JSON array.
-    """
+    """What the table stores of one subscription's pending set. With `is_single`, each sequence has its own row."""
 
     last_sent: int
     pending: frozenset[int]
@@ -100,10 +83,7 @@ class PendingChanges:
 
 
 class PendingTable:
-    """Computes the row changes for SubsPending, the SQL table of each subscription's unacknowledged messages.
-
-    The changes accumulate until `take` returns them for the next transaction.
-    """
+    """Computes the row changes for the pending sets. They accumulate until `take` returns them for a transaction."""
 
     def __init__(self, *, is_caching: bool) -> None:
         self._is_caching = is_caching
@@ -143,7 +123,7 @@ class PendingTable:
         return last_sent, written.pending
 
     def put(self, subscription_id: int, last_sent: int, pending: Iterable[int], stored_last_sent: int) -> None:
-        """Prepare the row changes that store a subscription's last sent sequence and its unacknowledged sequences.
+        """Prepare the row changes that store a subscription's last sent sequence and its pending set.
 
         `stored_last_sent` is the value in its row in the Subscriptions table.
         """
@@ -226,7 +206,7 @@ def _sequences(data: bytes | None) -> Sequence[int]:
 
 
 class CountRows:
-    """Tracks the SubsPending rows that store each subscription's and queue group's counters, to write only changes."""
+    """Tracks the stored counter rows, so that only those that changed are written."""
 
     def __init__(self) -> None:
         self._written: dict[int, Rows] = {}
@@ -270,8 +250,7 @@ class CountRows:
 def _owner(state: State, number: int) -> Subscription | Group | None:
     """Return the queue group or subscription with this ID, or None.
 
-    A queue group takes precedence: it shares the ID of its first member, whose delivery counts are kept in the queue
-    group.
+    A queue group takes precedence, because it has the ID of its first member and keeps that member's counters.
     """
     return state.groups.get(number) or state.subscriptions.get(number)
 

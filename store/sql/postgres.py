@@ -27,8 +27,8 @@ _COMMIT: Final = "END"
 _ROLLBACK: Final = "ABORT"
 """The statement that rolls back a transaction: a synonym, like those used for BEGIN and COMMIT.
 
-The original Go server's driver sends the standard keywords, so the synonyms distinguish this server's database sessions
-from that server's. See store/sql/sessions.py.
+The original's driver sends the standard keywords, so the synonyms distinguish this server's database sessions from the
+original's. See store/sql/sessions.py.
 """
 
 _DEFAULT_TRANSACTION_PREFIX: Final = "default_transaction_"
@@ -170,7 +170,7 @@ class PostgresSession:
 
 
 class _Connection(psycopg.Connection[Row]):
-    """A psycopg connection with socket read and write timeouts, like those of the original Go server's driver."""
+    """A psycopg connection with socket read and write timeouts, like those of the original's driver."""
 
     read_timeout_s: float | None = None
     write_timeout_s: float | None = None
@@ -228,8 +228,5 @@ def _arguments(source: Source) -> dict[str, str | int]:
 
 
 def _query(statement: str) -> QueryNoTemplate:
-    """Cast `statement` to the literal type that psycopg requires.
-
-    It is built only from schema names, not from input.
-    """
+    """Cast `statement` to the literal type that psycopg requires. It is built from schema names, never from input."""
     return cast("QueryNoTemplate", statement)

@@ -22,7 +22,6 @@ CHUNK_ROWS: Final = 10_000
 """Maximum number of messages that one transaction deletes."""
 
 RETRY_S: Final = 10.0
-"""Pause before a retry after an error, in seconds."""
 
 
 class Purge:

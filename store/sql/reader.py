@@ -24,7 +24,7 @@ READ_MAX_BYTES: Final = 256 * 1024
 
 
 class TableReader:
-    """Reads blocks of consecutive messages from the Messages table, on any thread.
+    """Implements the `SlowReader` protocol, which documents the methods, on any thread.
 
     Its methods raise CorruptionError, or its subclass UnreadableError if a query fails.
     """
@@ -36,7 +36,6 @@ class TableReader:
         """The cipher that decrypts payloads, or None if the database is not encrypted."""
 
     def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """Return the first stored sequence at or after `seq`, and a block that starts there."""
         with self._reading(channel_id, seq) as connection:
             sizes = _sizes(connection, channel_id, seq)
             if not sizes and (later := _next_seq(connection, channel_id, seq)):
@@ -51,7 +50,6 @@ class TableReader:
         return seq, block.encode(messages[:end])
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """Return the first stored sequence after `seq`, or 0 if there is none."""
         with self._reading(channel_id, seq) as connection:
             return _next_seq(connection, channel_id, seq)
 
@@ -78,7 +76,7 @@ class TableReader:
 
     @contextmanager
     def _reading(self, channel_id: int, seq: int) -> Iterator[Connection]:
-        """Open a snapshot, because the writer may remove rows between two queries."""
+        """Open a transaction with a consistent view, because the writer may remove rows between two queries."""
         where = f"channel {channel_id}, sequence {seq}"
         if reason := self._keeper.last_error:
             raise UnreadableError(where, reason)

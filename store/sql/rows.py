@@ -1,6 +1,6 @@
-"""Converts state objects to and from the columns of the original Go server's tables (O561, O562). Pure.
+"""Converts state objects to and from the columns of the original's tables (O561, O562). Pure.
 
-Data that only this server needs is stored in additional fields of the `proto` columns, which the Go server ignores.
+Data that only this server needs is stored in additional fields of the `proto` columns, which the original ignores.
 """
 
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from store.machine.state import Channel, Client, Group, State, Subscription
 from store.sql import rows_pb2 as pb
 
 VERSION: Final = 1
-"""The version of the SQL schema. It is the only one that the original Go server supports (O562)."""
+"""The version of the SQL schema. It is the only one that the original supports (O562)."""
 
 INT_MAX: Final = (1 << 31) - 1
 BIGINT_MAX: Final = (1 << 63) - 1
@@ -27,7 +27,7 @@ The row is marked as deleted.
 EXTENSION_SUBID: Final = 1 << 61
 """Offset added to a channel's ID to form the `subid` of the row in SubsPending that stores its extension state.
 
-No subscription has such an ID, so earlier releases and the original Go server leave the row alone.
+No subscription has such an ID, so earlier releases and the original leave the row alone.
 """
 
 CLOSED_SUBID: Final = 1 << 60
@@ -55,10 +55,7 @@ class ChannelRow:
 
 
 def new_info(cluster_id: str, node_id: str) -> pb.ServerInfo:
-    """Return a new ServerInfo record whose NATS subjects have the format that the original Go server expects.
-
-    That server can then use the database too.
-    """
+    """Return a new ServerInfo record. It has the subjects that the original needs in order to use the database."""
     return pb.ServerInfo(
         cluster_id=cluster_id,
         discovery=f"_STAN.discover.{cluster_id}",
@@ -73,10 +70,7 @@ def new_info(cluster_id: str, node_id: str) -> pb.ServerInfo:
 
 
 def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> bytes:
-    """Return the `proto` column of the ServerInfo row, updated for `state` as of Raft log entry `index`.
-
-    The store-wide values of `state` are written to `info.position`.
-    """
+    """Write the cluster-wide fields of `state`, as of entry `index`, to `info.position`. Return `info` encoded."""
     position = info.position
     position.applied_index, position.applied_term, node_id = index, term, node_id_of(position)
     _POSITION.write(position, state)
@@ -88,13 +82,13 @@ def set_node_id(position: pb.Position, node_id: str) -> None:
     """Store the ID of the node that owns the database, followed by the feature level if one has been used (O701).
 
     A release below that level then takes the database for another node's, and refuses it. The version column cannot
-    serve that purpose, because the original Go server would refuse the database too.
+    serve that purpose, because the original would refuse the database too.
     """
     position.node_id = node_id + _level_suffix(position.used_level)
 
 
 def node_id_of(position: pb.Position) -> str:
-    """Return the ID of the node that owns the database. The suffix of a level that this release lacks is kept."""
+    """Return the owner's node ID without the suffix of `set_node_id`, unless this release lacks that feature level."""
     return position.node_id.removesuffix(_level_suffix(min(position.used_level, FEATURE_LEVEL)))
 
 
@@ -103,10 +97,7 @@ def _level_suffix(level: int) -> str:
 
 
 def decode_info(info: pb.ServerInfo) -> State:
-    """Return a new `State` with the store-wide values, such as the next free IDs, from the ServerInfo record.
-
-    It has no channels, clients or subscriptions yet.
-    """
+    """Return a state that has the record's cluster-wide fields and no channels, clients or subscriptions."""
     state = _POSITION.read(info.position)
     state.next_channel_id = max(state.next_channel_id, 1)
     state.next_subscription_id = max(state.next_subscription_id, 1)
@@ -194,7 +185,7 @@ def encode_subscription(subscription: Subscription, group: Group | None) -> byte
 def encode_offline_group(group: Group) -> bytes:
     """Return the `proto` column that stores a durable queue group that currently has no members.
 
-    As in the original Go server, the group is stored as a member without a client (B315).
+    As in the original, the group is stored as a member without a client (B315).
     """
     slots, last = group.holders.counts(), group.last_member
     return pb.SubState(

@@ -1,8 +1,8 @@
 """Encrypts message payloads before they are written to the Messages table, and decrypts them (O570, O575, O580).
 
-An encrypted payload has the format of the original Go server, so its tools can read it with the key. A marker field,
-which those tools ignore, is appended to the message, so that encrypted and unencrypted payloads are never confused.
-Only the rows that the Go server wrote are encrypted without a marker.
+An encrypted payload has the format of the original, so its tools can read it with the key. A marker field, which those
+tools ignore, is appended to the message, so that encrypted and unencrypted payloads are never confused. Only the rows
+that the original wrote are encrypted without a marker.
 
 Nonces never repeat: each process starts at a random 95-bit value and counts up across all channels and retries.
 """
@@ -25,7 +25,7 @@ ENCRYPTED: Final = b"\xc0\x3e\x01"
 PLAIN: Final = b"\xc0\x3e\x00"
 """Marker for an unencrypted payload: field 1000 set to 0.
 
-It is needed while the table may contain rows that the original server encrypted, which have no marker.
+It is needed while the table may contain rows that the original encrypted, which have no marker.
 """
 
 MARK_BYTES: Final = len(ENCRYPTED)
@@ -46,7 +46,7 @@ class RowCipher:
         """Create a cipher from the payload keys, newest first.
 
         New rows are encrypted only if `is_sealing`. `has_original_rows` means that the table may contain unmarked rows
-        written by the original server.
+        written by the original.
         """
         self._ciphers = [PayloadCipher(key, cipher.name, is_text=False) for key in keys]
         self._is_sealing = is_sealing
@@ -146,9 +146,9 @@ class RowCipher:
         )
 
     def _open_original(self, message: bytes, payload: bytes) -> bytes:
-        """Decrypt the payload of a row that the original Go server wrote, or return it as is if it looks unencrypted.
+        """Decrypt the payload of a row that the original wrote, or return it as is if it looks unencrypted.
 
-        That server cannot read an unencrypted payload whose first byte is 1 or 2 (O575), but this one can.
+        The original cannot read an unencrypted payload whose first byte is 1 or 2 (O575), but this one can.
         """
         try:
             return self._open(message, payload)

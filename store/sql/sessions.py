@@ -1,6 +1,6 @@
-"""Detects whether the original Go server is using a database, from its open sessions and from its writes.
+"""Detects whether the original is using a database, from its open sessions and from its writes.
 
-The database's lock row cannot be used for this, because that server takes it only in fault tolerance mode. If sessions
+The database's lock row cannot be used for this, because the original takes it only in fault tolerance mode. If sessions
 may be hidden from this user, the result says so instead of reporting the database as unused.
 """
 
@@ -16,7 +16,7 @@ POSTGRES_SESSIONS: Final = (
     " WHERE datname=current_database() AND pid<>pg_backend_pid() AND usename IS NOT NULL"
     " AND application_name IN ('', current_setting('application_name')) ORDER BY pid"
 )
-"""Query for the PostgreSQL sessions that could belong to a running original server (the Go implementation).
+"""Query for the PostgreSQL sessions that could belong to the original.
 
 Its driver sets no application name except the one in the data source, which this server may now be using too.
 """
@@ -24,15 +24,12 @@ Its driver sets no application name except the one in the data source, which thi
 ORIGINAL_STATEMENT: Final = re.compile(
     r"BEGIN|COMMIT|ROLLBACK|;|INSERT INTO (Messages VALUES|SubsPending \(subid).*", re.DOTALL
 )
-"""Matches SQL statements that the original Go server sends and this server never does.
-
-They identify that server's database sessions. See store/sql/postgres.py.
-"""
+"""Matches statements that identify a session of the original, because this server never sends them (postgres.py)."""
 
 ORIGINAL_IDLE_STATEMENT: Final = re.compile(
     r"(SELECT|INSERT|UPDATE|DELETE) .*\b(ServerInfo|Clients|Channels|Messages|Subscriptions|SubsPending)\b.*", re.DOTALL
 )
-"""Matches SQL statements that identify an idle session as the original Go server's if it ran one of them last.
+"""Matches SQL statements that identify an idle session as the original's if it ran one of them last.
 
 This server sends such statements too, but its sessions are idle only after the command that ends a transaction.
 """
@@ -41,10 +38,7 @@ HIDDEN: Final = ("<insufficient privilege>", "")
 """Values that PostgreSQL shows instead of a statement if it is another user's or if statements are not tracked."""
 
 STATEMENTS_MIN: Final = 40
-"""The number of prepared statements that a MySQL server has at least while the original Go server is using it.
-
-That server prepares its statements at start-up, so a lower count shows that it is not running.
-"""
+"""The original prepares at least this many MySQL statements at start-up, so a lower count shows it is not running."""
 
 ACTIVITY_QUERIES: Final = (
     (
@@ -54,19 +48,16 @@ ACTIVITY_QUERIES: Final = (
     "SELECT id FROM Clients ORDER BY id",
     "SELECT MAX(subid) FROM Subscriptions JOIN Channels ON Channels.id=Subscriptions.id WHERE Channels.deleted=FALSE",
 )
-"""SQL queries whose results change when clients publish, connect or subscribe, to detect a running server.
-
-They exclude deleted channels, whose rows may be removed at any time.
-"""
+"""The queries of `activity_markers`. They exclude deleted channels, whose rows may be removed at any time."""
 
 
 class Detection(NamedTuple):
-    """The result of checking a database's sessions for a running instance of the original Go server."""
+    """The result of searching a database's sessions for those of the original."""
 
     session: str
-    """A description of a database session of the original Go server, or empty if none was found."""
+    """A description of a database session of the original, or empty if none was found."""
     unseen: str
-    """Why the search may have missed a database session of the original Go server, or empty if it was conclusive."""
+    """Why the search may have missed a database session of the original, or empty if it was conclusive."""
 
 
 def activity_markers(connection: Connection) -> list[list[Row]]:
@@ -78,7 +69,7 @@ def activity_markers(connection: Connection) -> list[list[Row]]:
 
 
 def detect_original(connection: Connection, driver: Driver) -> Detection:
-    """Search the database's sessions for one that belongs to the original Go server. Raises DatabaseError."""
+    """Search the database's sessions for one that belongs to the original. Raises DatabaseError."""
     return _detect_in_postgres(connection) if driver == "postgres" else _detect_in_mysql(connection)
 
 

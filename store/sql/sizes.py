@@ -25,13 +25,11 @@ SIZE_BYTES: Final = 4
 SIZE_CODE: Final = "I"
 
 RETURNED_MAX: Final = 2048
-"""Maximum number of message sizes that one lookup returns. It bounds memory use, because the state machine caches the
-result uncompressed for each channel."""
+"""Maximum number of sizes that one lookup returns. The state machine caches them uncompressed for each channel."""
 
 THREAD_NAME: Final = "sql-sizes"
 
 RETRY_S: Final = 1.0
-"""Pause before a retry after an error, in seconds."""
 
 
 @dataclass(slots=True)
@@ -140,8 +138,7 @@ class Sizes:
     def _read(self, condition: str, values: tuple[int, ...]) -> None:
         """Load into memory the sizes of the messages that match the SQL `condition` and existed at start-up.
 
-        Sizes are cached in arrays of `chunked.CHUNK_ROWS` messages. `condition` must match at most one such array per
-        channel.
+        `condition` must match at most one run (see `_ChannelSizes.runs`) per channel.
         """
         with self._database.transaction() as connection:
             columns = f"id, MIN(seq), MAX(seq), {connection.packed_sizes}"

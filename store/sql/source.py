@@ -1,7 +1,7 @@
 """Parses data source names (DSNs) in the formats of the Go drivers (O563, O564). Pure.
 
-Operators keep the DSN that they used with the original Go server, and this module converts it to keyword arguments for
-the Python drivers. Parameters that affect only a Go driver's internals, such as `parseTime` and `loc`, are ignored.
+Operators keep the DSN that they used with the original, and this module converts it to keyword arguments for the Python
+drivers. Parameters that affect only a Go driver's internals, such as `parseTime` and `loc`, are ignored.
 """
 
 import re
@@ -33,9 +33,7 @@ class Source:
     tls: Tls = "false"
     """The TLS mode for MySQL. PostgreSQL takes its TLS settings from `arguments`."""
     read_timeout_s: float | None = None
-    """Socket read timeout in seconds, or None for no timeout."""
     write_timeout_s: float | None = None
-    """Socket write timeout in seconds, or None for no timeout."""
 
     @property
     def for_reading(self) -> Self:
@@ -49,10 +47,7 @@ class Source:
 
 
 def parse_source(driver: str, text: str) -> Source:
-    """Parse the data source `text` for one of `DRIVERS`.
-
-    Raises SourceError, with the Go driver's message if it has one for the error.
-    """
+    """Parse the data source `text` for one of `DRIVERS`. Raises SourceError, with the Go driver's text if any."""
     match driver:
         case "mysql":
             return _parse_mysql(text)
@@ -92,10 +87,7 @@ _GO_MYSQL_PARAMETERS: Final = frozenset(
         "tinyInt1IsBool",
     ]
 )
-"""Ignored parameters of the Go MySQL driver.
-
-The character set is always utf8mb4, and the server's packet size applies.
-"""
+"""Ignored parameters of the Go driver. The character set is always utf8mb4, and the server's packet size applies."""
 
 
 def _parse_mysql(text: str) -> Source:

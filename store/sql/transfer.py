@@ -38,11 +38,7 @@ TABLES: Final = ("SubsPending", "Subscriptions", "Channels", "Clients")
 def load_tables(
     connection: Connection, place: str, found: opening.StoredInfo, *, is_caching: bool, takes_unicode: bool = True
 ) -> tuple[State, Tables]:
-    """Load the clients, channels and subscriptions from the SQL database.
-
-    Return them with a record of what the tables contain, which lets later writes skip unchanged rows. Raises
-    CorruptionError and DatabaseError.
-    """
+    """Return the stored state and the record of the tables' contents. Raises CorruptionError and DatabaseError."""
     try:
         return load(opening.read_rows(connection, place, found, takes_unicode=takes_unicode), is_caching=is_caching)
     except DECODE_ERRORS as error:
@@ -55,7 +51,7 @@ def export(
     """Export `database` to an LMDB file for `identity` in `directory`, and return its last entry's index and term.
 
     Messages are decrypted with `encryption.rows`, and the file is encrypted with `encryption.copies`. A database of the
-    original server, which has no entries, can be exported too. Raises StoreError, in which case no file is left.
+    original, which has no entries, can be exported too. Raises StoreError, in which case no file is left.
     """
     try:
         environment = open_environment(directory, identity, is_synced=False)
@@ -129,7 +125,7 @@ def replace_all(
 ) -> None:
     """Replace the contents of the tables with the snapshot `copy`. Raises DatabaseError.
 
-    `tables` is the in-memory record of which rows exist. It must be newly created, so that every row is written.
+    `tables` must be newly created, so that every row is written.
     """
     state = copy.state
     mark_all(state)
@@ -147,10 +143,7 @@ def replace_all(
 
 
 def _chunks(environment: Environment, state: State) -> Iterator[RowBatch]:
-    """Read the messages of the LMDB store `environment`, and yield them for SQL insertion in batches.
-
-    A batch has about CHUNK_BYTES. Messages that limits have removed, and those of deleted channels, are skipped.
-    """
+    """Yield the messages in `environment` that the channels of `state` retain, in batches of about CHUNK_BYTES."""
     batch, size = RowBatch(0, 0, b"", b""), 0
     with environment.handle.begin() as transaction:
         for key, value in transaction.cursor(environment.databases[layout.MESSAGES]):

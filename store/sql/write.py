@@ -41,11 +41,7 @@ class OtherWriterError(StoreError):
 
 
 def write(connection: Connection, batch: RowBatch, place: str, cipher: RowCipher | None = None) -> None:
-    """Write the row changes in `batch` to the database, unless an earlier attempt has already committed them.
-
-    `cipher` encrypts the payloads, and `place` names the database in errors. Raises DatabaseError, OtherWriterError if
-    another server has written to the database, or LostCommitsError if the database has lost committed transactions.
-    """
+    """Write `batch`, unless an earlier attempt has committed it. Raises DatabaseError or an error of `advance_info`."""
     if advance_info(connection, batch, place):
         _remove(connection, batch)
         try:
