@@ -43,7 +43,7 @@ def format_value(value: object) -> str:
     Only unprintable characters are escaped.
     """
     start = json.dumps(value, ensure_ascii=False)[: VALUE_MAX_CHARS + 1]
-    line = "".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in start)
+    line = "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in start)
     return line if len(line) <= VALUE_MAX_CHARS else f"{line[:VALUE_MAX_CHARS]}..."
 
 
@@ -135,7 +135,7 @@ class Request(BaseModel, Generic[Result]):
         try:
             return validate(fields)
         except ValidationError as error:
-            first = min(error.errors(), key=lambda one: one["input"] is ...)  # a wrong value before a missing one
+            first = min(error.errors(), key=lambda detail: detail["input"] is ...)  # a wrong value before a missing one
             value = None if first["input"] is ... else first["input"]
             raise InvalidValueError(str(first["loc"][0]), value, str(first["ctx"]["error"])) from None
 

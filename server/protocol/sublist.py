@@ -41,7 +41,7 @@ class Sublist:
 
     def widest(self) -> "Sublist":
         """Return an equivalent list without the names and patterns that a wider pattern already covers."""
-        return Sublist(one for one in self.entries if all(wider == one for wider in self.entries_of(one)))
+        return Sublist(entry for entry in self.entries if all(wider == entry for wider in self.entries_of(entry)))
 
     def common_with(self, other: "Sublist") -> str | None:
         """Return a name or pattern of `other` that shares a channel with this list, or None if there is none."""

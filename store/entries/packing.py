@@ -95,8 +95,8 @@ def write_appends(rows: Sequence[Row], /) -> bytes:
     envelope = pb.Envelope()
     add = envelope.operations.add
     for row in rows:
-        one = add().append
-        one.channel_id, one.first_seq, one.count, one.size, one.last_timestamp_ns = row
+        append = add().append
+        append.channel_id, append.first_seq, append.count, append.size, append.last_timestamp_ns = row
     return envelope.SerializeToString()
 
 

@@ -68,7 +68,7 @@ class Tallies(dict[int, "array[int]"]):
         if first == last:
             return self.put(first, 0)
         numbers, has_dropped = range(first // PAGE, last // PAGE + 1), False
-        for number in numbers if len(numbers) <= len(self) else [one for one in self if one in numbers]:
+        for number in numbers if len(numbers) <= len(self) else [stored for stored in self if stored in numbers]:
             page = self.get(number)
             if page is not None:
                 begin = bisect_left(page, first - number * PAGE << 16)

@@ -86,7 +86,10 @@ def encode(state: State, channel: Channel, counts: Mapping[int, Mapping[int, int
     for part in PARTS:
         part.hand_over(state, channel, content)
     if counts:
-        for record in (*content.groups, *(one for one in content.subscriptions if one.progress)):  # no queue members
+        for record in (
+            *content.groups,
+            *(plain for plain in content.subscriptions if plain.progress),
+        ):  # no queue members
             record.redelivery_counts.update(counts.get(record.number, {}))
     return len(content.subscriptions) + len(content.groups), content.SerializeToString()
 
@@ -107,8 +110,8 @@ def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, i
 def online_subscriptions_of(content: bytes) -> list[Subscription]:
     """Return the online subscriptions in `content`, a moved channel's serialized subscriptions."""
     records = pb.Handover.FromString(content).subscriptions
-    subscriptions = [subscribers.decode_subscription(0, one.content, one.progress or None) for one in records]
-    return [one for one in subscriptions if one.is_online]
+    subscriptions = [subscribers.decode_subscription(0, record.content, record.progress or None) for record in records]
+    return [subscription for subscription in subscriptions if subscription.is_online]
 
 
 @applies(AdoptChannel)
@@ -127,7 +130,9 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
         return Refusal(f'channel "{channel.name}" has subscriptions already')
     content = pb.Handover.FromString(operation.subscriptions)
     groups, subscriptions = _decode_subscribers(content, channel.channel_id, operation.first_subscription_id)
-    sent = max([one.last_sent for one in subscriptions] + [one.holders.last for one in groups], default=0)
+    sent = max(
+        [subscription.last_sent for subscription in subscriptions] + [group.holders.last for group in groups], default=0
+    )
     if sent > channel.last_seq:
         return Refusal(f"subscriptions were sent {sent}, the copy ends with {channel.last_seq}")
     owners = [subscribers.decode_client(0, record) for record in content.clients]
@@ -153,10 +158,11 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
 def _decode_subscribers(content: pb.Handover, channel_id: int, first_id: int) -> tuple[list[Group], list[Subscription]]:
     """Decode the queue groups and subscriptions, and give them consecutive new IDs from `first_id`."""
     ids = count(first_id)
-    groups = [subscribers.decode_group(next(ids), one.content, one.progress) for one in content.groups]
-    group_ids = {one.number: group.group_id for one, group in zip(content.groups, groups, strict=True)}
+    groups = [subscribers.decode_group(next(ids), record.content, record.progress) for record in content.groups]
+    group_ids = {record.number: group.group_id for record, group in zip(content.groups, groups, strict=True)}
     subscriptions = [
-        subscribers.decode_subscription(next(ids), one.content, one.progress or None) for one in content.subscriptions
+        subscribers.decode_subscription(next(ids), record.content, record.progress or None)
+        for record in content.subscriptions
     ]
     for subscription in subscriptions:
         subscription.channel_id = channel_id

@@ -70,16 +70,16 @@ class Subscribers(Part):
 
     def hand_over(self, state: State, channel: Channel, handover: Handover) -> None:
         known = [state.subscriptions[number] for number in channel.subscription_ids]
-        for client_id in dict.fromkeys(one.client_id for one in known if one.is_online):
+        for client_id in dict.fromkeys(subscription.client_id for subscription in known if subscription.is_online):
             handover.clients.append(subscribers.encode_client(state.clients[client_id]))
         for number in channel.group_ids:
             group = state.groups[number]
             progress = subscribers.encode_group_progress(group)
             handover.groups.add(number=number, content=subscribers.encode_group(group), progress=progress)
-        for one in known:
-            content = subscribers.encode_subscription(one)
-            progress = b"" if one.queue_group else subscribers.encode_progress(one)
-            handover.subscriptions.add(number=one.subscription_id, content=content, progress=progress)
+        for subscription in known:
+            content = subscribers.encode_subscription(subscription)
+            progress = b"" if subscription.queue_group else subscribers.encode_progress(subscription)
+            handover.subscriptions.add(number=subscription.subscription_id, content=content, progress=progress)
 
 
 class ExtensionState(Part):
@@ -153,7 +153,9 @@ PARTS: Final = (Subscribers(), ExtensionState(), Limits(), Move(), Messages())
 
 def mark_all(state: State) -> None:
     """Replace `state.changes`, so that the next transaction writes the whole state except the messages."""
-    state.changes = Changes(is_cluster_changed=True, clients={one.number: one for one in state.clients.values()})
+    state.changes = Changes(
+        is_cluster_changed=True, clients={client.number: client for client in state.clients.values()}
+    )
     state.changes.closed.update(state.closed.pages)
     state.changes.extension_state.update(state.kept_records)
     for channel in state.channels.values():

@@ -41,7 +41,7 @@ def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
     client = state.clients.get(operation.client_id)
     if client is None:
         return refusals.UNKNOWN_CLIENT_ID
-    subscriptions.end(state, [state.subscriptions[one] for one in client.subscription_ids], time_ns)
+    subscriptions.end(state, [state.subscriptions[number] for number in client.subscription_ids], time_ns)
     del state.clients[client.client_id]
     if state.clients_by_conn_id.get(client.conn_id) is client:  # a later client may use the same conn_id (B46)
         del state.clients_by_conn_id[client.conn_id]
@@ -74,16 +74,16 @@ def add_moved(state: State, owners: Iterable[Client], moved: Sequence[Subscripti
     """
     registered = state.clients
     closed = {
-        one.client_id: one
-        for one in owners
-        if one.client_id not in registered or registered[one.client_id].digest != one.digest
+        owner.client_id: owner
+        for owner in owners
+        if owner.client_id not in registered or registered[owner.client_id].digest != owner.digest
     }
     successors = {client_id: registered[client_id] for client_id in closed if client_id in registered}
     registered.update(closed)  # an online subscription can only be added to its client
     for subscription in moved:
         state.add_subscription(subscription)
     for client_id, client in closed.items():
-        subscriptions.end(state, [state.subscriptions[one] for one in client.subscription_ids], time_ns)
+        subscriptions.end(state, [state.subscriptions[number] for number in client.subscription_ids], time_ns)
         if client_id not in successors:
             del registered[client_id]
     registered.update(successors)

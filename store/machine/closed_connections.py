@@ -43,8 +43,8 @@ class ClosedConnections:
     """The concatenated digests by page number. The numbers ascend, and only the last page may grow."""
     _known: set[bytes] = field(default_factory=set, compare=False)
 
-    def __contains__(self, one: bytes) -> bool:
-        return one in self._known
+    def __contains__(self, item: bytes) -> bool:
+        return item in self._known
 
     def load(self, number: int, page: bytes) -> None:
         """Add a stored page. Pages must be loaded in ascending order."""
@@ -54,26 +54,26 @@ class ClosedConnections:
     def add(self, digests: Iterable[bytes], changed: set[int]) -> None:
         """Record connections, and drop the oldest. The numbers of the affected pages are added to `changed`."""
         pages = self.pages
-        for one in digests:
-            if one in self._known:
+        for item in digests:
+            if item in self._known:
                 continue
             number = next(reversed(pages), 1)
             number += len(pages.get(number, b"")) >= PAGE_BYTES
-            pages[number] = pages.get(number, b"") + one
-            self._known.add(one)
+            pages[number] = pages.get(number, b"") + item
+            self._known.add(item)
             changed.add(number)
             if len(pages) > PAGES_MAX:
                 oldest = next(iter(pages))
                 self._known.difference_update(split(pages.pop(oldest)))
                 changed.add(oldest)
 
-    def discard(self, one: bytes, changed: set[int]) -> None:
+    def discard(self, mark: bytes, changed: set[int]) -> None:
         """Remove a mark if it is recorded. The number of the affected page is added to `changed`."""
-        if one not in self._known:
+        if mark not in self._known:
             return
-        self._known.remove(one)
-        number = next(number for number, page in reversed(self.pages.items()) if one in page and one in split(page))
-        self.pages[number] = b"".join(other for other in split(self.pages[number]) if other != one)
+        self._known.remove(mark)
+        number = next(number for number, page in reversed(self.pages.items()) if mark in page and mark in split(page))
+        self.pages[number] = b"".join(other for other in split(self.pages[number]) if other != mark)
         if not self.pages[number]:
             del self.pages[number]
         changed.add(number)

@@ -93,8 +93,8 @@ def append(
 def _large_channels(entry: Entry) -> set[int]:
     """Return the IDs of the channels whose blocks may be kept as views of `entry` (see KEPT_SHARE)."""
     sizes: dict[int, int] = {}
-    for one in entry.operations:
-        if type(one) is Append:
-            sizes[one.channel_id] = sizes.get(one.channel_id, 0) + one.size
+    for operation in entry.operations:
+        if type(operation) is Append:
+            sizes[operation.channel_id] = sizes.get(operation.channel_id, 0) + operation.size
     least = memoryview(entry.blocks.obj).nbytes / KEPT_SHARE
     return {channel_id for channel_id, size in sizes.items() if size >= least}

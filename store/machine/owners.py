@@ -30,7 +30,7 @@ def size_refusal(state: State, name: str, max_bytes: int) -> str:
         return ""
     # A name is counted twice, because a later move adds its epoch without this check.
     entries = (*state.homes.items(), *state.offered.items(), *state.arriving.items(), (name, ""))
-    size = sum(2 * (len(one.encode()) + ENTRY_OVERHEAD_BYTES) + len(home) for one, home in entries)
+    size = sum(2 * (len(channel.encode()) + ENTRY_OVERHEAD_BYTES) + len(home) for channel, home in entries)
     if size + RESERVED_BYTES <= max_bytes:
         return ""
     return (

@@ -56,7 +56,7 @@ def _encode_clients(clients: Iterable[Client]) -> bytes:
 def decode_view(view: bytes) -> tuple[bytes, Iterator[Client]]:
     """Return the concatenated digests of the closed connections, and the registered ones. Raises DecodeError."""
     content = pb.ClientView.FromString(view)
-    return content.closed, (decode_client(0, one) for one in content.clients)
+    return content.closed, (decode_client(0, record) for record in content.clients)
 
 
 def encode_subscription(subscription: Subscription) -> bytes:

@@ -91,8 +91,8 @@ def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscri
         del channels[subscription.channel_id].subscription_ids[subscription_id]
         del existing[subscription_id]
     state.changes.removed += subscriptions
-    state.changes.subscriptions.update([one.subscription_id for one in subscriptions])
-    state.changes.progress.update([one.subscription_id for one in subscriptions if not one.queue_group])
+    state.changes.subscriptions.update([removed.subscription_id for removed in subscriptions])
+    state.changes.progress.update([removed.subscription_id for removed in subscriptions if not removed.queue_group])
     for group_id, leaving in members.items():
         queue_groups.leave(state, state.groups[group_id], leaving, is_unsubscribe=is_unsubscribe, time_ns=time_ns)
 

@@ -90,9 +90,9 @@ def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:
         raise InvalidValueError("channel", name, "names without wildcards, since the channels are partitioned")
     includes_internal = name.startswith(INTERNAL_CHANNEL_PREFIX)  # only such a pattern matches internal channels
     return [
-        one
-        for one in channels.values()
-        if one.channel_id > after and (includes_internal or not one.name.startswith(INTERNAL_CHANNEL_PREFIX))
+        channel
+        for channel in channels.values()
+        if channel.channel_id > after and (includes_internal or not channel.name.startswith(INTERNAL_CHANNEL_PREFIX))
     ]
 
 
@@ -106,7 +106,7 @@ def _describe(port: BrokerPort, channel: Channel, first_kept: int) -> ChannelInf
         first=channel.first_seq,
         last=channel.last_seq,
         subscriptions=len(channel.subscription_ids) + channel.offline_groups,
-        online=sum(subscriptions[one].is_online for one in channel.subscription_ids),
+        online=sum(subscriptions[number].is_online for number in channel.subscription_ids),
         group=(port.options.partitioning and port.options.cluster_group) or None,
         first_kept=first_kept,
         stream=uncopied.destination,

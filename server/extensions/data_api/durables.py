@@ -46,24 +46,24 @@ def _read(port: BrokerPort, request: ReadDurables, done: Respond[list[DurableInf
     channel, state = port.admin.channel(request.channel), port.store.state
     name, client_id, group_name = request.durable, request.client, request.group
 
-    def entry(one: Durable) -> DurableInfo:
-        found = _describe(port, channel, one)
+    def entry(durable: Durable) -> DurableInfo:
+        found = _describe(port, channel, durable)
         if request.next is not None:
-            found.skipped, found.repeated = _reset_effect(channel, one, request.next)
+            found.skipped, found.repeated = _reset_effect(channel, durable, request.next)
         return found
 
     def steps() -> Iterator[None]:
         found: list[DurableInfo] = []
-        for one in tuple(channel.subscription_ids) if group_name is None else ():
+        for key in tuple(channel.subscription_ids) if group_name is None else ():
             yield
-            record = state.subscriptions.get(one)
+            record = state.subscriptions.get(key)
             if record is None or record.queue_group or record.durable_name != name:
                 continue
             if client_id in (None, record.client_id):
                 found.append(entry(record))
-        for one in tuple(channel.group_ids) if client_id is None else ():
+        for key in tuple(channel.group_ids) if client_id is None else ():
             yield
-            group = state.groups.get(one)
+            group = state.groups.get(key)
             if group is None or name not in (group.durable_name, f"{group.durable_name}:{group.name}"):
                 continue
             if group.durable_name and group_name in (None, group.name):
@@ -80,10 +80,10 @@ def _read_all(port: BrokerPort, request: ReadAllDurables, done: Respond[DurableP
         found: list[DurableInfo] = []
         for key in sorted({*channel.subscription_ids, *channel.group_ids}):
             yield
-            one = state.groups.get(key) or state.subscriptions.get(key)
-            is_member = isinstance(one, Subscription) and one.queue_group
-            if key > request.after and one is not None and one.durable_name and not is_member:
-                found.append(_describe(port, channel, one))
+            durable = state.groups.get(key) or state.subscriptions.get(key)
+            is_member = isinstance(durable, Subscription) and durable.queue_group
+            if key > request.after and durable is not None and durable.durable_name and not is_member:
+                found.append(_describe(port, channel, durable))
             if len(found) == REPLY_MAX_DURABLES:
                 break
         done(DurablePage(durables=found, is_cut=len(found) == REPLY_MAX_DURABLES, now_ns=port.shell.wall_ns()))
@@ -91,35 +91,35 @@ def _read_all(port: BrokerPort, request: ReadAllDurables, done: Respond[DurableP
     port.shell.schedule_in_slices(steps())
 
 
-def _reset_effect(channel: Channel, one: Durable, next_seq: int) -> tuple[int, int]:
+def _reset_effect(channel: Channel, durable: Durable, next_seq: int) -> tuple[int, int]:
     """Return how many messages a reset of the durable to `next_seq` would skip, and how many it would repeat.
 
     Skipped messages are unacknowledged or unsent ones before `next_seq`. Repeated ones have been sent before.
     """
     first = channel.first_seq
     next_seq = max(next_seq, first)
-    if isinstance(one, Group):
-        last_sent, held = one.holders.last, one.holders.held()
+    if isinstance(durable, Group):
+        last_sent, held = durable.holders.last, durable.holders.held()
         pending = bisect_left(held, next_seq) - bisect_left(held, first)
     else:
-        last_sent = one.last_sent
-        gaps = one.acked.gaps(max(one.floor + 1, first), min(last_sent, next_seq - 1))
+        last_sent = durable.last_sent
+        gaps = durable.acked.gaps(max(durable.floor + 1, first), min(last_sent, next_seq - 1))
         pending = sum(high + 1 - low for low, high in gaps)
     unsent = max(next_seq - max(last_sent + 1, first), 0)
     return pending + unsent, max(last_sent + 1 - next_seq, 0)
 
 
-def _offline_since_ns(one: Durable) -> int:
-    return (one.last_member if isinstance(one, Group) else one).offline_since_ns
+def _offline_since_ns(durable: Durable) -> int:
+    return (durable.last_member if isinstance(durable, Group) else durable).offline_since_ns
 
 
-def _describe(port: BrokerPort, channel: Channel, one: Durable) -> DurableInfo:
-    if isinstance(one, Group):
-        client_id, group, key = "", one.name, one.group_id
-        last_sent, pending = one.holders.last, sum(one.holders.counts().values())
+def _describe(port: BrokerPort, channel: Channel, durable: Durable) -> DurableInfo:
+    if isinstance(durable, Group):
+        client_id, group, key = "", durable.name, durable.group_id
+        last_sent, pending = durable.holders.last, sum(durable.holders.counts().values())
     else:
-        client_id, group, key = one.client_id, "", one.subscription_id
-        last_sent, pending = one.last_sent, one.last_sent - one.floor - one.acked.count()
+        client_id, group, key = durable.client_id, "", durable.subscription_id
+        last_sent, pending = durable.last_sent, durable.last_sent - durable.floor - durable.acked.count()
     refused = ""
     try:
         port.admin.offline_durable(channel.name, key)
@@ -127,12 +127,12 @@ def _describe(port: BrokerPort, channel: Channel, one: Durable) -> DurableInfo:
         refused = error.wire_text
     return DurableInfo(
         id=key,
-        durable=one.durable_name,
+        durable=durable.durable_name,
         client=client_id,
         group=group,
         unacked=pending,
         unsent=max(channel.last_seq - max(last_sent, channel.first_seq - 1), 0),
-        offline_since_ns=_offline_since_ns(one),
+        offline_since_ns=_offline_since_ns(durable),
         refused=refused,
     )
 
@@ -141,21 +141,23 @@ def _describe(port: BrokerPort, channel: Channel, one: Durable) -> DurableInfo:
 
 
 def _remove(port: BrokerPort, request: RemoveDurable, done: Respond[Removed]) -> None:
-    one = _find_unchanged(port, request)
-    if one is None:
+    durable = _find_unchanged(port, request)
+    if durable is None:
         done(Removed(removed=0))
     else:
-        port.admin.remove_durable(one, replying(done, lambda: Removed(removed=1)))
+        port.admin.remove_durable(durable, replying(done, lambda: Removed(removed=1)))
 
 
 def _reset(port: BrokerPort, request: ResetDurable, done: Respond[Repositioned]) -> None:
     start = _start_position(port, request)
-    one = _find_unchanged(port, request)
-    if one is None:
+    durable = _find_unchanged(port, request)
+    if durable is None:
         raise RequestError(
             "the durable was removed or reset in the meantime: run the command again", field="id", value=request.id
         )
-    port.admin.reset_durable(one, start, lambda seq: done(seq if isinstance(seq, Refusal) else Repositioned(next=seq)))
+    port.admin.reset_durable(
+        durable, start, lambda seq: done(seq if isinstance(seq, Refusal) else Repositioned(next=seq))
+    )
 
 
 def _start_position(port: BrokerPort, request: ResetDurable) -> SubscriptionRequest:
@@ -185,8 +187,8 @@ def _find_unchanged(port: BrokerPort, request: RemoveDurable | ResetDurable) -> 
 
     Raises RequestError if the durable is online, or has been used since the operator looked at it.
     """
-    one = port.admin.offline_durable(request.channel, request.id)
-    if one is not None and request.offline_since_ns not in (None, _offline_since_ns(one)):
-        problem = f"durable {format_value(one.durable_name)} was used in the meantime: run the command again"
+    durable = port.admin.offline_durable(request.channel, request.id)
+    if durable is not None and request.offline_since_ns not in (None, _offline_since_ns(durable)):
+        problem = f"durable {format_value(durable.durable_name)} was used in the meantime: run the command again"
         raise RequestError(problem, field="offline_since_ns", value=request.offline_since_ns)
-    return one
+    return durable

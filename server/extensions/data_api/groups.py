@@ -87,8 +87,9 @@ def _positions(state: State) -> Iterator[tuple[int, int, int | None]]:
 
     The sequence is None for a queue member, whose deliveries count for its queue group.
     """
-    for one in tuple(state.subscriptions.values()):
-        yield one.subscription_id, one.channel_id, None if one.queue_group else one.last_sent
+    for subscription in tuple(state.subscriptions.values()):
+        last_sent = None if subscription.queue_group else subscription.last_sent
+        yield subscription.subscription_id, subscription.channel_id, last_sent
     for group in tuple(state.groups.values()):
         yield group.group_id, group.channel_id, group.holders.last
 

@@ -43,7 +43,7 @@ def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:
     if found and len(found[0]) > max_bytes:
         size = len(found[0])
         found = [found[0][request.offset : request.offset + max_bytes]]
-    messages = [b64encode(one).decode() for one in found]
+    messages = [b64encode(message).decode() for message in found]
     return MessagePage(end=end, size=size, first=first, next=first + len(found), messages=messages)
 
 

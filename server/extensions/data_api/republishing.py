@@ -71,7 +71,7 @@ def handlers(port: BrokerPort) -> Handlers:
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
         channel = port.admin.channel(request.channel)
         last = _last(channel, request.last)
-        if any(one.source is channel and one.is_replay for one in running):  # it would republish messages twice
+        if any(other.source is channel and other.is_replay for other in running):  # it would republish messages twice
             text = f"dead letters of {format_value(channel.name)} are already being replayed"
             raise RequestError(text, field="channel", value=channel.name)
         Republisher(port, running, channel, channel.first_seq, last, None, done).start()
@@ -93,8 +93,8 @@ def handlers(port: BrokerPort) -> Handlers:
         done(found)
 
     def end() -> None:
-        for one in tuple(running):
-            one.advance()
+        for republisher in tuple(running):
+            republisher.advance()
 
     port.shell.at_end(end)
     return {

@@ -106,9 +106,10 @@ def binding_of(channel: Channel) -> Binding | None:
     """Return the channel's committed binding, or None if it was never mirrored with feature level 4 in effect."""
     if (value := channel.extension_state.get(BINDING_KEY)) is None:
         return None
-    one = pb.Binding.FromString(value)
-    scalars = {name: getattr(one, name) for name in _SCALARS}
-    return Binding(losses=Losses(one.lost, _pairs(one.lost_ranges)), unmirrored=_pairs(one.unmirrored), **scalars)
+    record = pb.Binding.FromString(value)
+    scalars = {name: getattr(record, name) for name in _SCALARS}
+    losses = Losses(record.lost, _pairs(record.lost_ranges))
+    return Binding(losses=losses, unmirrored=_pairs(record.unmirrored), **scalars)
 
 
 def remains_of(values: Mapping[str, bytes]) -> pb.Remains:

@@ -48,9 +48,9 @@ class Origin:
     queue_group: str
 
     @classmethod
-    def of(cls, cluster: str, channel: str, one: Subscription | Group) -> "Origin":
-        client, queue_group = ("", one.name) if isinstance(one, Group) else (one.client_id, "")
-        return cls(cluster, channel, client, one.durable_name, queue_group)
+    def of(cls, cluster: str, channel: str, durable: Subscription | Group) -> "Origin":
+        client, queue_group = ("", durable.name) if isinstance(durable, Group) else (durable.client_id, "")
+        return cls(cluster, channel, client, durable.durable_name, queue_group)
 
     @classmethod
     def read(cls, found: dict[str, Any]) -> "Origin | None":
@@ -72,14 +72,14 @@ class Position:
     acked: tuple[tuple[int, int], ...] = ()
 
     @classmethod
-    def of(cls, one: Subscription | Group, offset: int) -> "Position":
+    def of(cls, durable: Subscription | Group, offset: int) -> "Position":
         """Return the position of a durable in a stream whose sequences exceed the channel's by `offset`."""
-        if isinstance(one, Group):
-            floor, held = one.holders.floor, one.holders.held()
-            following = [*held, one.holders.last + 1][1:]
+        if isinstance(durable, Group):
+            floor, held = durable.holders.floor, durable.holders.held()
+            following = [*held, durable.holders.last + 1][1:]
             acked = [(seq + 1, end - 1) for seq, end in zip(held, following, strict=True) if end > seq + 1]
         else:
-            floor, acked = one.floor, list(one.acked.ranges())
+            floor, acked = durable.floor, list(durable.acked.ranges())
         return cls(floor + 1 + offset, tuple((first + offset, last + offset) for first, last in acked))
 
     @property
@@ -88,13 +88,13 @@ class Position:
 
     def fingerprint(self) -> str:
         """Return a short text that differs for each position."""
-        ranges = b"".join(b"%d-%d," % one for one in self.acked)
+        ranges = b"".join(b"%d-%d," % span for span in self.acked)
         return f"{self.first}+{hashlib.sha256(ranges).hexdigest()[:16]}" if ranges else str(self.first)
 
     def starting_at(self, seq: int) -> "Position":
         """Return this position without the sequences below `seq`."""
         first = max(self.first, seq)
-        acked = tuple(one for one in self.acked if one[1] >= first)
+        acked = tuple(span for span in self.acked if span[1] >= first)
         return Position(acked[0][1] + 1, acked[1:]) if acked and acked[0][0] <= first else Position(first, acked)
 
     def unacked_before(self, seq: int) -> int:
@@ -167,18 +167,18 @@ def start_settings(name: str, position: Position) -> Config:
 
 
 def delivery_settings(
-    one: Subscription | Group, limits: EffectiveLimits, max_ack_pending: int | None, *, is_prepared: bool
+    durable: Subscription | Group, limits: EffectiveLimits, max_ack_pending: int | None, *, is_prepared: bool
 ) -> tuple[Config, list[str]]:
     """Return the consumer settings that correspond to a durable's, and notes on where the two differ.
 
     `is_prepared` is whether copying the acks delivers the pending messages once, which JetStream counts.
     """
     notes = []
-    last = one.last_member if isinstance(one, Group) else one
+    last = durable.last_member if isinstance(durable, Group) else durable
     if max_ack_pending is None:
-        peak = one.peak_in_flight if isinstance(one, Group) else 0
+        peak = durable.peak_in_flight if isinstance(durable, Group) else 0
         max_ack_pending = max(peak, last.max_in_flight) or DEFAULT_MAX_IN_FLIGHT
-        if isinstance(one, Group) and not peak:
+        if isinstance(durable, Group) and not peak:
             notes.append(
                 f"max_ack_pending is {max_ack_pending}, because only one queue member is on record."
                 " It limits all workers together: for several, pass --max-ack-pending"

@@ -45,7 +45,7 @@ async def list_consumers(jetstream: JetStream, stream: str) -> Consumers:
             except JetStreamError as error:
                 if error.code != CONSUMER_NOT_FOUND:
                     raise JetStreamError(f"cannot read consumer {quote(name)}: {error}", error.code) from error
-        found |= {one["name"]: one for one in page["consumers"] or ()}
+        found |= {info["name"]: info for info in page["consumers"] or ()}
         offset += page["limit"]
         if offset >= page["total"]:
             return found
@@ -126,10 +126,10 @@ class _Creation:
                     await self._check_removed(seq + 1, last)
                     return
                 seq = sequence_of(replies[-1])
-                self._held += [one for one in replies if sequence_of(one) not in acked]
+                self._held += [reply for reply in replies if sequence_of(reply) not in acked]
                 if self._is_push:  # otherwise each ack would release another message
                     await self._update(max_ack_pending=1)
-                await self._reply([one for one in replies if sequence_of(one) in acked], b"+ACK")
+                await self._reply([reply for reply in replies if sequence_of(reply) in acked], b"+ACK")
         finally:
             link.unsubscribe(sid)
 

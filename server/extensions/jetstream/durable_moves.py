@@ -35,8 +35,8 @@ class Move:
         if request.consumer is not None and not is_jetstream_name(request.consumer):
             raise InvalidValueError("consumer", request.consumer, JETSTREAM_NAME_ALLOWED)
         self._port, self._jetstream, self._request = mirrors.port, mirrors.jetstream, request
-        one = self._port.admin.offline_durable(request.channel, request.id)
-        self._usage = None if one is None else _usage(one)
+        durable = self._port.admin.offline_durable(request.channel, request.id)
+        self._usage = None if durable is None else _usage(durable)
         self._channel = self._port.admin.channel(request.channel)
         self._mirror = mirrors.mirror_of(self._channel)
 
@@ -100,15 +100,16 @@ class Move:
             raise ServerError(f"channel {quote(request.channel)} is not being mirrored: {trouble}")
         consumers = await list_consumers(self._jetstream, stream)
         stream_first: int = (await stream_info(self._jetstream, stream))["state"]["first_seq"]
-        one = self._durable()
-        origin, whole = Origin.of(port.options.cluster_id, request.channel, one), Position.of(one, mirror.offset)
+        durable = self._durable()
+        origin = Origin.of(port.options.cluster_id, request.channel, durable)
+        whole = Position.of(durable, mirror.offset)
         name, existed, leftovers = consumer_plans.choose(origin, whole, request.consumer, consumers)
         position = whole.starting_at(max(first + mirror.offset, stream_first))
         stored = whole.starting_at(self._channel.first_seq + mirror.offset)
         limits = port.limits_of(request.channel)
         limits = replace(limits, dead_letters=limits.dead_letter_channel(request.channel))
         config, notes = consumer_plans.delivery_settings(
-            one, limits, request.max_ack_pending, is_prepared=bool(position.acked)
+            durable, limits, request.max_ack_pending, is_prepared=bool(position.acked)
         )
         if request.deliver_subject is not None:
             config |= consumer_plans.push_settings(origin, name, request.deliver_subject)
@@ -118,13 +119,13 @@ class Move:
             config, notes, next_seq, pending = found["config"], [], next_of(found), found["num_ack_pending"]
             if whole.starting_at(max(next_seq, stream_first)).first < position.first:
                 raise consumer_plans.outdated(name, "it would deliver messages that the channel has removed")
-        elif (unacked := Position.of(one, 0).starting_at(first).first) < mirror.start:
+        elif (unacked := Position.of(durable, 0).starting_at(first).first) < mirror.start:
             raise ServerError(
                 f"the stream matches the channel only from message {mirror.start} on, but the durable has yet to"
                 f" acknowledge message {unacked}: let its application catch up first"
             )
         else:
-            last_sent = (one.holders.last if isinstance(one, Group) else one.last_sent) + mirror.offset
+            last_sent = (durable.holders.last if isinstance(durable, Group) else durable.last_sent) + mirror.offset
             next_seq, pending = position.first, position.unacked_before(last_sent + 1)
             config["metadata"] = consumer_plans.finished_metadata(origin, request.id, whole)
             config |= consumer_plans.start_settings(name, position)
@@ -173,13 +174,13 @@ class Move:
 
     def _durable(self) -> Durable:
         """Return the durable, provided that it still exists and has been offline since the move began."""
-        one = self._port.admin.offline_durable(self._request.channel, self._request.id)
-        if one is None or _usage(one) != self._usage:
-            text = _VANISHED if one is None else "the durable was used in the meantime"
+        durable = self._port.admin.offline_durable(self._request.channel, self._request.id)
+        if durable is None or _usage(durable) != self._usage:
+            text = _VANISHED if durable is None else "the durable was used in the meantime"
             raise RequestError(text, field="id", value=self._request.id)
-        return one
+        return durable
 
 
-def _usage(one: Durable) -> tuple[Position, int]:
+def _usage(durable: Durable) -> tuple[Position, int]:
     """Return a durable's position in its channel, and the time at which it went offline."""
-    return Position.of(one, 0), (one.last_member if isinstance(one, Group) else one).offline_since_ns
+    return Position.of(durable, 0), (durable.last_member if isinstance(durable, Group) else durable).offline_since_ns

@@ -94,7 +94,7 @@ class Framer:
             size = len(headers)
             result.append(b"%b%d %d\r\n%b%b\r\n" % (head, size, size + len(data), headers, data))
         if max(map(len, result)) > self._safe_bytes:
-            return result[: next((index for index, one in enumerate(result) if not self._fits(one)), len(result))]
+            return result[: next((index for index, frame in enumerate(result) if not self._fits(frame)), len(result))]
         return result
 
     def shortened(self, seq: int, message: bytes) -> bytes | None:

@@ -172,10 +172,10 @@ class Mirrors(Extension, Copier):
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the mirrors and sources of the channels served here, and the deleted channels that have losses."""
         running: list[Mirror | Source] = [*filter(None, self._by_channel.values()), *self._sources.values()]
-        deleted = (one for name, one in self._deleted.items() if name in self.port.store.state.kept_ids)
+        deleted = (report for name, report in self._deleted.items() if name in self.port.store.state.kept_ids)
         return [
-            *(one for one in running if one.is_served),
-            *(one for one in deleted if one.remains.lost or one.remains.end),
+            *(runner for runner in running if runner.is_served),
+            *(report for report in deleted if report.remains.lost or report.remains.end),
         ]
 
     def mirror_of(self, channel: Channel) -> Mirror:

@@ -19,7 +19,7 @@ def candidates(name: str, *qualifiers: str) -> tuple[str, ...]:
     The last ends with a digest of `name` and `qualifiers`, such as a durable's client ID, and so differs for each.
     """
     plain = name.replace(".", "-")
-    digest = hashlib.sha256(b"".join(b"%d:%b" % (len(one), one) for one in map(str.encode, (name, *qualifiers))))
+    digest = hashlib.sha256(b"".join(b"%d:%b" % (len(part), part) for part in map(str.encode, (name, *qualifiers))))
     readable = _UNUSUAL.sub("-", name).strip("-")[:_READABLE_MAX]
     distinct = f"{readable}-{digest.hexdigest()[:_DIGEST_DIGITS]}".lstrip("-")
     return (plain, distinct) if is_jetstream_name(plain) else (distinct,)

@@ -88,7 +88,7 @@ class Position:
     def encode(self) -> bytes:
         numbers = (*self.anchor, self.passed, self.highest, self.newest_ns, self.holes, self.holes_to)
         fixed = _FIXED.pack(*numbers, self.copied_to, self.losses.count, self.is_exact, len(self.losses.ranges))
-        return b"".join((fixed, *(_RANGE.pack(*one) for one in self.losses.ranges), self.stream.encode()))
+        return b"".join((fixed, *(_RANGE.pack(*span) for span in self.losses.ranges), self.stream.encode()))
 
 
 def decode(record: bytes) -> Position:

@@ -46,7 +46,7 @@ def find(port: BrokerPort, name: str) -> Channel | None:
 
 def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[StoredMessage]:
     sequences = range(max(channel.last_seq + 1 - count, channel.first_seq), channel.last_seq + 1)
-    return [StoredMessage.FromString(one) for seq in sequences if (one := stored_message(port.store, channel, seq))]
+    return [StoredMessage.FromString(data) for seq in sequences if (data := stored_message(port.store, channel, seq))]
 
 
 async def read(shared: Shared, name: str, info: Info, last_error: str) -> Position | None:
@@ -100,7 +100,7 @@ async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int
     for message in first:
         is_same = is_same or message.timestamp_ns < state.created_ns  # the stream was edited, not recreated
         if message.sequence == sequence and target and target.last_timestamp_ns <= channel.last_timestamp_ns:
-            is_same = is_same and all(one.data == message.payload for one in _last_messages(port, target, 1))
+            is_same = is_same and all(newest.data == message.payload for newest in _last_messages(port, target, 1))
     return replace(position, newest_ns=max(written_ns, state.last_ns)) if is_same else position
 
 
@@ -110,17 +110,17 @@ async def _search(shared: Shared, channel: Channel, stream: str, until_ns: int) 
     Only the messages that JetStream stored until `until_ns` can have been copied. Raises JetStreamError if in doubt.
     """
     port, matches, samples, recent = shared.port, list[int](), set[int](), deque[int](maxlen=COMPARED)
-    tail = [hash(one.data) for one in reversed(_last_messages(port, channel, COMPARED))]
+    tail = [hash(message.data) for message in reversed(_last_messages(port, channel, COMPARED))]
     is_own = partial(is_mirrored_from, port.store, channel, stream, needs_binding=False)
     async with aclosing(read_batches(shared.jetstream, stream)) as batches:
         async for messages in batches:
-            for one in messages:
-                if one.timestamp_ns <= until_ns and not await read_loaded(port.shell, partial(is_own, one)):
-                    recent.appendleft(hash(one.payload))
-                    if len(samples) < COMPARED or recent[0] in tail or one is messages[-1]:
+            for message in messages:
+                if message.timestamp_ns <= until_ns and not await read_loaded(port.shell, partial(is_own, message)):
+                    recent.appendleft(hash(message.payload))
+                    if len(samples) < COMPARED or recent[0] in tail or message is messages[-1]:
                         samples.add(recent[0])
                     if tail and all(ours == theirs for ours, theirs in zip(tail, recent, strict=False)):
-                        matches.append(one.sequence)
+                        matches.append(message.sequence)
             if messages[-1].timestamp_ns > until_ns or len(matches) > 1:
                 break
     if len(matches) == 1:
@@ -138,7 +138,7 @@ async def _has_any(port: BrokerPort, channel: Channel, hashes: set[int]) -> bool
     seq, last = 1, channel.last_seq
     while (seq := max(seq, channel.first_seq)) <= last:
         first, stored = await read_loaded(port.shell, partial(port.store.read_messages, channel, seq, 1024, 65536))
-        if any(hash(StoredMessage.FromString(one).data) in hashes for one in stored):
+        if any(hash(StoredMessage.FromString(encoded).data) in hashes for encoded in stored):
             return True
         seq = first + len(stored)
         await asyncio.sleep(0)

@@ -284,7 +284,7 @@ async def read_batches(jetstream: JetStream, stream: str, first: int = 1) -> Asy
         try:
             async with await open_consumer(jetstream, stream, first, attempt=attempt) as consumer:
                 while consumer.pending:
-                    if messages := [one for one in await consumer.read() if one.sequence >= first]:
+                    if messages := [message for message in await consumer.read() if message.sequence >= first]:
                         first, attempt = messages[-1].sequence + 1, 0
                         yield messages
                 return

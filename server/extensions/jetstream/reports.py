@@ -117,8 +117,8 @@ class Reports:
             tasks = [self.port.shell.start(check_next, "Checking JetStream", retry_s=0) for _ in range(CHECKING_MAX)]
             timer = self.port.shell.call_later(timeout_s, finished.set)
             await finished.wait()
-            for one in (timer, *tasks):
-                one.cancel()
+            for pending in (timer, *tasks):
+                pending.cancel()
         await self.port.shell.run_in_slices(map(add_row, range(len(copies))))
         return rows, is_connected and next(waiting, None) is not None
 

@@ -133,8 +133,8 @@ async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> 
     """Return `end`, or less if the stream is shorter or applications have taken its sequences since `time_ns`."""
     stream, state = info["config"]["name"], state_of(info)
 
-    def is_old(one: StreamMessage) -> bool:
-        return one.timestamp_ns <= time_ns or mark_of(one.headers).sequence is not None
+    def is_old(message: StreamMessage) -> bool:
+        return message.timestamp_ns <= time_ns or mark_of(message.headers).sequence is not None
 
     if (last := await probe(jetstream, stream, min(end, state.last))) is None or is_old(last):
         return min(end, state.last)
@@ -179,7 +179,8 @@ def is_mirrored_from(
 def reopened(binding: Binding, channel: Channel) -> Binding:
     """Return the binding of a starting mirror, which can still write the messages after the source's last copy."""
     copied_to = position_in(channel.extension_state, binding.stream).copied_to
-    return replace(binding, reversed_at=0, unmirrored=tuple(one for one in binding.unmirrored if one[1] <= copied_to))
+    unmirrored = tuple(span for span in binding.unmirrored if span[1] <= copied_to)
+    return replace(binding, reversed_at=0, unmirrored=unmirrored)
 
 
 async def past_copies(jetstream: JetStream, info: Info, channel: Channel, binding: Binding) -> Binding:

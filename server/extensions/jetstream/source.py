@@ -195,7 +195,7 @@ class Source(Runner):
             return await self._locate(await self._change_stream(position, state), state)
         is_mirrored = partial(self._is_mirrored, position)
         search = partial(stream_view.find_boundary, self._jetstream, stream, state)
-        search_old = partial(search, lambda one: position.has_taken(one) or is_mirrored(one))
+        search_old = partial(search, lambda message: position.has_taken(message) or is_mirrored(message))
         last_old, first_new = await until_loaded(self._port.shell, search_old)
         found = positions.relocated(position, state, last_old, first_new)
         if positions.is_renumbered(position, state, first_new):

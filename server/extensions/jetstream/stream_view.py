@@ -46,7 +46,7 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
         with suppress(JetStreamError):  # `read` requests the remaining ones
             async with aclosing(read_batches(jetstream, name, first)) as batches:
                 async for messages in batches:
-                    marks.update((one.sequence, mark_of(one.headers, local(one.timestamp_ns))) for one in messages)
+                    marks.update((msg.sequence, mark_of(msg.headers, local(msg.timestamp_ns))) for msg in messages)
                     if messages[-1].sequence >= last:
                         break
 

@@ -130,7 +130,7 @@ async def find_or_create(
             free.append(name)
         elif destination.owns(info["config"], bound):
             return info
-    for name in (one for one in free if one not in creating):
+    for name in (candidate for candidate in free if candidate not in creating):
         creating.add(name)
         try:
             return await _create(jetstream, destination, name, limits)

@@ -143,7 +143,7 @@ class Verification:
         async with aclosing(read_batches(self.jetstream, stream, first + offset)) as batches:
             async for messages in batches:
                 copies = [(seq - offset, headers, payload) for seq, _, _, headers, payload in messages]
-                await until_loaded(shell, partial(compare_rest, [one for one in copies if one[0] <= last]))
+                await until_loaded(shell, partial(compare_rest, [copy for copy in copies if copy[0] <= last]))
                 if copies[-1][0] >= last:
                     return found, last
                 found = merged(found)

@@ -76,7 +76,7 @@ class Commands:
         self._validate(name, to)
         if (recorded := record_of(state, name, self.group).move) is not None:
             self.side(recorded)  # a new leader may not have resumed it yet
-        donor = next((one for one in self.donors(name) if one.is_starting or one.stage is not Stage.NO_OFFER), None)
+        donor = next((side for side in self.donors(name) if side.is_starting or side.stage is not Stage.NO_OFFER), None)
         if to == self.group:
             _cancel(donor, done)
             return

@@ -88,11 +88,11 @@ class Cut:
         """Choose the marker if possible. Yield each request that leaves the buffer, and whether it is to be used."""
         if not self.uses_forwarded:
             buffered, self.buffered = self.buffered, []
-            for one in buffered:
-                if not isinstance(one, int):
-                    yield one, bool(self.marker)
-                elif not self.marker and one >= self.earliest:
-                    self.marker = one
+            for item in buffered:
+                if not isinstance(item, int):
+                    yield item, bool(self.marker)
+                elif not self.marker and item >= self.earliest:
+                    self.marker = item
 
 
 @dataclass(slots=True)

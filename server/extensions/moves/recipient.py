@@ -223,11 +223,13 @@ class Recipient(Side):
         """Remember whose ack inboxes have arrived. The adoption has already removed the members of closed clients."""
         state = self.port.store.state
         known = filter(None, map(state.subscriptions.get, channel.subscription_ids))
-        self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
-        for one in channel_moves.online_subscriptions_of(subscriptions):
-            group = state.groups_by_key.get((channel.channel_id, one.durable_name, one.queue_group))
+        self._durables = {
+            durable.ack_inbox.encode(): durable for durable in known if durable.durable_name and not durable.queue_group
+        }
+        for member in channel_moves.online_subscriptions_of(subscriptions):
+            group = state.groups_by_key.get((channel.channel_id, member.durable_name, member.queue_group))
             if group is not None:
-                self._queue_groups[one.ack_inbox.encode()] = group
+                self._queue_groups[member.ack_inbox.encode()] = group
 
     async def send_adopted(self, _offer: pb.Envelope | None = None) -> None:
         rounds = self.incoming.rounds if self.incoming is not None and self.diverts_to(self.incoming) else None

@@ -59,7 +59,7 @@ class Moves(Extension):
         return sides[move]
 
     def donors(self, name: str) -> list[Donor]:
-        return [one for one in self._sides.get(name, {}).values() if isinstance(one, Donor)]
+        return [side for side in self._sides.get(name, {}).values() if isinstance(side, Donor)]
 
     def running(self) -> Iterator[RunningMove]:
         now_ns = self.port.shell.monotonic_ns()
@@ -93,8 +93,8 @@ class Moves(Extension):
         for name in (*state.arriving, *state.offered, *state.homes):
             if (move := record_of(state, name, self.group).move) is not None:
                 self.side(move)
-            for one in self._sides.get(name, {}).values():
-                one.post(Event.TIMER)
+            for side in self._sides.get(name, {}).values():
+                side.post(Event.TIMER)
             yield
 
     def _handle(self, message: Message) -> None:

@@ -41,13 +41,13 @@ def subject_prefix(cluster_id: str) -> str:
 
 
 def _last(position: Position, batch: Batch) -> Position.Last | None:
-    return next((one for one in position.lasts if one.leadership == batch.mark.leadership), None)
+    return next((last for last in position.lasts if last.leadership == batch.mark.leadership), None)
 
 
 def count_stored(position: Position, batch: Batch, sequences: Sequence[int]) -> int:
     """Return how many of the batch's ascending `sequences` have been stored. Raises RequestError if that is unknown."""
     if (last := _last(position, batch)) is not None:
-        return sum((batch.outbox_id, one) <= (last.outbox_id, last.sequence) for one in sequences)
+        return sum((batch.outbox_id, seq) <= (last.outbox_id, last.sequence) for seq in sequences)
     if sequences and position.forgotten > batch.mark.forgotten:
         raise RequestError(IN_DOUBT, field="mark", value=batch.mark.leadership)
     return 0

@@ -57,14 +57,14 @@ class Receiver:
         """Store the messages of `batch` that are new, and reply with a receipt. Raises RequestError."""
         port, key = self.port, KEY_PREFIX + sender
         position = self._position(sender, name, batch.version)
-        messages = [MsgProto.FromString(one) for one in batch.messages]
+        messages = [MsgProto.FromString(encoded) for encoded in batch.messages]
         if not messages:
             port.check_append(name, "", b"")
-        count = skipped = count_stored(position, batch, [one.sequence for one in messages])
+        count = skipped = count_stored(position, batch, [message.sequence for message in messages])
         channel_id, last_seq = 0, 0
-        for one in messages[skipped:]:
+        for message in messages[skipped:]:
             try:
-                channel_id, last_seq = port.append(name, one.reply, one.data)
+                channel_id, last_seq = port.append(name, message.reply, message.data)
             except RequestError:
                 if not count:
                     raise
@@ -97,7 +97,7 @@ class Receiver:
             text = f"protocol version {version} is not supported, allowed: {VERSION}"
         elif name.startswith(OUTBOX_PREFIX) or not names.is_channel(f"{OUTBOX_PREFIX}{sender}.{name}"):
             text = "the channel name is invalid"
-        elif key not in values and sum(one.startswith(KEY_PREFIX) for one in values) >= SENDERS_MAX:
+        elif key not in values and sum(other.startswith(KEY_PREFIX) for other in values) >= SENDERS_MAX:
             text = f"the channel already receives messages from the maximum of {SENDERS_MAX} cluster groups"
         else:
             text = port.claim_level(SetExtensionState.level)

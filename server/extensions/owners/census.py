@@ -77,7 +77,7 @@ class Census:
         while pending := sorted((branches({own, *groups}) | cursors.keys()) - empty):
             offsets = {prefix: cursors.get(prefix, ("", 0))[1] for prefix in pending}
             replies = await self._query(
-                {one: Query(offset=offsets[one], channel=channel, loss=loss) for one in pending}
+                {prefix: Query(offset=offsets[prefix], channel=channel, loss=loss) for prefix in pending}
             )
             for prefix, payload in replies.items():
                 if not payload:

@@ -67,7 +67,7 @@ async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment 
         is_last_owner_running=last_owner in claims,
         kept=None if channel is None else _describe(channel),
         other_copies=sorted(
-            group for group, one in claims.items() if one.holding != Claim.NOTHING and group != owners.group
+            group for group, claim in claims.items() if claim.holding != Claim.NOTHING and group != owners.group
         ),
     )
     result = None if is_planned else await owners.assign(operation, is_owner_lost=not plan.is_last_owner_running)

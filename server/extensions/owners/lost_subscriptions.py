@@ -54,7 +54,7 @@ class LostSubscriptions:
         """Record the connections as closed, so that no lookup or late connect registers them, and close them."""
         if new := set(digests) - self._digests:
             self._digests |= new
-            for page in self._pages(one for one in new if one not in self._state.closed):
+            for page in self._pages(digest for digest in new if digest not in self._state.closed):
                 self._port.propose(RecordClosedConnections(page))
             if self._is_started:
                 self._port.shell.schedule_in_slices(self._close_registered())
