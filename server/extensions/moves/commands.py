@@ -1,22 +1,19 @@
 """Handles the data API's requests that check, start, poll or cancel a channel move."""
 
 import secrets
-from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 
 from google.protobuf.message import DecodeError
 
 from server.broker.loading import until_loaded
-from server.broker.requests.transfer import ChannelTransfer
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.protocol import Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
 from server.extensions.moves.service import Moves
-from server.extensions.moves.side import RESTART_S, Side
-from server.extensions.port import BrokerPort, Handlers, Respond
+from server.extensions.moves.side import RESTART_S
+from server.extensions.port import Handlers, Respond
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import MoveChannel, MoveStatus
 from server.protocol.group_requests import CheckMoveOffer, MoveCheck, ReadMoveOffer
@@ -26,89 +23,88 @@ from store.entries.operations import SetExtensionState
 from store.machine.state import Refusal
 
 
-@dataclass(frozen=True, slots=True)
-class Commands:
-    """The handlers of the requests. The fields are the attributes of `Moves` with the same names."""
+def handlers(moves: Moves) -> Handlers:
+    return {
+        MoveChannel: partial(_move, moves),
+        ReadMoveOffer: partial(_read_offer, moves),
+        CheckMoveOffer: partial(_check_offer, moves),
+    }
 
-    port: BrokerPort
-    transfer: ChannelTransfer
-    group: str
-    side: Callable[[MoveId], Side]
-    donors: Callable[[str], list[Donor]]
-    failures: dict[tuple[str, str], str]
 
-    def handlers(self) -> Handlers:
-        return {MoveChannel: self._move, ReadMoveOffer: self._read_offer, CheckMoveOffer: self._check_offer}
+def _validate(moves: Moves, name: str, to: str) -> None:
+    if not is_inbox(to) or "." in to:
+        raise InvalidValueError("to", to, "the name of a cluster group")
+    if name.startswith(INTERNAL_CHANNEL_PREFIX) or name not in moves.port.store.state.channels:
+        text = f"there is no channel {format_value(name)} that can be moved"
+        raise RequestError(text, field="channel", value=name)
 
-    def _validate(self, name: str, to: str) -> None:
-        if not is_inbox(to) or "." in to:
-            raise InvalidValueError("to", to, "the name of a cluster group")
-        if name.startswith(INTERNAL_CHANNEL_PREFIX) or name not in self.port.store.state.channels:
-            text = f"there is no channel {format_value(name)} that can be moved"
-            raise RequestError(text, field="channel", value=name)
 
-    def _read_offer(self, request: ReadMoveOffer, done: Respond[MoveCheck]) -> None:
-        async def read() -> None:
-            try:
-                self._validate(request.channel, request.to)
-                move = self._new_move(request.channel, request.to)
-                fields = await Donor(self.port, self.transfer, move, on_failure=lambda _error: None).offer()
-            except RequestError as error:
-                done(MoveCheck(refusal=error.wire_text))
-            else:
-                done(MoveCheck(offer=pb.Envelope(move=move.message(), **fields).SerializeToString().hex()))
-
-        self.port.shell.start(partial(until_loaded, self.port.shell, read), "Planning a move", retry_s=RESTART_S)
-
-    def _check_offer(self, request: CheckMoveOffer, done: Respond[MoveCheck]) -> None:
+def _read_offer(moves: Moves, request: ReadMoveOffer, done: Respond[MoveCheck]) -> None:
+    async def read() -> None:
         try:
-            offer = pb.Envelope.FromString(bytes.fromhex(request.offer))
-        except (ValueError, DecodeError):
-            raise InvalidValueError("offer", request.offer, f"the offer from {ReadMoveOffer.verb}") from None
+            _validate(moves, request.channel, request.to)
+            move = _new_move(moves, request.channel, request.to)
+            fields = await Donor(moves.port, moves.transfer, move, on_failure=lambda _error: None).offer()
+        except RequestError as error:
+            done(MoveCheck(refusal=error.wire_text))
+        else:
+            done(MoveCheck(offer=pb.Envelope(move=move.message(), **fields).SerializeToString().hex()))
 
-        async def check() -> None:
-            done(MoveCheck(refusal=await Recipient(self.port, self.transfer, MoveId.of(offer.move)).refusal_of(offer)))
+    moves.port.shell.start(partial(until_loaded, moves.port.shell, read), "Planning a move", retry_s=RESTART_S)
 
-        self.port.shell.start(check, "Planning a move", retry_s=RESTART_S)
 
-    def _move(self, request: MoveChannel, done: Respond[MoveStatus]) -> None:
-        name, to, state = request.channel, request.to, self.port.store.state
-        self._validate(name, to)
-        if (recorded := record_of(state, name, self.group).move) is not None:
-            self.side(recorded)  # a new leader may not have resumed it yet
-        donor = next((side for side in self.donors(name) if side.is_starting or side.stage is not Stage.NO_OFFER), None)
-        if to == self.group:
-            _cancel(donor, done)
-            return
-        if (name, to) in self.failures:
-            raise RequestError(self.failures.pop((name, to)), field="channel", value=name)
-        donor, channel = donor or self._begin(name, to), state.channels[name]
-        progress = donor.progress or pb.Envelope()
-        trouble = donor.trouble or progress.error
-        if donor.peer != to:
-            text = f'a move to group "{donor.peer}" is in progress' + (f" ({trouble})" if trouble else "")
-            done(MoveStatus(state="moving", trouble=f'{text}: to cancel it, move the channel to "{self.group}"'))
-            return
-        status = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
-        known = {"copied": progress.sequence - 1} if progress.sequence else {}
-        done(MoveStatus.model_validate(status | known | ({"trouble": trouble} if trouble else {})))
+def _check_offer(moves: Moves, request: CheckMoveOffer, done: Respond[MoveCheck]) -> None:
+    try:
+        offer = pb.Envelope.FromString(bytes.fromhex(request.offer))
+    except (ValueError, DecodeError):
+        raise InvalidValueError("offer", request.offer, f"the offer from {ReadMoveOffer.verb}") from None
 
-    def _new_move(self, name: str, to: str, level_refusal: str = "") -> MoveId:
-        """Return the identity for a new attempt. Raises RequestError if this cluster group cannot move the channel."""
-        state, feed = self.port.store.state, self.port.feeds.get(name)
-        if refusal := level_refusal or self.port.store.owners_refusal(name):
-            raise RequestError(f'group "{self.group}" cannot move "{name}": {refusal}', field="channel", value=name)
-        if feed is not None and feed.position_key not in state.channels[name].extension_state:
-            text = f"{feed.setting} has not stored its position with the channel yet: upgrade all nodes, and let it run"
-            raise RequestError(text, field="channel", value=name)
-        return MoveId(name, state.epoch_of(name) + 1, self.group, to, 1 + secrets.randbits(63))
+    async def check() -> None:
+        done(MoveCheck(refusal=await Recipient(moves.port, moves.transfer, MoveId.of(offer.move)).refusal_of(offer)))
 
-    def _begin(self, name: str, to: str) -> Donor:
-        donor = self.side(self._new_move(name, to, self.port.claim_level(SetExtensionState.level)))
-        assert isinstance(donor, Donor)
-        donor.is_starting = True
-        donor.post(Event.START, then=partial(setattr, donor, "is_starting", False))
-        return donor
+    moves.port.shell.start(check, "Planning a move", retry_s=RESTART_S)
+
+
+def _move(moves: Moves, request: MoveChannel, done: Respond[MoveStatus]) -> None:
+    name, to, state = request.channel, request.to, moves.port.store.state
+    _validate(moves, name, to)
+    if (recorded := record_of(state, name, moves.group).move) is not None:
+        moves.side(recorded)  # a new leader may not have resumed it yet
+    donor = next((side for side in moves.donors(name) if side.is_starting or side.stage is not Stage.NO_OFFER), None)
+    if to == moves.group:
+        _cancel(donor, done)
+        return
+    if (name, to) in moves.failures:
+        raise RequestError(moves.failures.pop((name, to)), field="channel", value=name)
+    donor, channel = donor or _begin(moves, name, to), state.channels[name]
+    progress = donor.progress or pb.Envelope()
+    trouble = donor.trouble or progress.error
+    if donor.peer != to:
+        text = f'a move to group "{donor.peer}" is in progress' + (f" ({trouble})" if trouble else "")
+        done(MoveStatus(state="moving", trouble=f'{text}: to cancel it, move the channel to "{moves.group}"'))
+        return
+    status = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
+    known = {"copied": progress.sequence - 1} if progress.sequence else {}
+    done(MoveStatus.model_validate(status | known | ({"trouble": trouble} if trouble else {})))
+
+
+def _new_move(moves: Moves, name: str, to: str, level_refusal: str = "") -> MoveId:
+    """Return the identity for a new attempt. Raises RequestError if this cluster group cannot move the channel."""
+    state, feed = moves.port.store.state, moves.port.feeds.get(name)
+    if refusal := level_refusal or moves.port.store.owners_refusal(name):
+        raise RequestError(f'group "{moves.group}" cannot move "{name}": {refusal}', field="channel", value=name)
+    if feed is not None and feed.position_key not in state.channels[name].extension_state:
+        text = f"{feed.setting} has not stored its position with the channel yet: upgrade all nodes, and let it run"
+        raise RequestError(text, field="channel", value=name)
+    return MoveId(name, state.epoch_of(name) + 1, moves.group, to, 1 + secrets.randbits(63))
+
+
+def _begin(moves: Moves, name: str, to: str) -> Donor:
+    donor = moves.side(_new_move(moves, name, to, moves.port.claim_level(SetExtensionState.level)))
+    assert isinstance(donor, Donor)
+    donor.is_starting = True
+    donor.post(Event.START, then=partial(setattr, donor, "is_starting", False))
+    return donor
 
 
 def _cancel(donor: Donor | None, done: Respond[MoveStatus]) -> None:
@@ -120,7 +116,3 @@ def _cancel(donor: Donor | None, done: Respond[MoveStatus]) -> None:
         donor.post(
             Event.CANCEL, reason, lambda: done(here if donor.is_withdrawn else Refusal(donor.trouble or too_late))
         )
-
-
-def handlers(moves: Moves) -> Handlers:
-    return Commands(moves.port, moves.transfer, moves.group, moves.side, moves.donors, moves.failures).handlers()

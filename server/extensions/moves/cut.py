@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from server.broker.requests.partition import ACK, PUBLISH, ChannelRequest
 from server.broker.requests.transfer import Sender
@@ -29,11 +29,22 @@ PATIENCE_ROUNDS: Final = 16
 """The number of rounds for which a direct marker waits for its forwarded copy. The donor's leader may have failed."""
 
 
+class Clients(Protocol):
+    """What a move needs to know of the broker's clients, and to tell them. `ChannelTransfer` implements it."""
+
+    def sender_of(self, request: ChannelRequest) -> Sender: ...
+
+    def is_closed(self, connection: str, publish: ChannelRequest) -> bool: ...
+
+    def refuse(self, publish: ChannelRequest) -> None:
+        """Answer a publish that is certain never to be stored."""
+
+
 @dataclass(slots=True)
 class Outgoing:
     """The donor's side. Only the leader that proposed the release has one, so it knows what was not stored."""
 
-    identify: Callable[[ChannelRequest], Sender]
+    clients: Clients
     forward: Callable[[ChannelRequest, str], None]
     """Called with each request to forward, and its connection."""
     is_fenced: Callable[[Sender], bool]
@@ -49,7 +60,7 @@ class Outgoing:
             if self.settled_number == math.inf:
                 self.forward(request, "")
             return True
-        sender = self.identify(request)
+        sender = self.clients.sender_of(request)
         if sender.connection in self.marked or sender.number >= self.settled_number:
             return False
         if not self.is_fenced(sender):
@@ -99,13 +110,9 @@ class Cut:
 class Incoming:
     """The recipient's side. It serves nothing until `open`."""
 
-    identify: Callable[[ChannelRequest], Sender]
-    is_closed: Callable[[str, ChannelRequest], bool]
-    """Called with a connection and one of its publishes. Returns whether that connection is closed."""
+    clients: Clients
     serve: Callable[[ChannelRequest, bool], None]
     """Called with each request to serve, and whether its client is known to have been registered when it sent it."""
-    refuse: Callable[[ChannelRequest], None]
-    """Called with a publish that is certain never to be stored."""
     first_probe: int
     """A random positive number, so that markers for another leader's probes are recognized."""
     is_listening: bool = False
@@ -145,7 +152,7 @@ class Incoming:
 
     def take(self, request: ChannelRequest) -> bool:
         """Take a direct request, or return False if the broker may serve it."""
-        sender = self.identify(request)
+        sender = self.clients.sender_of(request)
         cut = self._cut_of(sender)
         if request.kind == PUBLISH and not self.is_listening:
             return True
@@ -164,11 +171,11 @@ class Incoming:
             if cut.uses_forwarded:
                 self.settled.add(sender.guid)
             else:
-                self.refuse(request)
+                self.clients.refuse(request)
         return True
 
     def _take_again(self, request: ChannelRequest) -> None:
-        if not self._meets_copy(self.identify(request).guid) and not self.take(request):
+        if not self._meets_copy(self.clients.sender_of(request).guid) and not self.take(request):
             self.serve(request, False)
 
     def forwarded(self, session: int, number: int, connection: str, request: ChannelRequest | int) -> None:
@@ -190,11 +197,12 @@ class Incoming:
             self._take_forwarded(connection, request)
 
     def _take_forwarded(self, connection: str, request: ChannelRequest) -> None:
-        sender = self.identify(request)
+        sender = self.clients.sender_of(request)
         if len({connection, sender.connection} - {""}) != 1:  # client IDs are reused
             return
         cut = self._cut_of(sender)
-        if cut is None and sender.guid and connection not in self._unfenced and self.is_closed(connection, request):
+        is_unknown_publisher = cut is None and sender.guid and connection not in self._unfenced
+        if is_unknown_publisher and self.clients.is_closed(connection, request):
             cut = self._by_conn_id[sender.conn_id] = self._cut_named(connection)  # the close has overtaken it
         if cut is None:
             return
@@ -204,7 +212,7 @@ class Incoming:
             if sender.guid and not has_met:
                 self.settled.add(sender.guid)
         elif has_met:
-            self.refuse(request)
+            self.clients.refuse(request)
 
     def marker(self, connection: str, number: int) -> None:
         """Take a marker that has arrived directly."""
@@ -231,12 +239,12 @@ class Incoming:
 
     def _release(self, cut: Cut) -> None:
         for request, is_used in cut.release():
-            if self._meets_copy(self.identify(request).guid):
+            if self._meets_copy(self.clients.sender_of(request).guid):
                 continue
             if is_used:
                 self.serve(request, True)
             elif request.kind == PUBLISH:
-                self.refuse(request)
+                self.clients.refuse(request)
 
     def _meets_copy(self, guid: bytes) -> bool:
         """Return whether the other copy of a publish has arrived, and forget the guid, since no third copy exists."""

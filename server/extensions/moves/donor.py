@@ -216,7 +216,7 @@ class Donor(Side):
             self.post(Event.REFUSED, pb.Envelope(error=error))
             return
         is_fenced = previous.is_fenced if isinstance(previous, Incoming) else lambda _sender: False
-        self._outgoing = Outgoing(transfer.sender_of, self._forward, is_fenced)
+        self._outgoing = Outgoing(transfer, self._forward, is_fenced)
         self._session = 1 + secrets.randbits(63)
         transfer.divert(name, self._outgoing)
         await self.until_done(transfer.release, self.channel, self.peer, self.move.epoch)

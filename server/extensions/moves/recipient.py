@@ -239,9 +239,8 @@ class Recipient(Side):
 
     def _divert(self) -> Incoming:
         """Begin to take the channel's requests from the broker, and those that the donor will forward."""
-        transfer, first_probe = self.transfer, 1 + secrets.randbits(48)
-        self.incoming = Incoming(transfer.sender_of, transfer.is_closed, self._serve, transfer.refuse, first_probe)
-        transfer.divert(self.move.channel, self.incoming)
+        self.incoming = Incoming(self.transfer, self._serve, first_probe=1 + secrets.randbits(48))
+        self.transfer.divert(self.move.channel, self.incoming)
         return self.incoming
 
     async def cut_clients(self, _message: pb.Envelope) -> None:

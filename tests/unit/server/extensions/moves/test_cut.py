@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import count
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,12 +38,15 @@ class Move:
         self.numbers = count(1)
         self.outgoing: Outgoing | None = None
         self.is_adopted = False
-        self.incoming = Incoming(
-            self.identify, lambda connection, _publish: connection in self.closed, self.store,
-            lambda request: self.refused.append(int(request.payload)), 1000,
-        )  # fmt: skip
+        self.incoming = Incoming(self, self.store, 1000)
 
-    def identify(self, request: ChannelRequest) -> Sender:
+    def is_closed(self, connection: str, _publish: ChannelRequest) -> bool:
+        return connection in self.closed
+
+    def refuse(self, publish: ChannelRequest) -> None:
+        self.refused.append(int(publish.payload))
+
+    def sender_of(self, request: ChannelRequest) -> Sender:
         return self.sender._replace(guid=request.payload if request.kind == PUBLISH else b"")
 
     def store(self, request: ChannelRequest, _was_registered: object = None) -> None:
@@ -92,7 +96,7 @@ class Move:
     def advance(self) -> None:
         """Release, subscribe, adopt, or run a round of probing."""
         if self.outgoing is None:
-            self.outgoing = Outgoing(lambda _request: self.sender, self.forward, lambda _sender: False)
+            self.outgoing = Outgoing(self, self.forward, lambda _sender: False)
         elif not self.incoming.is_listening:
             self.incoming.is_listening = True
         elif not self.is_adopted:
@@ -216,10 +220,10 @@ def test_a_client_that_registers_after_the_adoption_is_served_directly() -> None
 def test_what_the_donor_does_not_forward() -> None:
     """It leaves the connections that it is done with to the broker, which ignores them on the fast path."""
     forwarded, senders = [], {one.conn_id: one for one in (ME, DEAD, NEW)}
+    clients = SimpleNamespace(sender_of=lambda request: senders[request.payload])
     outgoing = Outgoing(
-        lambda request: senders[request.payload], lambda request, _connection: forwarded.append(request.payload),
-        lambda sender: sender is DEAD,
-    )  # fmt: skip
+        clients, lambda request, _connection: forwarded.append(request.payload), lambda sender: sender is DEAD
+    )
     requests = [*(ChannelRequest(PUBLISH, b"", one) for one in senders), ChannelRequest(ACK, b"", b"ack")]
     assert list(map(outgoing.take, requests)) == [True] * 4
     outgoing.marked.add(ME.connection)
