@@ -15,6 +15,7 @@ from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import Expire, SetExtensionState
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Refusal
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +59,8 @@ class Sender:
         self._is_used = False
         """Whether this leader has had a message for the target. Until then, it does not recreate a deleted target."""
         self._failures = 0
-        self._next_log_ns = 0
+        self._error_limit: RateLimit | None = None
+        """Limits the error lines of the current outage. None until the first one is logged."""
         self._used_ns = port.shell.monotonic_ns()
         self._wakeup = asyncio.Event()
 
@@ -148,16 +150,18 @@ class Sender:
             await asyncio.sleep((retry_ns - port.shell.monotonic_ns()) / 1e9)  # "no responders" comes at once
 
     def _succeed(self) -> None:
-        if self._next_log_ns:
+        if self._error_limit is not None:
             logger.info('Resumed forwarding messages to channel "%s"', self.target)
-        self.trouble, self._failures, self._next_log_ns = "", 0, 0
+        self.trouble, self._failures, self._error_limit = "", 0, None
 
     def _fail(self, error: str) -> None:
         self._receipt, self.trouble = None, error or self.trouble
         self._failures += 1
-        count, now_ns = self._port.backlog(self.name), self._port.shell.monotonic_ns()
-        if error and count and now_ns >= self._next_log_ns:
-            self._next_log_ns = now_ns + LOG_INTERVAL_NS
+        count = self._port.backlog(self.name)
+        if not error or not count:
+            return
+        self._error_limit = self._error_limit or RateLimit(LOG_INTERVAL_NS)
+        if self._error_limit.admit(self.name, self._port.shell.monotonic_ns()) is not None:
             logger.error(
                 'Cannot forward messages to channel "%s", %d are waiting in "%s": %s',
                 self.target, count, self.name, error,
