@@ -286,7 +286,6 @@ class ReplayDeadLetters(Request[Republished]):
 
     @classmethod
     def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return `first`."""
         return ("first",)
 
 
@@ -361,7 +360,6 @@ class ReadDurables(Request[list[DurableInfo]]):
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return the filters that are null."""
         return (name for name in ("client", "group") if fields.get(name) is None)
 
 
@@ -418,11 +416,10 @@ class ResetDurable(Request[Repositioned]):
     value: Number | None = None
     """The sequence or the time, if `to` names one of these."""
     offline_since_ns: Number | None = None
-    """See RemoveDurable."""
+    """The reset is refused if the durable went offline at another time, because it was then used in the meantime."""
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return `value` if the position needs none."""
         return ("value",) if fields.get("to") in ("first", "last", "new") else ()
 
 
@@ -454,7 +451,7 @@ class ReadCopies(Request[CopyPage]):
     """With partitioning, the name of the only server that replies. See `ServerInfo`."""
     after: Text | None = None
     check: Flag = True
-    """Whether to ask JetStream. Otherwise every row has an error, because it was not checked."""
+    """Whether to query JetStream for each stream. Otherwise every status has an error that says it was not checked."""
 
 
 class ComparisonStart(Reply):
@@ -569,5 +566,4 @@ class MoveDurable(Request[ConsumerInfo | None]):
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return `keep` if it is null."""
         return ("keep",) if fields.get("keep") is None else ()

@@ -26,12 +26,12 @@ class GroupInfo(Reply):
     """The first entries of the configured channel list, which has `configured_count` entries."""
     configured_count: int
     moves: list[MoveInfo]
-    """The first of the `moves_count` moves from or to this cluster group."""
+    """The moves from or to this cluster group. A long list is truncated, and `moves_count` is its full length."""
     moves_count: int
     unowned: list[str]
-    """The first of the channels that this cluster group knows to have no owner."""
+    """The channels that this cluster group knows to have no owner. A long list is truncated."""
     stale: list[str]
-    """The first of the channels of which it keeps a stale copy."""
+    """The channels of which this cluster group keeps a stale copy. A long list is truncated."""
     checks_moves: bool = False
     """Whether the leader knows `ReadMoveOffer` and `CheckMoveOffer`, which release 0.4.0 lacks."""
 
@@ -72,7 +72,7 @@ class MeasureTraffic(Request[Traffic]):
 
     verb = "read.group.traffic"
     server: Text | None = None
-    """See ReadGroup."""
+    """With partitioning, the name of the only server that replies. See `ServerInfo`."""
     duration_ms: Annotated[int, Field(ge=1, le=MEASUREMENT_MAX_MS), allowed(f"1 to {MEASUREMENT_MAX_MS}")]
 
 

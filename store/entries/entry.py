@@ -54,10 +54,9 @@ class Entry:
 
 
 def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: int) -> list[bytes]:
-    """Encode a Raft log entry as a list of buffers to be written consecutively.
+    """Encode an entry as a list of buffers to be written consecutively.
 
-    `blocks` contains the encoded messages that the Append operations add to channels, whole or in parts; they are not
-    copied. `time_ns` is the leader's clock in Unix nanoseconds.
+    `blocks` has the blocks, whole or in parts, which are not copied. `time_ns` is the leader's wall clock.
     """
     envelope = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns)
     data, size = b"", 0

@@ -1,10 +1,11 @@
 """Records which queue member holds each pending message of a queue group. Pure.
 
-A message is pending from its delivery until its ack. Each queue member is identified by a number, its slot. Every
-sequence up to `last` is either acknowledged or held by exactly one slot, so no message can be lost (B394). Slots are
-stored in pages, two bytes per sequence, where 0 means acknowledged. Empty pages are dropped, so that one message that
-is never acknowledged does not make the state grow with the channel. Both the leader's dispatcher and the replicated
-state use this class.
+Each queue member is identified by a number, its *slot*. Every sequence up to the last one sent is either acknowledged
+or held by exactly one slot, so no message can be lost (B394). All sequences up to the *floor* are acknowledged.
+
+A *page* is an array with the two-byte slots of PAGE consecutive sequences, in which 0 means acknowledged. Empty pages
+are dropped, so that one message that is never acknowledged does not make the state grow with the channel. Both the
+leader's dispatcher and the replicated state use this class.
 """
 
 import struct
@@ -15,43 +16,32 @@ from itertools import chain, compress, count, cycle
 from typing import Final
 
 SLOT_MAX: Final = 65535
-"""The largest slot number. A slot identifies a member of a queue group, and is stored in two bytes."""
 
 DENSE_WINDOW: Final = 8192
-"""The number of a queue group's newest sequences that are encoded as an array, with one member number for each.
-
-Older sequences are listed individually, and only if they are unacknowledged. Part of the stored format.
-"""
+"""The number of newest sequences that `Holders.encode` writes as an array of slots. It is part of the stored format."""
 
 PAGE: Final = 256
-"""The number of sequences in a page, one of the arrays that record which queue member holds each message."""
 
 ACKED: Final = array("H", [0])
 """The slot of one acknowledged message. Multiplying it is the fastest way to create an empty page."""
 
 SEARCH_MAX: Final = 16
-"""The maximum number of queue members whose unacknowledged messages are looked up with one search per member.
-
-For more members, a single scan of all messages is cheaper.
-"""
+"""The number of slots up to which one search per slot finds their messages faster than a scan of all messages."""
 
 NOT_ZERO: Final = b"\0" + b"\1" * 255
 """Translation table that maps every byte except 0 to 1."""
 
 HEAD: Final = struct.Struct("<QI")
-"""The header of the serialized record of which queue group member has each unacknowledged message.
-
-It has the last sequence sent, and the number of unacknowledged messages that are listed individually because they are
-older than the newest DENSE_WINDOW sequences.
-"""
+"""The header of the encoding: the last sequence sent, and the number of pending messages before DENSE_WINDOW."""
 
 
 class Holders:
-    """Maps each unacknowledged message of a queue group to the slot (identifying number) of the member holding it.
+    """Maps each pending message of a queue group to the slot that holds it.
 
-    All sequences up to `floor` are acknowledged. Invariants: `_pages[seq // PAGE][seq % PAGE]` is the slot of `seq`,
-    and the keys of `_pages` are in ascending order. A page that is not in `_changed` is not empty, and its entry in
-    `_encoded`, if any, is up to date.
+    Invariants: `_pages[seq
+
+    PAGE][seq % PAGE]` is the slot of `seq`, and the keys of `_pages` ascend. A page that is not in `_changed` is not
+    empty, and its entry in `_encoded`, if any, is up to date.
     """
 
     __slots__ = ("_changed", "_encoded", "_pages", "floor", "last")
@@ -63,7 +53,7 @@ class Holders:
         self._pages: dict[int, array[int]] = {}
         self._changed: dict[int, None] = {}
         self._encoded: dict[int, tuple[bytes, bytes]] = {}
-        """The serialized form of each array of PAGE queue member numbers, cached until the array changes."""
+        """The encoded pending sequences and slots of each page, cached until the page changes."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Holders) and self.encode() == other.encode()
@@ -71,15 +61,12 @@ class Holders:
     __hash__ = None  # type: ignore[assignment]  # mutable
 
     def at(self, seq: int) -> int:
-        """Return the slot (number) of the queue member that holds `seq`, or 0 if it is acknowledged or unsent."""
+        """Return the slot that holds `seq`, or 0 if the message is acknowledged or unsent."""
         page = self._pages.get(seq // PAGE)
         return 0 if page is None else page[seq % PAGE]
 
     def put(self, seq: int, slot: int) -> None:
-        """Assign the unacknowledged message `seq` to the queue member numbered `slot`, or acknowledge it if 0.
-
-        Does nothing if `seq` is not pending.
-        """
+        """Assign the message `seq` to `slot`, or acknowledge it if `slot` is 0. Do nothing unless it is pending."""
         number = seq // PAGE
         page = self._pages.get(number)
         if page is not None and page[seq % PAGE]:
@@ -87,7 +74,7 @@ class Holders:
             self._changed[number] = None
 
     def take(self, seq: int) -> int:
-        """Acknowledge `seq`. Return the slot (number) of the queue member that held it, or 0 if it was not pending."""
+        """Acknowledge `seq`. Return the slot that held it, or 0 if it was not pending."""
         number = seq // PAGE
         page = self._pages.get(number)
         if page is None:
@@ -98,7 +85,7 @@ class Holders:
         return slot
 
     def take_held(self, seqs: list[int], slot: int) -> int:
-        """Acknowledge `seqs` in order while the queue member numbered `slot` holds them, and return how many it did."""
+        """Acknowledge `seqs` in order until one is not held by `slot`, and return how many were acknowledged."""
         pages, changed, taken = self._pages, self._changed, 0
         for seq in seqs:
             number, index = seq // PAGE, seq % PAGE
@@ -111,7 +98,7 @@ class Holders:
         return taken
 
     def assign(self, seqs: Iterable[int], slot: int) -> None:
-        """Assign the messages `seqs`, which must all be unacknowledged, to the queue member numbered `slot`."""
+        """Assign the messages `seqs`, which must all be pending, to `slot`."""
         pages, changed = self._pages, self._changed
         for seq in seqs:
             number = seq // PAGE
@@ -119,7 +106,7 @@ class Holders:
             changed[number] = None
 
     def assign_all(self, slot: int) -> None:
-        """Assign every unacknowledged message of the queue group to the member numbered `slot`."""
+        """Assign every pending message to `slot`."""
         ones = int.from_bytes(b"\1\0" * PAGE, "little")
         for number, page in self._pages.items():
             # Treat the page as one integer with a bit set for each nonzero byte. This is much faster than a loop.
@@ -127,10 +114,7 @@ class Holders:
             self._replace_page(number, array("H", (((bits | bits >> 8) & ones) * slot).to_bytes(2 * PAGE, "little")))
 
     def redistribute(self, slot: int, others: Iterable[int]) -> bool:
-        """Reassign the unacknowledged messages of the queue member numbered `slot` to the members `others`.
-
-        The messages are distributed round-robin in ascending order. Return whether the member held any.
-        """
+        """Assign the messages of `slot` round-robin to `others`, oldest first. Return whether it held any."""
         recipients, needle, has_held = cycle(others), array("H", [slot]).tobytes(), False
         for number, page in self._pages.items():
             data = page.tobytes()
@@ -147,18 +131,14 @@ class Holders:
         return has_held
 
     def _replace_page(self, number: int, page: "array[int]") -> None:
-        """Replace the array that records which queue member has each of PAGE consecutive messages.
-
-        The same messages must be unacknowledged in both arrays, so the cached encoding of their sequences, which is the
-        expensive part, stays valid.
-        """
+        """Replace a page with one that has the same pending messages, and keep their costly encoded sequences."""
         self._pages[number][:] = page
         if number in self._encoded:
             seqs, _ = self._encoded[number]
             self._encoded[number] = seqs, _encode_slots(page, seqs)
 
     def append(self, slots: "array[int]") -> None:
-        """Record that the messages after `last` were sent, each to the queue member whose number is next in `slots`."""
+        """Record that the messages after `last` were sent, one to each of `slots`."""
         number, index = divmod(self.last + 1, PAGE)
         end = index + len(slots)
         self.last += len(slots)
@@ -171,10 +151,7 @@ class Holders:
                 self._page(later)[: len(part)] = part
 
     def _page(self, number: int) -> "array[int]":
-        """Return page `number` for modification: the array of which queue member has each of PAGE consecutive messages.
-
-        The page is marked as changed, so that it is encoded again. A missing page is created and must be the newest.
-        """
+        """Mark a page as changed, and return it. A missing page is created, and must be the newest."""
         self._changed[number] = None
         page = self._pages.get(number)
         if page is None:
@@ -207,11 +184,7 @@ class Holders:
             break
 
     def _process_changed_pages(self) -> None:
-        """Clean up after changes to the arrays (pages) that record which queue member has each message.
-
-        The cached encodings of the changed pages are discarded, and pages whose messages are all acknowledged are
-        deleted.
-        """
+        """Discard the cached encodings of the changed pages, and delete the pages that have become empty."""
         empty = bytes(2 * PAGE)
         for number in self._changed:
             self._encoded.pop(number, None)
@@ -227,10 +200,7 @@ class Holders:
         return min(len(self._pages) * PAGE, self.last - self.floor)
 
     def pages(self) -> Iterator[tuple[int, "array[int]"]]:
-        """Yield (first sequence, number of the queue member holding each message) for each page, in ascending order.
-
-        A page covers PAGE consecutive sequences. Changes during iteration are allowed.
-        """
+        """Yield each page with its first sequence, in ascending order. Pages may change during the iteration."""
         for number in tuple(self._pages):
             page = self._pages.get(number)
             if page is not None:
@@ -249,7 +219,7 @@ class Holders:
         return list(chain.from_iterable(compress(count(base), page) for base, page in self.pages()))
 
     def held_by(self, slots: Collection[int]) -> defaultdict[int, list[int]]:
-        """Return the unacknowledged sequences, in ascending order, of each queue member whose number is in `slots`."""
+        """Return the pending sequences of each of `slots`, in ascending order."""
         found: defaultdict[int, list[int]] = defaultdict(list)
         if len(slots) > SEARCH_MAX:
             wanted = set(slots)
@@ -270,15 +240,11 @@ class Holders:
         return found
 
     def counts(self) -> dict[int, int]:
-        """Return the number of unacknowledged messages that each queue member holds, by slot (member number)."""
+        """Return the number of pending messages of each slot."""
         return Counter(filter(None, chain.from_iterable(self._pages.values())))
 
     def slots_from(self, seq: int) -> bytes:
-        """Encode which queue member holds each message from `seq` to the last unacknowledged one.
-
-        Each member's slot number takes two bytes, little-endian. `seq` must be above the ack floor, up to which all
-        messages are acknowledged.
-        """
+        """Encode the slots of the messages from `seq`, which must be above the floor, to the last pending one."""
         data = self._slots_from(seq).tobytes().rstrip(b"\0")
         return data + bytes(len(data) % 2)
 
@@ -293,7 +259,7 @@ class Holders:
 
     @classmethod
     def of(cls, last: int, held: Mapping[int, int]) -> "Holders":
-        """Build an instance from the last sent sequence and the queue member number of each unacknowledged sequence."""
+        """Build an instance from the last sent sequence and the slot of each pending sequence."""
         holders = cls(last)
         for seq in sorted(held):
             holders._page(seq // PAGE)[seq % PAGE] = held[seq]
@@ -308,10 +274,10 @@ class Holders:
         return holders
 
     def encode(self) -> bytes:
-        """Serialize which queue member holds each unacknowledged message.
+        """Serialize the record in little-endian byte order. Equal contents produce equal bytes.
 
-        The layout is a header, the older pending sequences, their members' slot numbers, and an array of slot numbers
-        for the newest DENSE_WINDOW sequences. Equal contents produce equal bytes.
+        The layout is HEAD, the older pending sequences, their slots, and the slots of the newest DENSE_WINDOW
+        sequences.
         """
         self._process_changed_pages()
         start = max(self.last - DENSE_WINDOW + 1, self.floor + 1)
@@ -348,26 +314,20 @@ class Holders:
 
 
 def _encode_held(base: int, slots: "array[int]") -> tuple[bytes, bytes]:
-    """Encode the unacknowledged sequences in `slots`, and the numbers of the queue members that they were sent to.
-
-    `slots` has one member number per sequence from `base` onwards, or 0 if the message is acknowledged.
-    """
+    """Encode the pending sequences, and their slots, of a page that begins at the sequence `base`."""
     seqs = array("Q", compress(count(base), slots)).tobytes()
     return seqs, _encode_slots(slots, seqs)
 
 
 def _encode_slots(slots: "array[int]", seqs: bytes) -> bytes:
-    """Encode the queue member numbers in `slots`, omitting zeros, which stand for acknowledged messages.
-
-    `seqs` holds the encoded sequences of the unacknowledged messages, from which their count is known.
-    """
+    """Encode the nonzero `slots`. `seqs` has their encoded sequences, which tells how many there must be."""
     data = slots.tobytes().replace(b"\0\0", b"")
     # The shortcut removes too much where one held slot ends with a zero byte and the next begins with one.
     return data if len(data) == len(seqs) // 4 else array("H", filter(None, slots)).tobytes()
 
 
 def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
-    """Yield each index at which `slot`, a two-byte queue member number, occurs in the array `page`."""
+    """Yield each index at which the encoded `slot` occurs in the encoded `page`."""
     at = page.find(slot)
     while at >= 0:
         if not at % 2:

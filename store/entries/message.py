@@ -56,18 +56,12 @@ def timestamp_ns(message: bytes) -> int:
 
 
 def lost(timestamp_ns: int) -> bytes:
-    """Return a placeholder for a message that was lost to corruption.
-
-    The placeholder occupies the message's sequence and has a timestamp, but it is never delivered.
-    """
+    """Return a placeholder that occupies the sequence of a message lost to corruption, and is never delivered."""
     return _LOST_HEAD + varint(timestamp_ns)
 
 
 def is_lost(message: bytes | memoryview) -> bool:
-    """Return whether `message` is a placeholder for a lost message.
-
-    The first byte is enough to decide, because a real message starts with its sequence field.
-    """
+    """Return whether `message` is a placeholder for a lost message. A real message starts with its sequence."""
     return message[:1] == _LOST_HEAD
 
 

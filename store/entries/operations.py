@@ -10,7 +10,8 @@ Each class has a protobuf message of the same name in entry.proto, and `store.co
 An operation's `level` is the cluster feature level that it requires. A node stops at an operation that it does not
 know, so the leader may propose one only when every member has that level. docs/operate/upgrade.md lists the levels.
 
-Times are Unix nanoseconds. Each channel numbers its messages from 1.
+Times are Unix nanoseconds. Each channel numbers its messages from 1. A `floor` is an ack floor. In the operations of a
+channel move, `epoch` is the channel's new ownership epoch, or 0 in entries of releases before 0.4.0.
 """
 
 from dataclasses import dataclass, field
@@ -35,11 +36,7 @@ class Limits:
     message_overhead: int
     """Bytes that each message counts towards `max_bytes` in addition to its encoded size (O511)."""
     by_leader: LeaderLimits | None = None
-    """The limits that the leader enforces itself, such as the maximum number of subscriptions. They are recorded so
-    that the next leader can compare them with its own configuration.
-
-    None if the leader ran an earlier release, which does not record them.
-    """
+    """The leader's limits, which the next leader compares with its own. None if an earlier release wrote them."""
 
 
 NO_LIMITS: Final = Limits(0, 0, 0)
@@ -48,7 +45,7 @@ NO_LIMITS: Final = Limits(0, 0, 0)
 
 @dataclass(frozen=True, slots=True)
 class InitCluster:
-    """Operation that starts a new log. It sets the cluster ID and the token that all ack subjects contain (B17)."""
+    """Start a new log, by setting the cluster ID and the token that all ack subjects contain (B17)."""
 
     level: ClassVar[int] = 1
     cluster_id: str
@@ -93,7 +90,7 @@ class DeleteChannel:
 
 @dataclass(frozen=True, slots=True)
 class ReceiveChannel:
-    """Create an empty copy of a channel that is being moved to this Raft cluster from another (O476)."""
+    """Create an empty copy of a channel that is being moved to this cluster group (O476)."""
 
     level: ClassVar[int] = 2
     channel_id: int
@@ -102,55 +99,45 @@ class ReceiveChannel:
     first_seq: int
     """The sequence of the first message that will be copied."""
     origin: str
-    """The name of the cluster group (the Raft cluster) that the channel is moving from."""
+    """The name of the donor."""
     epoch: int = 0
-    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
 class OfferChannel:
-    """Allow another cluster group (Raft cluster) to copy a channel, as the first step of moving the channel there."""
+    """Allow another cluster group to copy a channel, as the first step of moving the channel there."""
 
     level: ClassVar[int] = 2
     channel_id: int
     home: str
-    """The name of the cluster group (Raft cluster) that the channel is to move to. Empty withdraws the offer."""
+    """The name of the recipient. An empty name withdraws the offer."""
     epoch: int = 0
-    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseChannel:
-    """Operation that commits the move of a channel out of this Raft cluster, by making the recipient its owner.
-
-    This cluster keeps the channel's data unchanged until the recipient has copied all of it.
-    """
+    """Commit a channel move in the donor, which keeps the data unchanged until the recipient has copied all of it."""
 
     level: ClassVar[int] = 2
     channel_id: int
     home: str
-    """The name of the cluster group (Raft cluster) that owns the channel from now on."""
+    """The name of the recipient, which owns the channel from now on."""
     epoch: int = 0
-    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
 class AdoptChannel:
-    """Operation that completes the move of a channel to this Raft cluster from another.
-
-    The copy made during the move becomes a normal channel, and receives the channel's subscriptions.
-    """
+    """Complete a channel move in the recipient: its copy becomes a normal channel, and gets the subscriptions."""
 
     level: ClassVar[int] = 2
     channel_id: int
     home: str
-    """The name of the cluster group (Raft cluster) that receives the channel and applies this operation."""
+    """The name of the recipient, which applies this operation."""
     first_subscription_id: int
     """The first of the consecutive new IDs that the moved channel's queue groups and subscriptions receive."""
     subscriptions: bytes
     """The subscriptions, queue groups and clients, as serialized by `store.machine.channel_moves.encode`."""
     epoch: int = 0
-    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +156,7 @@ class RecordOwner:
     group: str
     """The cluster group that applies this operation."""
     ends_move: bool = False
-    """Whether an assignment outranks the unfinished move of the channel to this cluster group."""
+    """Whether to abandon the channel's unfinished move to this cluster group, because an operator assigned it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,9 +297,9 @@ class Unsubscribe:
 
 @dataclass(slots=True)  # not frozen, for the same reason as Append
 class Progress:
-    """Operation that replicates the delivery position and acks of a subscription that is not in a queue group.
+    """Record the deliveries and acks of a plain subscription.
 
-    A message is pending (sent but unacknowledged) if `floor < sequence <= last_sent` and it is not in `acked`.
+    A message is pending if `floor < sequence <= last_sent` and it is not in `acked`.
     """
 
     level: ClassVar[int] = 1
@@ -320,27 +307,21 @@ class Progress:
     last_sent: int
     """The highest sequence sent to the subscriber."""
     floor: int
-    """The ack floor: all sequences up to and including this one are acknowledged."""
     acked: tuple[tuple[int, int], ...]
     """The ranges acknowledged out of order, above `floor`, as inclusive (first, last) pairs in ascending order."""
     tallies: tuple[tuple[int, int], ...] = ()
-    """Changes to how often each unacknowledged message was delivered, as (sequence, value) pairs in any order.
+    """The changed delivery counts (`store.entries.tallies`), as (sequence, value) pairs in any order.
 
-    Values range from 0 to 65535, and 0 removes the value. The state machine stores values only for messages that are
-    still unacknowledged. See `store.entries.tallies`.
+    Values range from 0 to 65535, and 0 removes the count. Only the counts of pending messages are stored.
     """
     lost: int = 0
-    """The subscription's total of messages that channel limits removed before they were acknowledged.
-
-    Applying this operation never lowers the stored total.
-    """
+    """The total of messages that limits removed before they were acknowledged. The stored total never decreases."""
 
 
 @dataclass(slots=True)  # not frozen, for the same reason as Append
 class GroupProgress:
-    """Operation that replicates a queue group's deliveries and acks since its previous GroupProgress.
+    """Record a queue group's deliveries and acks since its previous GroupProgress.
 
-    Each queue member is identified by a number, its slot, and each unacknowledged message is assigned to one slot.
     `acked` and `moved` update messages that were reported earlier. `first` and `sent` describe the messages sent since
     then; any of these that `sent` does not assign to a slot is acknowledged.
     """
@@ -350,44 +331,30 @@ class GroupProgress:
     last_sent: int
     """The highest sequence sent to any queue member."""
     floor: int
-    """The ack floor: all sequences up to and including this one are acknowledged."""
     acked: tuple[int, ...]
     """Sequences that were pending and are now acknowledged."""
     moved: tuple[tuple[int, int], ...]
-    """Unacknowledged messages reassigned to another queue member, as (sequence, new member's slot number) pairs."""
+    """The pending messages that were reassigned to another queue member, as (sequence, new slot) pairs."""
     first: int
-    """The sequence of the first newly delivered message in this update. The field `sent` lists the queue member that
-    received each message from this sequence on."""
+    """The sequence of the first newly delivered message."""
     sent: bytes
-    """The queue member that each newly delivered message is assigned to, for consecutive sequences from `first`.
-
-    Each message takes two bytes, little-endian: the member's number (slot), or 0 if it is already acknowledged.
-    """
+    """The slot that holds each message from `first` on, or 0 if it is acknowledged, as two bytes, little-endian."""
     tallies: tuple[tuple[int, int], ...] = ()
-    """Changes to how often each unacknowledged message was delivered, as (sequence, value) pairs.
-
-    The format is that of `Progress.tallies`.
-    """
+    """The changed delivery counts, in the format of `Progress.tallies`."""
     lost: int = 0
-    """The queue group's total of messages that channel limits removed before they were acknowledged.
-
-    Applying this operation never lowers the stored total.
-    """
+    """The total of messages that limits removed before they were acknowledged. The stored total never decreases."""
 
 
 @dataclass(frozen=True, slots=True)
 class CleanStop:
-    """Operation that records a leader's clean stop: all its deliveries and acks are in the log.
-
-    The next leader therefore need not assume that further messages were already delivered.
-    """
+    """Record that a stopping leader has logged all its deliveries and acks, so the next need not assume others."""
 
     level: ClassVar[int] = 1
 
 
 @dataclass(frozen=True, slots=True)
 class BeginLeadership:
-    """Operation that marks the start of a new leader's term. It is proposed before the leader delivers any message.
+    """Mark the start of a leadership. The leader proposes this before it delivers any message.
 
     Deliveries are replicated with a delay, so the previous leader may have sent messages that the log does not record.
     Unless it stopped cleanly, those messages are flagged as redelivered when they are sent (B394).
@@ -395,8 +362,7 @@ class BeginLeadership:
 
     level: ClassVar[int] = 1
     send_ahead: int
-    """The maximum number of messages that the previous leader may have sent to one subscription without recording the
-    deliveries in the log. It bounds how many messages the new leader flags as possibly redelivered."""
+    """The most messages that the previous leader may have sent to one subscription without logging that."""
 
 
 Operation = (

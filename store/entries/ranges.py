@@ -9,10 +9,7 @@ from collections.abc import Iterable, Iterator
 
 
 class Ranges:
-    """The sequences that a subscription acknowledged out of order, stored as ranges of two list items each.
-
-    They are all above the ack floor, the sequence up to which every message is acknowledged.
-    """
+    """The sequences that a subscription has acknowledged out of order, above its ack floor."""
 
     __slots__ = ("_first", "_last")
 
@@ -34,10 +31,7 @@ class Ranges:
         self._last[begin:end] = [last]
 
     def advance_floor(self, floor: int) -> int:
-        """Raise the ack floor, up to which every message is acknowledged, and return its new value.
-
-        All sequences up to `floor` are removed from the set, and so is any range contiguous with them.
-        """
+        """Remove the sequences up to `floor` and any range that directly follows, and return the new ack floor."""
         drop = bisect_right(self._first, floor + 1)
         if drop:
             floor = max(floor, self._last[drop - 1])

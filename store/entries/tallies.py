@@ -13,13 +13,10 @@ from typing import Final
 TALLY_MAX: Final = 65535
 
 PAGE: Final = 8192
-"""The number of consecutive sequences whose delivery counts are stored together as one page.
-
-Part of the stored format. A full page is 32 KiB, which fits a MySQL BLOB.
-"""
+"""The number of sequences in a page. It is part of the stored format: a full page of 32 KiB fits a MySQL BLOB."""
 
 HEAD: Final = struct.Struct("<QI")
-"""The header of an encoded page of delivery counts: its page number and its length in bytes."""
+"""The header of an encoded page: its number and its length in bytes."""
 
 
 class Tallies(dict[int, "array[int]"]):
@@ -33,7 +30,7 @@ class Tallies(dict[int, "array[int]"]):
     __slots__ = ()
 
     def at(self, seq: int) -> int:
-        """Return the 16-bit value that records how often message `seq` was delivered, or 0 if none is stored."""
+        """Return the tally of message `seq`, or 0 if it has none."""
         page = self.get(seq // PAGE)
         if page is None:
             return 0
@@ -41,7 +38,7 @@ class Tallies(dict[int, "array[int]"]):
         return page[index] & TALLY_MAX if index < len(page) and page[index] >> 16 == seq % PAGE else 0
 
     def put(self, seq: int, value: int) -> bool:
-        """Set the delivery count value of message `seq`, or remove it if 0. Return whether anything changed."""
+        """Set the tally of message `seq`, or remove it if `value` is 0. Return whether anything changed."""
         number, offset = divmod(seq, PAGE)
         page, item = self.get(number), offset << 16 | value
         if page is None:
@@ -64,7 +61,7 @@ class Tallies(dict[int, "array[int]"]):
         return True
 
     def drop(self, first: int, last: int) -> bool:
-        """Remove the delivery counts of messages `first` to `last`, inclusive. Return whether there were any."""
+        """Remove the tallies of messages `first` to `last`, inclusive. Return whether there were any."""
         if first == last:
             return self.put(first, 0)
         numbers, has_dropped = range(first // PAGE, last // PAGE + 1), False
@@ -80,11 +77,10 @@ class Tallies(dict[int, "array[int]"]):
         return has_dropped
 
     def encode_page(self, number: int) -> bytes:
-        """Serialize the delivery counts in page `number` (a range of PAGE sequences), in little-endian byte order."""
         return self[number].tobytes()
 
     def decode_page(self, number: int, data: bytes) -> None:
-        """Add a page of delivery counts that `encode_page` serialized. Raises ValueError if its length is invalid."""
+        """Add a page that `encode_page` serialized. Raises ValueError if its length is invalid."""
         if not 0 < len(data) <= 4 * PAGE or len(data) % 4:
             raise ValueError(
                 f"page {number} of delivery counts has {len(data)} bytes, allowed: 4 to {4 * PAGE} in steps of 4"
@@ -92,10 +88,7 @@ class Tallies(dict[int, "array[int]"]):
         self[number] = array("I", data)
 
     def encode(self) -> bytes:
-        """Serialize all delivery counts, as pages that are each preceded by a header.
-
-        Equal contents give equal bytes, and an empty instance gives b"".
-        """
+        """Serialize all pages, each after its HEAD. Equal contents give equal bytes, and no tallies give b""."""
         parts: list[bytes] = []
         for number in sorted(self):
             data = self.encode_page(number)

@@ -6,7 +6,7 @@ handlers are grouped by subject:
 - `cluster`: the cluster's identity and changes of leadership
 - `channels`, `messages`, `limits`: channels, publishing and retention
 - `clients`, `subscriptions`, `queue_groups`: subscribers and their positions
-- `channel_moves`: moving a channel to another Raft cluster (cluster group)
+- `channel_moves`: moving a channel to another cluster group
 - `extension_state`: the values that extensions keep with a channel
 
 A handler is registered with `handlers.applies`. It validates its operation, updates the state in memory, and notes the

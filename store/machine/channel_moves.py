@@ -32,10 +32,7 @@ MOVE_KEY: Final = "moves.move"
 
 @applies(ReceiveChannel)
 def receive(state: State, operation: ReceiveChannel) -> Result:
-    """Create an empty channel to receive the messages of a channel that another Raft cluster is moving here.
-
-    The copy is marked as arriving, and is not served until the move is complete.
-    """
+    """Create the recipient's empty copy. It is marked as arriving, and is not served until the move is complete."""
     refusal = channels.create(state, operation)
     if refusal is None:
         channel = state.channels[operation.name]
@@ -46,10 +43,6 @@ def receive(state: State, operation: ReceiveChannel) -> Result:
 
 @applies(OfferChannel)
 def offer(state: State, operation: OfferChannel) -> Result:
-    """Start a channel move by recording which other Raft cluster (cluster group) may copy the channel and take it over.
-
-    An empty `operation.home` withdraws the offer.
-    """
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name in state.arriving or channel.name in state.stale:
         return refusals.UNKNOWN_CHANNEL
@@ -62,7 +55,6 @@ def offer(state: State, operation: OfferChannel) -> Result:
 
 @applies(ReleaseChannel)
 def release(state: State, operation: ReleaseChannel) -> Result:
-    """Commit a channel's move to another cluster group (Raft cluster) by recording that group as its owner."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name in state.arriving or channel.name in state.stale:
         return refusals.UNKNOWN_CHANNEL
@@ -116,10 +108,10 @@ def online_subscriptions_of(content: bytes) -> list[Subscription]:
 
 @applies(AdoptChannel)
 def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
-    """Complete a channel's move to this Raft cluster: serve its copy, and add its subscriptions and queue groups.
+    """Serve the recipient's copy, and add the channel's subscriptions and queue groups.
 
-    The donor's clients have been merged before, and are now fenced. An entry of a release before 0.4.0 has no epoch: it
-    registers the subscribers' clients itself, and sets no fence.
+    The leader has already registered the donor's clients. An entry of a release before 0.4.0, which has no epoch,
+    registers the subscribers' clients itself.
     """
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name not in state.arriving:

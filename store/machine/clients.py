@@ -10,7 +10,6 @@ from store.machine.state import Client, Result, State, Subscription
 
 @applies(ConnectClient)
 def connect(state: State, operation: ConnectClient) -> Result:
-    """Register a client, unless a client with the same ID is already registered."""
     if operation.client_id in state.clients:
         return refusals.DUPLICATE_CLIENT_ID
     client = Client(

@@ -2,7 +2,7 @@
 
 The requests of a client reach the cluster groups with different delays. The record lets a leader recognise a connect
 request that arrives after it has learned from another cluster group that the connection is closed. The record also
-holds the leader's *marks* (O786), which have the size of a digest.
+holds the leader's *marks* (O786): values of the size of a digest, which flag clients that may have lost subscriptions.
 
 Earlier releases do not keep the record, so it can differ between nodes after an upgrade. Only the leader reads it, and
 the result of an operation never depends on it.
@@ -16,7 +16,7 @@ from typing import Final
 DIGEST_BYTES: Final = 8
 
 MARK_PREFIX: Final = bytes(3)
-"""The beginning of a mark. A mark concerns only the cluster group that has set it, so a merge must skip it."""
+"""The first bytes of a mark. Other cluster groups skip marks when they merge this record into their own."""
 
 PAGE_BYTES: Final = 128 * DIGEST_BYTES
 """The size of a full page. A page is one stored record, so closing a client rewrites at most this much."""
@@ -79,5 +79,5 @@ class ClosedConnections:
         changed.add(number)
 
     def recent(self) -> bytes:
-        """Return the newer half of a full record, so that merging it into another leaves that one's newer half."""
+        """Return the newest digests, at most half of the capacity, so that merging them cannot displace all others."""
         return b"".join(list(self.pages.values())[-PAGES_MAX // 2 :])

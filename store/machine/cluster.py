@@ -15,10 +15,7 @@ from store.machine.state import Refusal, Result, State
 
 @applies(InitCluster)
 def init(state: State, operation: InitCluster) -> Result:
-    """Initialize the cluster's identity: its ID, and the token used in the subjects on which subscribers send acks.
-
-    Repeating the same values changes nothing. Other values are refused.
-    """
+    """Set the cluster's identity once. Repeating the same values changes nothing, and other values are refused."""
     given = (operation.cluster_id, operation.ack_inbox_token)
     recovered = (state.cluster_id, state.ack_inbox_token)
     if state.cluster_id:
@@ -82,11 +79,7 @@ def clean_stop(_state: State, _operation: CleanStop) -> Result:
 
 
 def end_entry(state: State, *, is_clean_stop: bool) -> None:
-    """Record after each log entry whether the replicated state includes every delivery and ack.
-
-    These are normally replicated with a delay. The state is complete only if the entry ends with the operation that a
-    leader writes when it shuts down cleanly (`is_clean_stop`).
-    """
+    """Record after a log entry whether the state includes every delivery and ack, as it does after a CleanStop."""
     if state.progress_is_exact != is_clean_stop:
         state.progress_is_exact = is_clean_stop
         state.changes.is_cluster_changed = True

@@ -23,7 +23,6 @@ KEPT_PREFIX: Final = "kept."
 
 @applies(SetExtensionState)
 def put(state: State, operation: SetExtensionState) -> Result:
-    """Set a value of a channel, or remove it if the new value is empty."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL

@@ -128,10 +128,7 @@ def _count_to_free(ends: list[int], begin: int, excess_bytes: int, overhead: int
 
 
 def _head(channel: Channel, reader: BlockReader) -> HeadLengths:
-    """Return the cumulative message sizes of the channel's oldest block.
-
-    The result is cached in the channel, so each block is read from memory or disk only once.
-    """
+    """Return the cumulative message sizes of the channel's oldest block, and cache them in the channel."""
     seq = channel.first_seq
     head = channel.head
     if head is None or not head.first_seq <= seq <= head.last_seq:

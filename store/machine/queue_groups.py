@@ -39,7 +39,7 @@ def is_full(group: Group) -> bool:
 
 
 def assign_slot(state: State, group: Group, member: Subscription) -> None:
-    """Give `member` the queue group's lowest free slot (identifying number), before it is added to the state.
+    """Give `member` the queue group's lowest free slot, before it is added to the state.
 
     The first member to join an offline queue group takes over all its pending messages (B316).
     """
@@ -133,10 +133,7 @@ def advance(state: State, operation: GroupProgress) -> Result:
 
 
 def _update_counts(state: State, group: Group, operation: GroupProgress) -> None:
-    """Apply the reported number of messages that the queue group lost, and how often each message was delivered.
-
-    Delivery counts are stored only for messages that are still unacknowledged.
-    """
+    """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
     tallies, holders = group.tallies, group.holders
     is_changed = tallies.drop(0, holders.floor) | (operation.lost > group.lost)
     group.lost = max(group.lost, operation.lost)
@@ -150,10 +147,7 @@ def _update_counts(state: State, group: Group, operation: GroupProgress) -> None
 
 
 def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | None:
-    """Validate the leader's report of a queue group's deliveries and acks, and return a Refusal if it is invalid.
-
-    It is invalid if it is inconsistent with the queue group's state or its channel. Otherwise return None.
-    """
+    """Return a Refusal if the reported deliveries and acks contradict the queue group's state or its channel."""
     holders = group.holders
     last_sent = max(holders.last, operation.last_sent)
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
@@ -172,9 +166,9 @@ def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | No
 
 
 def _remove_and_redistribute(state: State, group: Group, slots: Sequence[int]) -> None:
-    """Remove the queue members numbered `slots`, in order, and assign their pending messages round-robin to the rest.
+    """Remove the queue members with these slots, in order, and assign their messages round-robin to the rest.
 
-    A number need not belong to a current member. At least one member must remain.
+    A slot need not belong to a current member. At least one member must remain.
     """
     if group.holders.floor == group.holders.last:  # nothing is pending
         for slot in slots:

@@ -25,19 +25,18 @@ Split = tuple[int, list[bytes], int]
 
 
 class BlockSource(Protocol):
-    """Reads blocks (consecutive messages of one channel, stored together) from LMDB or the SQL database."""
+    """Reads the blocks that are no longer in memory from the backend."""
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         """Return the first sequence and the verified bytes of the block that contains `seq`.
 
-        Raises:
-            CorruptionError: the block is damaged or missing.
+        Raises CorruptionError if the block is damaged or missing.
         """
         ...
 
 
 class BlockReader(BlockSource, Protocol):
-    """Also reads the sizes of stored messages, which applying an entry needs. It never raises NotLoadedError."""
+    """A BlockSource that also reads message sizes, which applying an entry needs. It never raises NotLoadedError."""
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
         """Yield (message count, message bytes) for a channel's consecutive stored blocks, starting at `seq`.

@@ -1,7 +1,4 @@
-"""Error texts that several state machine handlers use to refuse an invalid operation.
-
-Where the original Go server has an equivalent error, the text is the same (B120).
-"""
+"""The refusals that several handlers share. Where the original has such an error, the text is the same (B120)."""
 
 from typing import Final
 

@@ -136,21 +136,14 @@ class Subscription:
     last_sent: int
     """The highest sequence that is known to have been sent to the subscriber."""
     floor: int
-    """The ack floor: all sequences up to and including this one are acknowledged."""
     acked: Ranges
-    """The sequences that were acknowledged out of order, while an earlier message is still unacknowledged.
-
-    All of them are above `floor`.
-    """
+    """The sequences above the ack floor that were acknowledged out of order."""
     suspect_to: int = 0
-    """The highest sequence that an earlier leader may have sent without recording it (B394).
-
-    Messages up to this sequence are flagged as redelivered.
-    """
+    """Messages up to this sequence are flagged as redelivered, because an earlier leader may have sent them (B394)."""
     group_id: int = 0
     """The ID of the subscription's queue group, or 0 if it is not in a queue group."""
     slot: int = 0
-    """The number that identifies this queue member in `Group.holders`, or 0 if it is not in a queue group."""
+    """The queue member's slot, or 0 for a plain subscription."""
     offline_since_ns: int = 0
     """The time of the log entry that closed the durable, in Unix nanoseconds. 0 if online or not recorded."""
     lost: int = 0
@@ -179,7 +172,7 @@ class FormerMember:
 class Group:
     """A queue group. Its members share one position in the channel (B303). Without members it is offline (B315).
 
-    Invariant: while the queue group has members, every slot (member number) in `holders` belongs to one of them.
+    Invariant: while the queue group has members, every slot in `holders` belongs to one of them.
     """
 
     group_id: int
@@ -190,10 +183,7 @@ class Group:
     holders: Holders
     """The queue group's delivery state: the last sequence sent, and which member has each unacknowledged message."""
     suspect_to: int = 0
-    """The highest sequence that an earlier leader may have sent without recording it (B394).
-
-    Messages up to this sequence are flagged as redelivered.
-    """
+    """Messages up to this sequence are flagged as redelivered, because an earlier leader may have sent them (B394)."""
     last_member: FormerMember = FormerMember()
     """The member that left last. Empty while the queue group has members."""
     lost: int = 0
@@ -201,16 +191,16 @@ class Group:
     tallies: Tallies = field(default_factory=Tallies)
     """How often each unacknowledged message was delivered, from `GroupProgress.tallies`."""
     peak_in_flight: int = 0
-    """The highest `max_in_flight` at which one of several members left a durable queue group since it came online.
+    """The highest total `max_in_flight` that a durable queue group had when one of several members left, or 0.
 
-    Workers stop one after the other, so this is all that remains of their parallelism. 0 if none is recorded.
+    It is reset when the queue group comes online. A JetStream consumer that replaces the queue group gets this limit.
     """
     max_in_flight: int = 0
     """The sum of the members' `max_in_flight`. Not persisted."""
     members: dict[int, Subscription] = field(default_factory=dict)
-    """The queue members, keyed by slot (their identifying number), in the order they joined. Not persisted."""
+    """The queue members by slot, in the order they joined. Not persisted."""
     free_slot: int = field(default=1, compare=False)
-    """Where the search for an unused member number (slot) starts: all lower ones are taken. Not persisted."""
+    """All slots below this one are taken. Not persisted."""
 
     @property
     def full_name(self) -> str:
@@ -271,10 +261,7 @@ class Changes:
     They are then freed gradually. Freeing them all at once would take as long as removing them.
     """
     progress: set[int] = field(default_factory=set)
-    """The IDs of the subscriptions outside queue groups whose deliveries or acks have changed.
-
-    Deliveries and acks are recorded in the fields `last_sent`, `floor` and `acked`.
-    """
+    """The IDs of the plain subscriptions whose `last_sent`, `floor` or `acked` have changed."""
     groups: set[int] = field(default_factory=set)
     group_progress: set[int] = field(default_factory=set)
     counts: set[int] = field(default_factory=set)
@@ -323,21 +310,15 @@ class State:
     next_subscription_id: int = 1
     next_client_number: int = 1
     progress_is_exact: bool = False
-    """True if the state records every delivery and ack, which are normally replicated with a delay.
-
-    That is the case only if the last log entry ended with the operation that a leader writes when it stops cleanly.
-    """
+    """Whether the state records every delivery and ack, because the last log entry ended with a CleanStop."""
     used_level: int = 0
     """The highest feature level of any operation in the log so far, or 0 if none was above `UNRECORDED_LEVEL`."""
     configuration: bytes = b""
     """The latest Raft configuration entry, opaque to the state machine. Empty if there has been none."""
     former_subjects: ClientSubjects | None = None
-    """The NATS subjects on which the server whose data was imported took client requests, so its clients still work.
-
-    None without an import. The value never changes.
-    """
+    """The request subjects of the server whose data was imported, or None without an import. They never change."""
     homes: dict[str, str] = field(default_factory=dict)
-    """The Raft cluster (cluster group) that now owns each channel that was moved between clusters, by channel name.
+    """The cluster group that owns each channel that has moved, by channel name.
 
     This overrides the configured assignment of channels (O476). An empty name means that the channel has no owner,
     because it moved to this cluster group, which was then restored from an older backup.
@@ -352,7 +333,7 @@ class State:
     is_restored: bool = False
     """True from a restore until `ConfirmRestore`, which only partitioned servers propose."""
     restored_ns: int = 0
-    """No message that was stored after the last restore has this timestamp or an earlier one. 0 without a restore."""
+    """All messages stored since the last restore have timestamps above this one. It is 0 without a restore."""
     reopened_ns: int = 0
     """When the last restore was confirmed, or 0. Older connections may have had subscriptions that it has lost."""
     restored_clients: int = 0
@@ -363,10 +344,9 @@ class State:
     Earlier releases do not keep it, so it can differ between nodes after an upgrade. Only the leader reads it.
     """
     arriving: dict[str, str] = field(default_factory=dict)
-    """The channels being moved here from another Raft cluster (cluster group): channel name to that cluster's name."""
+    """The donor of each channel that is being moved here, by channel name."""
     offered: dict[str, str] = field(default_factory=dict)
-    """The channels being moved from here to another Raft cluster (cluster group): channel name to that cluster's name.
-    """
+    """The recipient of each channel that is being moved away, by channel name."""
     clients: dict[str, Client] = field(default_factory=dict)
     clients_by_conn_id: dict[bytes, Client] = field(default_factory=dict)
     """The clients, keyed by connection ID. If several use the same ID, the most recent one is listed (B46)."""
@@ -383,7 +363,6 @@ class State:
     groups_by_key: dict[GroupKey, Group] = field(default_factory=dict)
     tail: Tail = field(default_factory=Tail)
     changes: Changes = field(default_factory=Changes)
-    """The records that have changed in memory and have yet to be passed to the storage backend (LMDB or SQL)."""
 
     def epoch_of(self, name: str) -> int:
         """Return a channel's ownership epoch: 0 if it never moved, and 1 if only releases before 0.4.0 moved it."""

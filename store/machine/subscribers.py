@@ -73,10 +73,7 @@ def encode_progress(subscription: Subscription) -> bytes:
 
 
 def decode_subscription(subscription_id: int, content: bytes, progress: bytes | None) -> Subscription:
-    """Decode a stored subscription from its settings (`content`) and its delivery state (`progress`).
-
-    `progress` is None for a queue member, whose delivery state is stored with its queue group.
-    """
+    """Decode a subscription from its two records. `progress` is None for a queue member, which has only one."""
     record = pb.Subscription.FromString(content)
     last_sent, floor = PROGRESS.unpack_from(progress) if progress is not None else (0, 0)
     return _SUBSCRIPTION.read(
@@ -99,15 +96,11 @@ def encode_group(group: Group) -> bytes:
 
 
 def encode_group_progress(group: Group) -> bytes:
-    """Serialize a queue group's delivery state: the last sent sequence, and who has each unacknowledged message."""
     return group.holders.encode()
 
 
 def decode_group(group_id: int, content: bytes, progress: bytes) -> Group:
-    """Decode a stored queue group from its settings (`content`) and its delivery state (`progress`).
-
-    The queue group's `members` is left empty.
-    """
+    """Decode a queue group from its two records. Its `members` is left empty."""
     record = pb.Group.FromString(content)
     return _GROUP.read(
         record, group_id=group_id, holders=Holders.decode(progress), tallies=Tallies.decode(record.tallies)

@@ -60,10 +60,7 @@ def end(state: State, subscriptions: Iterable[Subscription], time_ns: int) -> No
 
 
 def remove(state: State, subscriptions: Iterable[Subscription]) -> None:
-    """Delete subscriptions with their positions and acks (B288).
-
-    A queue group is removed with its last member (B315).
-    """
+    """Delete subscriptions with their progress (B288). A queue group is removed with its last member (B315)."""
     removed = list(subscriptions)
     for subscription in removed:
         if subscription.is_online:
@@ -98,10 +95,7 @@ def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscri
 
 
 def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
-    """Create a subscription whose delivery starts after sequence `operation.last_sent`.
-
-    The leader has already computed that sequence from the start position that the client requested (B223).
-    """
+    """Create a subscription at the start position that the leader has resolved to `operation.last_sent` (B223)."""
     if operation.subscription_id < state.next_subscription_id:
         return Refusal(f"subscription id {operation.subscription_id} is not above all earlier ones")
     is_durable = bool(operation.durable_name) and not operation.queue_group
@@ -190,7 +184,7 @@ def advance(state: State, operation: Progress) -> Result:
 
 
 def _update_counts(state: State, subscription: Subscription, operation: Progress) -> None:
-    """Update how many messages limits removed unacknowledged, and how often each unacknowledged one was delivered."""
+    """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
     tallies, floor = subscription.tallies, subscription.floor
     is_changed = tallies.drop(0, floor) | (operation.lost > subscription.lost)
     subscription.lost = max(subscription.lost, operation.lost)

@@ -24,7 +24,7 @@ _FIRST_SEQ: Final = attrgetter("first_seq")
 
 @dataclass(slots=True, eq=False)
 class Block:
-    """Consecutive messages of one channel that one log entry appended, cached in memory in their encoded form."""
+    """A block that one log entry appended, cached in memory in its encoded form."""
 
     channel_id: int
     first_seq: int
@@ -112,10 +112,7 @@ _REMOVED: Final = Block(0, 0, 0, 0, b"", None, 0)
 
 
 class Tail:
-    """The in-memory cache of all channels' newest blocks of messages, in the order they were applied.
-
-    `used_bytes` is its memory use.
-    """
+    """The newest blocks of all channels, in the order they were applied. `used_bytes` is their memory use."""
 
     __slots__ = ("_blocks", "_split", "_split_bytes", "max_bytes", "used_bytes")
 
@@ -155,10 +152,7 @@ class Tail:
         self._drop(tail.remove_oldest(len(tail)))
 
     def _drop(self, removed: list[Block]) -> None:
-        """Remove evicted or deleted message blocks from the cache's index, and subtract their size from `used_bytes`.
-
-        This must be fast, as there can be 100,000 small blocks.
-        """
+        """Remove blocks from the index and from `used_bytes`. This must be fast, as there can be 100,000 of them."""
         self.used_bytes -= sum([block.size for block in removed]) + BLOCK_OVERHEAD_BYTES * len(removed)
         for block in removed:
             del self._blocks[block]

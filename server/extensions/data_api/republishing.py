@@ -139,8 +139,7 @@ class Republisher:
     _reason: str = ""
     """The error that stopped republishing early, or "" if there is none."""
     _uncertain: int = 0
-    """The end (exclusive) of the source sequences whose republishing may or may not have been committed because
-    leadership was lost, or 0 if there are none."""
+    """The sequence after the last message whose commit is in doubt because leadership was lost, or 0."""
     _is_ended: bool = False
     """Whether the last chunk of this request has been proposed."""
     _must_wait: bool = False
@@ -226,10 +225,7 @@ class Republisher:
         return f"channel {format_value(name)} is being deleted"
 
     def _refused(self, text: str, next_position: int) -> None:
-        """Record the error `text` of a chunk of republished messages that ends before source sequence `next_position`.
-
-        The chunk was either refused, or its outcome is unknown because leadership was lost.
-        """
+        """Record that the chunk which ends before `next_position` was refused, or that its outcome is unknown."""
         if text == responses.OUTCOME_UNKNOWN:
             self._reason, self._uncertain = text, next_position
         self._reason = self._reason or text

@@ -73,7 +73,7 @@ async def if_found(request: Awaitable[dict[str, Any]], code: int = NO_MESSAGE_FO
 
 
 async def briefly(waiting: Awaitable[None], timeout_s: float) -> None:
-    """Wait for something, but continue if it is slow or JetStream fails."""
+    """Await a JetStream operation for a short time, and ignore a timeout or a JetStream error."""
     with suppress(TimeoutError, JetStreamError):
         async with asyncio.timeout(timeout_s):
             await waiting

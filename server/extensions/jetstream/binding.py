@@ -41,7 +41,7 @@ class Binding:
     """The first channel sequence that is not in the stream because another publisher wrote to it, or 0."""
     losses: Losses = field(default_factory=Losses)
     copied_to: int = 0
-    """The source's `Position.copied_to` that the mirror has taken into account."""
+    """The channel sequence of the last message that a source copied, which the mirror must not write back."""
     reversed_at: int = 0
     """The first channel sequence that was not mirrored when the stream became the source. It is 0 while mirroring."""
     unmirrored: Ranges = ()
@@ -86,7 +86,7 @@ class Binding:
         return status
 
     def added_to(self, remains: pb.Remains, first: int, last: int) -> pb.Remains:
-        """Add the channel to `remains`, because it is deleted while its messages `first` to `last` are unconfirmed."""
+        """Return `remains`, the record of deleted channels, plus this one, with `first` to `last` unconfirmed."""
         known, unconfirmed = self.losses.before(first + self.offset), ((first, max(last, first - 1)),)
         shifted = ((max(low - self.offset, self.start), high - self.offset) for low, high in known.ranges)
         remains.lost += known.count + count_of(self.unmirrored + unconfirmed)

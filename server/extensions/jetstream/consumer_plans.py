@@ -87,7 +87,6 @@ class Position:
         return self.acked[-1][1] if self.acked else self.first - 1
 
     def fingerprint(self) -> str:
-        """Return a short text that differs for each position."""
         ranges = b"".join(b"%d-%d," % span for span in self.acked)
         return f"{self.first}+{hashlib.sha256(ranges).hexdigest()[:16]}" if ranges else str(self.first)
 
@@ -155,7 +154,6 @@ def outdated(name: str, reason: str) -> ServerError:
 
 
 def finished_metadata(origin: Origin, durable_id: int, position: Position) -> dict[str, str]:
-    """Return the metadata of a finished consumer that was created for a durable at `position`."""
     identity = {f"stan_{key}": value for key, value in asdict(origin).items()}
     return identity | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
 

@@ -51,7 +51,7 @@ CATCH_UP_TIMEOUT_S: Final = 10.0
 """Maximum time that `Mirror.wait_for_sequence` waits for the stream to catch up, in seconds."""
 
 MESSAGES_PER_SLOT_MAX: Final = 65536
-"""Number of messages after which a mirror gives up its slot, so that one long backlog does not block the others."""
+"""Number of messages after which a mirror lets a waiting one send, so that a long backlog does not block others."""
 
 RECORD_OVERHEAD_BYTES: Final = 34
 """What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
@@ -66,7 +66,7 @@ class Mirror(Runner):
     TABLE, VERB, UNCHECKED = states.MIRROR, "mirror", NOT_CHECKED
 
     def __init__(self, shared: Shared, channel: Channel, destination: Destination, initial: Binding) -> None:
-        """Prepare a mirror. `initial` is for a channel without a binding, and is new if this leader created it."""
+        """Prepare a mirror. It uses the binding `initial` if the channel has no committed one yet."""
         super().__init__(shared, channel.name, shared.checking)
         self.channel, self._destination = channel, destination
         self._binding = reopened(binding_of(channel) or initial, channel)
@@ -77,16 +77,16 @@ class Mirror(Runner):
         self._window = Window(position, position)
         self._framer: Framer | None = None
         self._written = 0 if initial.is_new else channel.last_seq
-        """See `ChannelView.written`. It does not include the current window."""
+        """The highest sequence that any mirror may have written to the stream before the last check."""
         self._sole_writer_ns = 0
         self._limits: EffectiveLimits | None = None
         """The channel's limits at the last check."""
         self._room = math.inf
         """The number of bytes that may be written before the stream's size must be checked."""
         self._incoming_bytes = 0
-        """The size of the frames that did not fit into `_room`."""
+        """The size of the frames that are held back until the stream's size limit has been checked."""
         self._holes = 0
-        """The stream's `hole_count` at the last check."""
+        """The number of messages that were missing after the stream's first one at the last check."""
         self._sid = 0
 
     @property
@@ -167,7 +167,7 @@ class Mirror(Runner):
         return self.trouble != NOT_CONNECTED and self.is_checked and self._window.acked >= seq + self.offset
 
     async def finish(self, first: int, seq: int) -> None:
-        """Write the messages `first` to `seq`, but change nothing else. Raises ServerError if a retry does not help."""
+        """Write the messages `first` to `seq` for a mirror that is ending. Raises ServerError if a retry fails too."""
         failed_at, self._written = -1, first - 1
         try:
             while True:
@@ -298,7 +298,7 @@ class Mirror(Runner):
         return await streams.claim(jetstream, info, destination.cluster, releases_limits=False)
 
     async def _check_adoption(self, before: Binding, stream: StreamView, config: Info) -> None:
-        """Raise JetStreamError if a stream without an owner, and without this channel's messages, is foreign (O728)."""
+        """Raise JetStreamError if a stream that names no owner appears to be another installation's (O728)."""
         mark = await stream.mark_of(stream.last_seq)
         if streams.channel_of(config) or (mark and mark.sequence is not None):
             oldest_ns = self._timestamp_of(self.channel.first_seq)
@@ -310,7 +310,7 @@ class Mirror(Runner):
             )  # fmt: skip
 
     async def _find_position(self, before: Binding, stream: StreamView, info: Info) -> None:
-        """Commit the binding that fits `stream`, and start a window at its end. Raises JetStreamError."""
+        """Commit the binding that fits `stream`, and resume sending at the stream's end. Raises JetStreamError."""
         window, last, config = self._window, stream.last_seq, info["config"]
         written = max(self._written, window.written(last) - before.offset)
         times = self._sole_writer_ns, self._floors.items(), self._port.store.state.restored_ns

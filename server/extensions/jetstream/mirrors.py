@@ -40,7 +40,7 @@ CONNECT_RETRY_S: Final = 5.0
 WATCH_INTERVAL_S: Final = 5.0
 WATCH_BATCH: Final = 32
 WATCH_STEP_S: Final = 0.5
-"""The pause between rounds of `Mirror.look`, the mirrors that share a log entry, and the pause after them."""
+"""Mirrors poll their streams in batches of WATCH_BATCH, with this pause. WATCH_INTERVAL_S separates the rounds."""
 
 DRAIN_TIMEOUT_S: Final = 5.0
 """Time for which a deletion waits for a working mirror, in seconds. `stan-admin` repeats a request after 10 s."""
@@ -106,7 +106,6 @@ class Mirrors(Extension, Copier):
         self._first_new_id = port.store.state.next_channel_id
         """The ID of the first channel that is created during this leadership."""
         self._by_name: dict[str, Mirror] = {}
-        """The running mirrors by channel name."""
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
         self._deleted: dict[str, _Deleted] = {}
@@ -244,7 +243,7 @@ class Mirrors(Extension, Copier):
             self.port.propose(SetExtensionState(channel_id, BINDING_KEY, binding.encode()))
 
     def _view(self, channel: Channel) -> Mirror | None:
-        """Return the channel's mirror, if it is mirrored. One that is not running knows only the records."""
+        """Return the channel's mirror, if it is mirrored. A mirror that is not running has only the stored state."""
         if not self._is_mirrored(channel.name):
             return None
         return self._by_channel.get(channel.channel_id) or self._new_mirror(channel)
@@ -309,7 +308,7 @@ class Mirrors(Extension, Copier):
         return "" if own == identity else f"uses another JetStream, which lacks the {identity}: check jetstream.url"
 
     async def _identify(self, stream: str) -> str:
-        """Describe a stream if it exists. A restart can change its creation time, so both sides must ask for it now."""
+        """Return a stream's identity for a channel move. It is not cached, as a restart can change creation times."""
         try:
             async with asyncio.timeout(IDENTITY_TIMEOUT_S):
                 info = await info_of(self.jetstream, stream)

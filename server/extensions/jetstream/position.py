@@ -74,9 +74,9 @@ class Position:
     is_exact: bool = False
     """Whether the anchor is the last message taken. Otherwise it was searched for, and old messages may follow it."""
     holes: int = 0
-    """The number of missing messages ahead that are not lost, because they were gone at the first attachment."""
+    """The number of gaps ahead that do not count as losses, because they existed when the source first started."""
     holes_to: int = 0
-    """The stream's last sequence at the first attachment."""
+    """The stream's last sequence when the source first started."""
     losses: Losses = field(default_factory=Losses)
     copied_to: int = 0
     """The channel sequence of the last message that was copied. A mirror continues after it."""

@@ -27,9 +27,9 @@ class StreamView:
     stored_ns: int
     """The time at which `last_seq` was stored, by this node's clock, even if it was removed since. 0 if unknown."""
     read: Callable[[int], Awaitable[Mark | None]]
-    """Returns the mark of a message, or None if it was consumed, deleted, purged or has expired."""
+    """Returns the origin in a message's headers, or None if it was consumed, deleted, purged or has expired."""
     read_ahead: Callable[[int, int], Awaitable[None]] | None = None
-    """Fetches the marks from a first to a last sequence at once, which saves `read` a request for each."""
+    """Fetches the headers of a range of messages at once, which saves `read` a request for each."""
 
     async def mark_of(self, seq: int) -> Mark | None:
         return await self.read(seq) if max(self.first_seq, 1) <= seq <= self.last_seq else None
@@ -47,11 +47,11 @@ class ChannelView:
     sole_writer_ns: int = 0
     """The time since which only this mirror may publish new messages to the stream. 0 before its first check."""
     floors: Iterable[tuple[int, int]] = ()
-    """See `Checkpoint.floors`."""
+    """When the mirror started since its last check, by the channel's last sequence then. Later messages are newer."""
     restored_ns: int = 0
     """The newest timestamp in the backup from which the store was last restored, or 0."""
     copied: int = 0
-    """See `Remains.copied`."""
+    """The stream sequence up to which a source had copied messages into a deleted channel of the same name."""
 
     def is_newer(self, seq: int, stored_ns: int) -> bool:
         """Return whether a removed message is known to be newer than one that JetStream stored at `stored_ns`."""
@@ -97,7 +97,7 @@ async def displaced(
 
 
 def _is_copy(binding: Binding, channel: ChannelView, seq: int, mark: Mark | None, stored_ns: int) -> bool:
-    """Return whether a stream message is the channel's message `seq`. Without a mark, `stored_ns` is the evidence."""
+    """Return whether a stream message is the channel's message `seq`. If it was removed, `stored_ns` decides."""
     if seq > (channel.written if mark is None else channel.last_seq) or (mark is not None and mark.sequence != seq):
         return False
     own_ns = channel.timestamp_of(seq)

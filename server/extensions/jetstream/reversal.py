@@ -142,7 +142,7 @@ async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> 
 
 
 async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains:
-    """Return `remains` with the confirmed messages that the stream has lost. A recreated stream has lost nothing."""
+    """Return a deleted channel's record plus the confirmed messages that its stream has lost, unless recreated."""
     result, offset = copy(remains), remains.offset
     if remains.end and remains.stream == info["config"]["name"]:
         kept, result.end = await _kept_to(jetstream, info, remains.end, remains.time_ns), 0

@@ -44,7 +44,7 @@ SERVED_POLL_S: Final = 0.25
 
 
 def _former_key(stream: str) -> str:
-    """Return the key of a channel's position in a stream that used to be its source. A name could be too long."""
+    """Return the key of a channel's position in its former source. It has a digest, as a name could be too long."""
     return f"{POSITION_KEY}.{hashlib.sha256(stream.encode()).hexdigest()}"
 
 
@@ -178,7 +178,6 @@ class Source(Runner):
         return info
 
     async def _place(self, before: Position | None, state: StreamState) -> Position:
-        """Return the position at which to continue."""
         first, end = positions.beginning(self.stream, state), self._binding().mirrored_to(self.stream)
         if end is None or (before and (before.stream != self.stream or before.passed >= end)):
             return await self._locate(before or first, state)

@@ -164,7 +164,7 @@ class Verification:
             yield
 
     def _stored(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
-        """Return the next messages and the first one's sequence, which is above a removed or corrupted `seq`."""
+        """Return a sequence and the channel's messages from there. It is `seq`, unless that is removed or corrupt."""
         if channel.channel_id not in self.port.store.state.channels_by_id:
             raise ServerError(_CHANGED)
         if seq < channel.first_seq:

@@ -1,5 +1,1 @@
-"""Moves a channel from one cluster group to another, while clients keep using it (O476).
-
-Cluster groups are Raft clusters that share a cluster ID, each with its own channels. The *donor* gives the channel up,
-and the *recipient* takes it over.
-"""
+"""Moves a channel from one cluster group, the donor, to another, the recipient, while clients keep using it (O476)."""

@@ -4,7 +4,8 @@ After the release, the donor stores nothing and *forwards* requests to the recip
 *directly*. Either path may be slow or lose messages, but each keeps the order of a connection. The recipient sends
 numbered probes to a client's heartbeat inbox. The answers, called *markers*, reach both sides at the same place among
 that client's requests. The recipient uses forwarded requests first, and then the direct ones that follow a marker. It
-chooses a marker that no used request can follow, so it uses no request twice, and keeps their order.
+chooses a marker that no used request can follow, so it uses no request twice, and keeps their order. That switch is
+the connection's *cut*. A connection that was registered before the adoption is *fenced* until its cut.
 
 A client that reconnects to another NATS server can overtake its own publishes. The recipient therefore also remembers
 the guid of each forwarded publish that it has used, until the direct copy arrives.
@@ -42,13 +43,13 @@ class Clients(Protocol):
 
 @dataclass(slots=True)
 class Outgoing:
-    """The donor's side. Only the leader that proposed the release has one, so it knows what was not stored."""
+    """Forwards the donor's requests. Only the leader that proposed the release does, as it knows what is stored."""
 
     clients: Clients
     forward: Callable[[ChannelRequest, str], None]
     """Called with each request to forward, and its connection."""
     is_fenced: Callable[[Sender], bool]
-    """Whether the previous move has yet to cut the connection, so that its requests may be stored already."""
+    """Returns whether the channel's previous move still fences the sender, whose requests may be stored already."""
     settled_number: float = math.inf
     """The next registration number when the recipient reported that clients reach it. Later clients are not fenced."""
     marked: set[str] = field(default_factory=set)
@@ -75,7 +76,7 @@ class Cut:
     probe: int
     """The number of the last probe."""
     earliest: int
-    """The lowest marker that no used request can follow."""
+    """The lowest marker that is certain to have been sent after all the forwarded requests that were used."""
     uses_forwarded: bool
     marker: int = 0
     """The marker after which direct requests are used, or 0 until it is chosen."""
@@ -108,7 +109,7 @@ class Cut:
 
 @dataclass(slots=True)
 class Incoming:
-    """The recipient's side. It serves nothing until `open`."""
+    """Chooses between the direct and the forwarded requests in the recipient. It serves nothing until `open`."""
 
     clients: Clients
     serve: Callable[[ChannelRequest, bool], None]
@@ -127,7 +128,7 @@ class Incoming:
     """
     rounds: int = 0
     _session: int = 0
-    """The tag of the forwarded requests that may be used, or 0 if the donor forwards none."""
+    """The number with which the donor's leader tags its forwarded requests, or 0 if it forwards none."""
     _fence: float = math.inf
     """The registration number below which clients are fenced."""
     _last_forwarded: int = 0
@@ -138,7 +139,7 @@ class Incoming:
     _by_conn_id: dict[bytes, Cut] = field(default_factory=dict)
     """The cuts of publishers, whose publishes may arrive after their close."""
     _unfenced: set[str] = field(default_factory=set)
-    """The connections that were served without a cut."""
+    """The connections whose direct requests were served at once, because they were never fenced."""
 
     def open(self, session: int, fence: int) -> None:
         held, self._held, self._session, self._fence = self._held or (), None, session, fence

@@ -36,7 +36,7 @@ FORWARDING_MAX_S: Final = 10.0
 """Time in seconds for which the donor keeps forwarding requests to a recipient that no longer reports."""
 
 MARKER: Final = "marker"
-"""The kind under which a marker is forwarded. Its payload is the number of the probe."""
+"""The request kind under which a client's answer to a probe is forwarded. The payload is the probe's number."""
 
 
 @dataclass(slots=True)
@@ -55,7 +55,7 @@ class Donor(Side):
     _heard_ns: int = 0
     _identity: str = ""
     _content: tuple[Event, pb.Part, bytes] | None = None
-    """The last answer to the recipient, from which its further parts are cut."""
+    """The event, checksum and data of the last answer to the recipient, which fetches a large answer in parts."""
     _outgoing: Outgoing | None = None
     _session: int = 0
     _forwarded: int = 0
@@ -116,7 +116,7 @@ class Donor(Side):
         self.post(Event.REFUSED, pb.Envelope(error=error))
 
     async def offer(self) -> dict[str, Any]:
-        """Return the fields of the offer, or raise RequestError. After the release, only settings can refuse it."""
+        """Return the fields of the offer, or raise RequestError. A committed move omits the size and stream checks."""
         name, copier = self.move.channel, self.port.copier
         fields = {"sequence": self.channel.first_seq, "settings": copier.settings_of(name)}
         if self.stage is Stage.RELEASED:

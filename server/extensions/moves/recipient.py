@@ -48,12 +48,12 @@ class Recipient(Side):
     """Takes a channel over from another cluster group."""
 
     incoming: Incoming | None = None
-    """The cut of client traffic. It exists once the copy has caught up."""
+    """Chooses between clients' requests and the copies that the donor forwards. None until the copy has caught up."""
     _part: pb.Part = field(default_factory=pb.Part)
     """The next part of the answer that is being received. `_received` holds the earlier ones."""
     _received: list[bytes] = field(default_factory=list)
     _fenced: Container[int] = range(2**64)
-    """The registration numbers of the clients that may still be fenced."""
+    """The registration numbers of the clients whose requests may still have to come through the donor (see `cut`)."""
     _durables: dict[bytes, Subscription] = field(default_factory=dict)
     """The durables outside queue groups, by the ack inbox that they had on arrival."""
     _queue_groups: dict[bytes, Group] = field(default_factory=dict)
@@ -118,7 +118,7 @@ class Recipient(Side):
             raise self.error(f'group "{self.move.recipient}" cannot receive "{self.move.channel}": {refusal}')
 
     def _occupation(self) -> tuple[Event, str]:
-        """Return the answer to an offer in the stage OCCUPIED, and its error."""
+        """Return the event and the error that answer an offer if another copy or owner of the channel is in the way."""
         name, state, group = self.move.channel, self.port.store.state, f'group "{self.move.recipient}"'
         if state.epoch_of(name) > self.move.epoch:
             return Event.REFUSED, f'{group} knows that "{name}" has been assigned since'
@@ -220,7 +220,7 @@ class Recipient(Side):
         await self.cut_clients(message)
 
     def _index_ack_inboxes(self, channel: Channel, subscriptions: bytes) -> None:
-        """Remember whose ack inboxes have arrived. The adoption has already removed the members of closed clients."""
+        """Map the moved ack inboxes to their durables and queue groups, so that closed clients' acks still count."""
         state = self.port.store.state
         known = filter(None, map(state.subscriptions.get, channel.subscription_ids))
         self._durables = {
@@ -244,7 +244,7 @@ class Recipient(Side):
         return self.incoming
 
     async def cut_clients(self, _message: pb.Envelope) -> None:
-        """Probe the fenced clients, and lift the fence once each is cut or closed."""
+        """Probe the clients whose requests still come through the donor, and end the diversion once none is left."""
         name, incoming, fenced = self.move.channel, self.incoming, set[int]()
         if incoming is None or not self.diverts_to(incoming):
             return

@@ -1,4 +1,7 @@
-"""Forwards one outbox to the cluster group that owns its target channel, and deletes the outbox once it is idle."""
+"""Forwards one outbox to the cluster group that owns its target channel, and deletes the outbox once it is idle.
+
+Before a leader appends to an outbox, it *marks* the outbox with a number that identifies its leadership.
+"""
 
 import asyncio
 import logging

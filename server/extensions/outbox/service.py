@@ -60,7 +60,10 @@ class Outboxes(Extension):
         return self._senders[name]
 
     def _route(self, target: str, size: int) -> str | None:
-        """Implement `Destinations.route`. An outbox accepts messages only while the target's owner is responding."""
+        """Return the channel or outbox to which a message for `target` is appended, or None if it must wait.
+
+        An outbox accepts messages only while the target's owner is responding. Raises RequestError.
+        """
         port, name = self._port, f"{OUTBOX_PREFIX}{self._port.options.cluster_group}.{target}"
         if target.startswith(OUTBOX_PREFIX):
             raise RequestError(responses.OUTBOX_IS_READ_ONLY, field="channel", value=target)
@@ -78,7 +81,7 @@ class Outboxes(Extension):
         return name if sender.admit() else None
 
     async def _probe(self, target: str) -> str:
-        """Implement `Destinations.probe`."""
+        """Return the reason why messages cannot be forwarded to the channel `target` now, or "" if they can."""
         port = self._port
         if port.serves(target):
             return ""

@@ -1,4 +1,7 @@
-"""Decides what a cluster group claims about a channel, and what follows from the claims of others (O780-O783). Pure."""
+"""Decides what a cluster group claims about a channel, and what follows from the claims of others (O780-O783). Pure.
+
+A *claim* names the channel's owner and ownership epoch as one cluster group knows them, and the copy that it holds.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

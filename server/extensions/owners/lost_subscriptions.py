@@ -27,7 +27,7 @@ class LostSubscriptions:
         self._losses: set[str] = set()
         self._digests: set[bytes] = set()
         self._tokens = dict(self._state.group_tokens)
-        """`State.group_tokens`, including the unapplied changes."""
+        """The token that identifies the data of each other cluster group, including changes that are not applied."""
         self._is_started = False
 
     def note_data(self, group: str, data_id: str) -> None:
@@ -39,7 +39,7 @@ class LostSubscriptions:
             self._port.shell.schedule_in_slices(self._close_registered())
 
     def close_all(self, loss: str) -> None:
-        """Close all registered connections everywhere, unless that has been done for the token `loss`."""
+        """Close the registered connections in all cluster groups, once for each incident, which `loss` identifies."""
         if loss not in self._losses:
             self._losses.add(loss)
             digests = [client.digest for client in self._state.clients.values()]
@@ -60,7 +60,7 @@ class LostSubscriptions:
                 self._port.shell.schedule_in_slices(self._close_registered())
 
     def repeat(self) -> None:
-        """Name the connections again, for a new leader that may have missed them."""
+        """Announce the closed connections again, for another cluster group's new leader that may have missed them."""
         self._announce(self._digests)
 
     def start(self) -> Iterator[None]:

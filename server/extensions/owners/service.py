@@ -1,7 +1,8 @@
 """Exchanges the owners of moved channels with the other cluster groups, and acts on the differences (O780-O783).
 
-Every leader publishes its claims regularly, and whenever a new leader asks for them. The first leader after a restore
-queries all cluster groups before it listens to clients.
+A *claim* is what one cluster group knows of a channel's owner. Every leader publishes its claims regularly, and
+whenever a new leader asks for them. The first leader after a restore queries all cluster groups before it listens to
+clients.
 """
 
 import asyncio
@@ -165,7 +166,7 @@ class Owners(Extension):
     def report(self) -> None:
         """Publish all claims in the background, unless that is already under way.
 
-        Without claims, an empty report is sent for its data ID.
+        A report is sent even without claims, because its `data_id` shows whether this cluster group has lost its data.
         """
 
         def steps() -> Iterator[None]:
