@@ -4,15 +4,10 @@ A deadline that is cancelled or replaced stays in its heap as a *stale* entry. S
 time, because removing them all at once would stall the event loop.
 """
 
-import heapq
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from heapq import heappop, heappush
-from typing import Final, Generic, TypeVar
-
-STALE_ENTRIES_SLACK: Final = 64
-"""The heap is rebuilt when its stale entries outnumber the scheduled channels by more than this. Otherwise stale
-entries with distant deadlines would accumulate."""
+from typing import Any, Final, Generic, TypeVar
 
 PRUNE_MIN: Final = 1024
 """The heap size below which stale entries are not pruned."""
@@ -20,6 +15,7 @@ PRUNE_MIN: Final = 1024
 PRUNE_STEP: Final = 4
 """The number of entries that each push checks while the heap is being pruned."""
 
+K = TypeVar("K", int, str)
 E = TypeVar("E", bound=tuple[object, ...])
 
 
@@ -67,37 +63,45 @@ class PrunedHeap(Generic[E]):
         return self._heap if self._heap and self._heap[0] < self._unchecked[0] else self._unchecked
 
 
-@dataclass(slots=True)
-class DueChannels:
-    """Channel IDs ordered by the time of their next check. Polling costs time only for channels that are due."""
+class Deadlines(Generic[K]):
+    """At most one deadline for each key, such as a channel ID. Polling costs time only for the keys that are due."""
 
-    _due_ns: dict[int, int] = field(default_factory=dict)
-    _heap: list[tuple[int, int]] = field(default_factory=list)
+    def __init__(self) -> None:
+        self._current: dict[K, tuple[int, K]] = {}
+        """The heap entry of each scheduled key. All other entries are stale, even if they are equal to it."""
+        self._heap: PrunedHeap[tuple[int, K]] = PrunedHeap(partial(_is_current, self._current))
 
-    def __contains__(self, channel_id: int) -> bool:
-        return channel_id in self._due_ns
-
-    def schedule(self, channel_id: int, due_ns: int) -> None:
-        """Schedule a check of the channel at `due_ns`, replacing any check that is already scheduled."""
-        self._due_ns[channel_id] = due_ns
-        heapq.heappush(self._heap, (due_ns, channel_id))
-
-    def forget(self, channel_id: int) -> None:
-        if (
-            self._due_ns.pop(channel_id, None) is not None
-            and len(self._heap) > 2 * len(self._due_ns) + STALE_ENTRIES_SLACK
-        ):
-            self._heap = [(due_ns, scheduled_id) for scheduled_id, due_ns in self._due_ns.items()]
-            heapq.heapify(self._heap)
-
-    def take_due(self, now_ns: int) -> Iterator[int]:
-        """Unschedule and yield the channels that are due. If the caller stops iterating, the rest stay due."""
-        while self._heap and self._heap[0][0] <= now_ns:
-            due_ns, channel_id = heapq.heappop(self._heap)
-            if self._due_ns.get(channel_id) == due_ns:
-                del self._due_ns[channel_id]
-                yield channel_id
+    def __contains__(self, key: K) -> bool:
+        return key in self._current
 
     @property
     def is_empty(self) -> bool:
-        return not self._due_ns
+        return not self._current
+
+    @property
+    def next_due_ns(self) -> int | None:
+        """The earliest deadline, or None. It can be too early, because the earliest entry may be stale."""
+        entry = self._heap.peek()
+        return None if entry is None else entry[0]
+
+    def is_due_after(self, key: K, time_ns: int) -> bool:
+        return key in self._current and self._current[key][0] > time_ns
+
+    def schedule(self, key: K, due_ns: int) -> None:
+        """Set the deadline of `key`, replacing any that it has."""
+        entry = self._current[key] = (due_ns, key)
+        self._heap.push(entry)
+
+    def forget(self, key: K) -> None:
+        self._current.pop(key, None)
+
+    def take_due(self, now_ns: int) -> Iterator[K]:
+        """Unschedule and yield the keys that are due. If the caller stops iterating, the rest stay due."""
+        while (entry := self._heap.peek()) is not None and entry[0] <= now_ns:
+            if self._current.get(entry[1]) is self._heap.pop():
+                del self._current[entry[1]]
+                yield entry[1]
+
+
+def _is_current(current: Mapping[Any, object], entry: tuple[int, object]) -> bool:
+    return current.get(entry[1]) is entry

@@ -41,7 +41,7 @@ PAGES_PER_REPORT: Final = 256
 """Limits how long a search for departed queue members' messages blocks the event loop: each step scans at most this
 many pages of 256 sequences (about 3 ms), and its reassignments are replicated together."""
 
-Deadlines = Callable[[list[int], list[int]], Iterator[None]]
+SetDeadlines = Callable[[list[int], list[int]], Iterator[None]]
 """The type of a generator function that sets redelivery deadlines for the messages still unacknowledged when a queue
 group's delivery starts. It takes their sequences and the numbers of the members that they were sent to."""
 
@@ -146,12 +146,12 @@ class QueueGroupDispatcher(Dispatcher):
 
         self._load(schedule)
 
-    def _load(self, schedule: Deadlines) -> None:
+    def _load(self, schedule: SetDeadlines) -> None:
         if self.window.holders.floor < self.window.holders.last:
             self.in_first_pass = True
             self._bookkeeping = self._count_and_schedule(self.window.holders.copy(), schedule)
 
-    def _count_and_schedule(self, pending: Holders, schedule: Deadlines) -> Iterator[None]:
+    def _count_and_schedule(self, pending: Holders, schedule: SetDeadlines) -> Iterator[None]:
         """On starting, count each queue member's unacknowledged messages and schedule their redelivery, in steps.
 
         `pending` must be a copy, because acks that arrive between the steps are subtracted from the counts.

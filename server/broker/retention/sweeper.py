@@ -10,7 +10,7 @@ from typing import Final
 
 from server.broker import removal_steps
 from server.broker.channels import Channels
-from server.broker.deadlines import DueChannels
+from server.broker.deadlines import Deadlines
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
@@ -98,11 +98,11 @@ class Sweeper:
     channels: Channels
     unapplied: Unapplied
     arrivals: Arrivals = field(init=False)
-    _ages: DueChannels = field(default_factory=DueChannels)
+    _ages: Deadlines[int] = field(default_factory=Deadlines)
     _expiring: set[int] = field(default_factory=set)
     _loading: set[int] = field(default_factory=set)
     """The IDs of the channels whose expiry waits for an SQL store to read messages."""
-    _inactive: DueChannels = field(default_factory=DueChannels)
+    _inactive: Deadlines[int] = field(default_factory=Deadlines)
     _active_ns: dict[int, int] = field(default_factory=dict)
     _search: DeadLetterSearch = field(init=False)
     _timer: Cancellable | None = None

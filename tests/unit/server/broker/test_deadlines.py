@@ -1,13 +1,13 @@
-"""When a channel is next due for a retention check."""
+"""One deadline for each key."""
 
 import pickle
 
-from server.broker.deadlines import DueChannels
+from server.broker.deadlines import PRUNE_MIN, Deadlines
 
 
 def test_only_what_is_due_is_taken_and_rescheduling_replaces():
     """Costs grow with what is due."""
-    due = DueChannels()
+    due = Deadlines()
     due.schedule(1, 100)
     due.schedule(2, 50)
     due.schedule(1, 200)
@@ -21,7 +21,7 @@ def test_only_what_is_due_is_taken_and_rescheduling_replaces():
 
 def test_forgotten_is_never_due():
     """A channel that is gone is not looked at, another time for it counts again."""
-    due = DueChannels()
+    due = Deadlines()
     due.schedule(1, 100)
     due.schedule(2, 100)
     due.forget(1)
@@ -33,9 +33,10 @@ def test_forgotten_is_never_due():
     assert list(due.take_due(300)) == [1]
 
 
-def test_forgotten_channels_do_not_pile_up():
+def test_forgotten_channels_do_not_pile_up(monkeypatch):
     """Channels that come and go long before their time cost nothing, and those that stay keep their order."""
-    due = DueChannels()
+    monkeypatch.setattr("server.broker.deadlines.PRUNE_MIN", 64)
+    due = Deadlines()
     for kept in range(100):
         due.schedule(kept, 10**6 - kept)
     sizes = []
@@ -45,3 +46,11 @@ def test_forgotten_channels_do_not_pile_up():
         sizes.append(len(pickle.dumps(due)) if gone % 1000 == 0 else 0)
     assert max(sizes) < 10_000
     assert list(due.take_due(10**6)) == list(reversed(range(100)))
+
+
+def test_a_repeated_deadline_does_not_pile_up():
+    due = Deadlines()
+    for _ in range(20_000):
+        due.schedule("a", 100)
+    assert len(due._heap) <= PRUNE_MIN
+    assert list(due.take_due(100)) == ["a"]
