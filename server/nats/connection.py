@@ -1,7 +1,7 @@
 """Maintains one connection to NATS: reconnects indefinitely, resubscribes, and drops writes while disconnected.
 
 The state consists of the transport (None while disconnected), the subscription table, the subjects that the NATS server
-refuses, and the barriers that wait for a PONG. Received bytes go to `on_data` unparsed, and the parser passes control
+refuses, and the barriers that wait for a PONG. Received bytes go unparsed to `Receiver.on_data`, which passes control
 lines back to `on_control`.
 
 `on_connected` is called after the SUB lines were written and before the first `on_data` of that transport.
@@ -28,7 +28,7 @@ from .address import Address, candidates, discovered, parse
 from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .lines import frame, pub_head, sub_line
 from .queue_groups import QueueGroups
-from .wire import Wire
+from .wire import Receiver, Wire
 
 RECONNECT_WAIT_S: Final = 0.25
 """Delay before each round of reconnection attempts, in seconds (O243)."""
@@ -96,7 +96,7 @@ class NatsConnection:
         *,
         name: str,
         servers: Sequence[str],
-        on_data: Callable[[bytes], bool | None],
+        receiver: Receiver,
         on_connected: Callable[[], None],
         on_disconnected: Callable[[str], None],
         on_closed: Callable[[str], None],
@@ -120,7 +120,7 @@ class NatsConnection:
         self.name = name
         self._configured = tuple(parse(url) for url in servers)
         self._security = security or Security()
-        self._on_data = on_data
+        self._receiver = receiver
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
         self._on_closed = on_closed
@@ -423,7 +423,7 @@ class NatsConnection:
 
     async def _take_over(self, result: DialResult) -> None:
         transport = result.transport
-        wire = Wire(transport, self._on_data, self)
+        wire = Wire(transport, self._receiver, self)
         rest = await result.take_over(wire)  # does not yield, so no data arrives before on_connected
         loop = asyncio.get_running_loop()
         transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)

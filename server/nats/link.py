@@ -57,7 +57,7 @@ class Link:
         self.connection = NatsConnection(
             name=name,
             servers=servers,
-            on_data=self._received,
+            receiver=self,
             on_connected=self._connected,
             on_disconnected=on_disconnected,
             on_closed=on_closed,
@@ -173,7 +173,7 @@ class Link:
         self._connected_event.set()
         self._on_connected()
 
-    def _received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         for sid, received in self._reader.feed(data).items():
             self.received_count += len(received.payloads)
             handler = self._handlers.get(sid)

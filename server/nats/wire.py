@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
 from typing import Final, Protocol
 
 from server.errors import ProtocolError
@@ -18,6 +17,16 @@ time.
 
 READ_MAX_BYTES: Final = 1024 * 1024
 """Size of a socket read after a read of at least `READ_BYTES`, so that large messages take fewer system calls."""
+
+
+class Receiver(Protocol):
+    """Parses a connection's input. It is `server.node.routing.ClientRouter` for client traffic, otherwise `Link`."""
+
+    def on_data(self, data: bytes, /) -> bool | None:
+        """Process one socket read, and return True if work remains.
+
+        Reading then pauses, and this method is called again with b"" in the next loop iteration.
+        """
 
 
 class Owner(Protocol):
@@ -36,19 +45,15 @@ class Owner(Protocol):
 class Wire(asyncio.Protocol):
     """The asyncio protocol of one NATS transport, from the end of the handshake until the transport is closed."""
 
-    __slots__ = ("_continuation", "_is_paused", "_on_data", "_owner", "_transport", "has_received", "reason")
+    __slots__ = ("_continuation", "_is_paused", "_owner", "_receiver", "_transport", "has_received", "reason")
 
-    def __init__(self, transport: asyncio.Transport, on_data: Callable[[bytes], bool | None], owner: Owner) -> None:
-        """Wrap `transport`. `on_data` returns True if it has not processed all of its input.
-
-        Reading then pauses, and `on_data` is called again with b"" in the next loop iteration.
-        """
+    def __init__(self, transport: asyncio.Transport, receiver: Receiver, owner: Owner) -> None:
         self._transport = transport
         self._is_paused = False
         """Whether the owner has paused reading."""
         self._continuation: asyncio.Handle | None = None
         """The scheduled call of `on_data`, while it has unprocessed input."""
-        self._on_data = on_data
+        self._receiver = receiver
         self._owner = owner
         self.has_received = False
         """Whether any bytes have arrived since the owner last reset this flag."""
@@ -68,7 +73,7 @@ class Wire(asyncio.Protocol):
         if continued is not None:
             continued.cancel()
         try:
-            if self._on_data(data):
+            if self._receiver.on_data(data):
                 self._continuation = asyncio.get_running_loop().call_soon(self.data_received, b"")
             if self._continuation is not continued:
                 self._update_reading()

@@ -48,7 +48,7 @@ class ClientRouter:
         self.parser = IngestParser(DEFAULT_MAX_PAYLOAD)
         self.connection = NatsConnection(
             name=f"_NSS-{cluster_id}-general",
-            on_data=self._received,
+            receiver=self,
             on_connected=self._connected,
             on_disconnected=lambda _reason: None,
             on_writable=self._writable,
@@ -98,7 +98,7 @@ class ClientRouter:
             dropped_msgs=past.dropped_msgs + sent.dropped,
         )
 
-    def _received(self, data: bytes) -> bool:
+    def on_data(self, data: bytes) -> bool:
         """Process the bytes of one socket read, or those left over from the last call. Return True if work remains.
 
         A ProtocolError propagates to the connection, which then reconnects.

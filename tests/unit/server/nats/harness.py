@@ -158,7 +158,7 @@ class Recorder:
         self.connection = NatsConnection(
             name="_NSS-test-general",
             servers=servers,
-            on_data=self._data,
+            receiver=self,
             on_connected=self._connected,
             on_disconnected=lambda reason: self._event(f"disconnected: {reason}"),
             on_closed=lambda reason: self._event(f"closed: {reason}"),
@@ -195,7 +195,7 @@ class Recorder:
         if self._on_connected is not None:
             self._on_connected(self.connection)
 
-    def _data(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         if self.failures:
             raise self.failures.pop()
         lines, self._rest = split(self._rest + data)

@@ -39,7 +39,7 @@ class Parser:
         """So often it says that it has not taken everything."""
         self.idle = asyncio.Event()
 
-    def feed(self, data: bytes) -> bool:
+    def on_data(self, data: bytes) -> bool:
         self.data.append(data)
         if self.error is not None:
             raise self.error
@@ -57,7 +57,7 @@ async def wired(parser: Parser) -> AsyncIterator[tuple[Wire, Owner, socket.socke
     theirs.setblocking(False)
     transport, _ = await loop.create_connection(asyncio.Protocol, sock=ours)
     owner = Owner()
-    wire = Wire(transport, parser.feed, owner)
+    wire = Wire(transport, parser, owner)
     transport.set_protocol(wire)
     try:
         yield wire, owner, theirs
