@@ -101,7 +101,7 @@ class PlainDispatcher(Dispatcher):
             start = first  # each range includes the acknowledged sequences before it, so that ranges can be merged
             for found in self.publish_times(window.pending(first, first + RANGE_MAX - 1), now_ns, wall_ns):
                 for seq, published_ns in found:
-                    self.schedule.recovered(start, seq, max(published_ns + ack_wait_ns, long_past_ns))
+                    self.schedule.extend(start, seq, max(published_ns + ack_wait_ns, long_past_ns))
                     start = seq + 1
                 yield
             yield

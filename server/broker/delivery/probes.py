@@ -54,18 +54,15 @@ class Dispatchers(Protocol):
 
     def is_holding(self, subscriber: Subscriber) -> bool:
         """Return whether the subscriber has pending messages."""
-        ...
 
     def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
         """Return the number of messages that the subscriber may still be processing."""
-        ...
 
     def reconsider(self, subscriber: Subscriber) -> None:
         """Make the dispatcher re-evaluate whether to deliver messages to `subscriber`.
 
         It is called when, for example, the client has answered a liveness probe or become unreachable.
         """
-        ...
 
 
 @dataclass(slots=True, kw_only=True)

@@ -83,16 +83,10 @@ class Schedule:
 
     def sent(self, first: int, last: int, now_ns: int) -> None:
         """Schedule the sequences `first..last`, which were sent at `now_ns`, for redelivery after one ack wait."""
-        self._extend(now_ns + self.ack_wait_ns, first, last)
+        self.extend(first, last, now_ns + self.ack_wait_ns)
 
-    def recovered(self, first: int, last: int, due_ns: int) -> None:
-        """Schedule the messages `first..last`, which an earlier leader sent, for redelivery at `due_ns`.
-
-        Ranges must be added in ascending order.
-        """
-        self._extend(due_ns, first, last)
-
-    def _extend(self, due_ns: int, first: int, last: int) -> None:
+    def extend(self, first: int, last: int, due_ns: int) -> None:
+        """Schedule `first..last` for `due_ns`, as part of the newest entry if possible. Ranges must ascend."""
         if self._entries:
             newest = self._entries[-1]
             if newest.due_ns <= due_ns < self._merge_end_ns and newest.last + 1 == first:

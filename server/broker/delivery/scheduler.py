@@ -33,11 +33,9 @@ class Schedulable(Protocol):
 
     def deliver(self) -> int:
         """Send the subscription or queue group its next undelivered messages, and return their size in bytes."""
-        ...
 
     def serve(self) -> None:
         """Redeliver the messages whose ack wait has expired, then send new messages to the subscriber."""
-        ...
 
 
 S = TypeVar("S", bound=Schedulable)

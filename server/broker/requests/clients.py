@@ -54,15 +54,12 @@ class MissedConnectSource(Protocol):
 
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
         """Remove and return the recorded connect request of `client_id` that this leader may have missed, if any."""
-        ...
 
     def take_first(self) -> tuple[bytes, bytes] | None:
         """Remove and return the oldest recorded connect request that this leader may have missed, if there is one."""
-        ...
 
     def answered(self, client_id: str, reply: bytes) -> None:
         """Discard the recorded copy of a client's connect request, which needs no replay: this leader has replied."""
-        ...
 
 
 class Clients:

@@ -264,15 +264,13 @@ class Subscriptions:
 
     def unsubscribe(self, message: Message) -> None:
         """Handle an unsubscribe request, which ends a subscription and deletes a durable (B100, B288)."""
-        self._end_request(message, UNSUBSCRIBE, lambda subscription: Unsubscribe(subscription.subscription_id))
+        self._end_request(message, UNSUBSCRIBE)
 
     def close(self, message: Message) -> None:
         """Handle a subscription close request, which ends a subscription and takes a durable offline (B100, B282)."""
-        self._end_request(message, CLOSE, lambda subscription: CloseSubscription(subscription.subscription_id))
+        self._end_request(message, CLOSE)
 
-    def _end_request(
-        self, message: Message, kind: str, operation: Callable[[AnySubscription], Unsubscribe | CloseSubscription]
-    ) -> None:
+    def _end_request(self, message: Message, kind: str) -> None:
         reply = message.reply
         try:
             subscription = self._find(message, kind)
@@ -284,7 +282,7 @@ class Subscriptions:
             return
         self._end(
             subscription,
-            operation(subscription),
+            (Unsubscribe if kind == UNSUBSCRIBE else CloseSubscription)(subscription.subscription_id),
             lambda result: self._answer(reply, result.text if isinstance(result, Refusal) else ""),
         )
 

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from server.broker.shell import Shell
 from server.config.units import SECOND_NS, format_duration
 from store.machine.state import Channel
+from store.rate_limit import RateLimit
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -67,7 +68,7 @@ class Arrivals:
     store: Store
     shell: Shell
     _histories: dict[int, _History] = field(default_factory=dict)
-    _warned_ns: int | None = None
+    _log_limit: RateLimit = field(default_factory=lambda: RateLimit(WARNING_INTERVAL_NS))
 
     def note(self, channel: Channel) -> bool:
         """Record the channel's last sequence if its timestamp lies in the future. Return whether a mark was added."""
@@ -76,8 +77,7 @@ class Arrivals:
             return False
         if channel.channel_id not in self._histories:
             self._histories[channel.channel_id] = _History()
-            if self._warned_ns is None or now_ns - self._warned_ns >= WARNING_INTERVAL_NS:
-                self._warned_ns = now_ns
+            if self._log_limit.admit("future", now_ns) is not None:
                 logger.warning(
                     'The newest timestamp of channel "%s" is %s in the future, and new messages repeat it:'
                     " check the clock, and see `stan-admin status` for other channels",
