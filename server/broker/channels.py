@@ -64,7 +64,7 @@ class Copier:
 
     async def mismatch(self, name: str, settings: Sequence[str], _identity: str, /) -> str:
         """Return why this cluster group would not continue the copy that a donor describes, or "" if it would."""
-        lacking = [one for one in settings if one not in self.settings_of(name)]
+        lacking = [setting for setting in settings if setting not in self.settings_of(name)]
         return f"lacks {lacking[0]}: configure its nodes like the donor's first" if lacking else ""
 
 

@@ -111,16 +111,16 @@ class Unapplied:
 
     def subscriptions_of(self, client: Client) -> list[AnySubscription]:
         """Return the client's subscriptions, including unapplied ones, except those that are already ending."""
-        found: list[AnySubscription] = [self.state.subscriptions[one] for one in client.subscription_ids]
+        found: list[AnySubscription] = [self.state.subscriptions[number] for number in client.subscription_ids]
         for registering in self._registering.values():
-            found += [one for one in registering.values() if one.client_id == client.client_id]
-        return [one for one in found if one.ack_inbox not in self._ending]
+            found += [record for record in registering.values() if record.client_id == client.client_id]
+        return [record for record in found if record.ack_inbox not in self._ending]
 
     # ---- subscriptions
 
-    def is_ending(self, one: AnySubscription) -> bool:
+    def is_ending(self, subscription: AnySubscription) -> bool:
         """Return whether the subscription is ending, individually or because its client is being closed."""
-        return one.ack_inbox in self._ending or one.client_id in self._closing
+        return subscription.ack_inbox in self._ending or subscription.client_id in self._closing
 
     def registering(self, channel_id: int, ack_inbox: str) -> Subscribe | None:
         """Return the unapplied Subscribe operation with this ack inbox, if there is one."""
@@ -142,10 +142,10 @@ class Unapplied:
             () if channel is None else map(self.state.subscriptions.__getitem__, reversed(channel.subscription_ids))
         )
         matches = chain[AnySubscription](
-            (one for one in reversed(self._registering.get(channel_id, {}).values()) if one.inbox == inbox),
-            (one for one in applied if one.inbox == inbox and one.is_online),
+            (record for record in reversed(self._registering.get(channel_id, {}).values()) if record.inbox == inbox),
+            (record for record in applied if record.inbox == inbox and record.is_online),
         )
-        return next((one for one in matches if not self.is_ending(one)), None)
+        return next((record for record in matches if not self.is_ending(record)), None)
 
     def known_in(self, channel_id: int) -> Iterator[AnySubscription | None]:
         """Iterate over the channel's current subscriptions, including unapplied and ending ones, in any time slices.
@@ -154,7 +154,7 @@ class Unapplied:
         """
         channel = self.state.channels_by_id.get(channel_id)
         applied = map(self.state.subscriptions.get, () if channel is None else tuple(channel.subscription_ids))
-        online = (one if one is not None and one.is_online else None for one in applied)
+        online = (record if record is not None and record.is_online else None for record in applied)
         return chain(online, tuple(self._registering.get(channel_id, {}).values()))
 
     def has_online(self, channel: Channel) -> bool:
@@ -202,36 +202,43 @@ class Unapplied:
         """
         if self.count_in(channel_id) < max_subs:
             return True
-        ids = {one.subscription_id for one in self._registering.get(channel_id, {}).values()}
+        ids = {record.subscription_id for record in self._registering.get(channel_id, {}).values()}
         offline = 0
         channel = self.state.channels_by_id.get(channel_id)
         if channel is not None:
             ids.update(channel.subscription_ids)
             if channel.offline_groups:
-                groups = [self.state.groups[one] for one in channel.group_ids]
+                groups = [self.state.groups[number] for number in channel.group_ids]
                 offline = sum(
-                    not one.members and (channel_id, one.durable_name, one.name) not in self._by_key for one in groups
+                    not group.members and (channel_id, group.durable_name, group.name) not in self._by_key
+                    for group in groups
                 )
         if len(ids) + offline >= max_subs:
-            ending = [one for one in self.known_in(channel_id) if one is not None and self.is_ending(one)]
-            removed = {one.subscription_id for one in ending if self._ending.get(one.ack_inbox)}
-            ids -= {one.subscription_id for one in ending}
-            offline += len({self._offline_key(one) for one in ending if one.subscription_id not in removed} - {None})
+            ending = [record for record in self.known_in(channel_id) if record is not None and self.is_ending(record)]
+            removed = {record.subscription_id for record in ending if self._ending.get(record.ack_inbox)}
+            ids -= {record.subscription_id for record in ending}
+            offline += len(
+                {self._offline_key(record) for record in ending if record.subscription_id not in removed} - {None}
+            )
         return len(ids) + offline < max_subs
 
-    def _offline_key(self, one: AnySubscription) -> DurableKey | GroupKey | None:
-        """Return the key of the offline durable or durable queue group that remains after `one` ends, if any (B330)."""
-        if not one.durable_name:
+    def _offline_key(self, subscription: AnySubscription) -> DurableKey | GroupKey | None:
+        """Return the key of the offline durable or durable queue group that remains after it ends, if any (B330)."""
+        if not subscription.durable_name:
             return None
-        group = self.state.groups_by_key.get(group_key(one)) if one.queue_group else None
-        return None if group is not None and self._keeps_members(group) else _key(one)
+        group = self.state.groups_by_key.get(group_key(subscription)) if subscription.queue_group else None
+        return None if group is not None and self._keeps_members(group) else _key(subscription)
 
     def _keeps_members(self, group: Group) -> bool:
         return not all(map(self.is_ending, group.members.values()))
 
 
-def _key(one: AnySubscription) -> DurableKey | GroupKey | None:
+def _key(subscription: AnySubscription) -> DurableKey | GroupKey | None:
     """Return the key of the subscription's queue group or durable, or None if it has neither."""
-    if one.queue_group:
-        return group_key(one)
-    return (one.client_id, one.channel_id, one.durable_name) if one.durable_name else None
+    if subscription.queue_group:
+        return group_key(subscription)
+    return (
+        (subscription.client_id, subscription.channel_id, subscription.durable_name)
+        if subscription.durable_name
+        else None
+    )

@@ -145,4 +145,6 @@ class Attempts:
         for seq in seqs:
             del self._changed[seq]
         found = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
-        return tuple((seq, min(one.attempts, TALLY_ATTEMPTS_MAX) * 4 + one.interruptions) for seq, one in found)
+        return tuple(
+            (seq, min(history.attempts, TALLY_ATTEMPTS_MAX) * 4 + history.interruptions) for seq, history in found
+        )

@@ -118,7 +118,7 @@ class MemberChoice(Generic[C]):
 
     def _compare_members(self) -> None:
         few = self.members.values() if len(self.members) <= BALANCED_MAX else ()
-        limits = {0 if one.is_failing else one.max_in_flight for one in few}
+        limits = {0 if member.is_failing else member.max_in_flight for member in few}
         self._common_max = limits.pop() if len(limits) == 1 else 0
 
     def capacity(self) -> int:
@@ -142,12 +142,12 @@ class MemberChoice(Generic[C]):
         order = list(members.values())
         rounds, rest = divmod(count, len(order))
         if rounds:
-            for one in order:
-                held[one.slot] += rounds
+            for member in order:
+                held[member.slot] += rounds
         partial_round = order[:rest]
-        for one in partial_round:
-            held[one.slot] += 1
-            members.move_to_end(one.slot)
+        for member in partial_round:
+            held[member.slot] += 1
+            members.move_to_end(member.slot)
         return order * rounds + partial_round
 
     def _distribute_by_load(self, count: int) -> list[C]:
@@ -161,22 +161,22 @@ class MemberChoice(Generic[C]):
         self._capacity[is_failing] -= left
         heap, step = self._heap, 0 if is_failing else 1 << LEVEL_SHIFT
         for _ in range(left):  # calls of `_best`, `_rotate` and `_update` would cost more than their work
-            while (one := members.get(slot := heap[0] & SLOT_MAX)) is None or one.key != heap[0]:
+            while (member := members.get(slot := heap[0] & SLOT_MAX)) is None or member.key != heap[0]:
                 heappop(heap)
-            key = one.key + step
+            key = member.key + step
             if next(iter(members)) == slot:
                 members.move_to_end(slot)
                 self._rank = rank = self._rank + 1
-                key += (rank - one.rank) << RANK_SHIFT
-                one.rank = rank
+                key += (rank - member.rank) << RANK_SHIFT
+                member.rank = rank
             held[slot] += 1
-            one.capacity -= 1
-            if one.capacity:
-                one.key = key
+            member.capacity -= 1
+            if member.capacity:
+                member.key = key
                 heapreplace(heap, key)
             else:
-                one.key = NO_KEY
-            chosen.append(one)
+                member.key = NO_KEY
+            chosen.append(member)
         return chosen
 
     def _assign_rounds(self, limit: int) -> list[C]:
@@ -184,14 +184,14 @@ class MemberChoice(Generic[C]):
         ready, lead = self._take_equals(limit)
         # Several rounds can be assigned at once if a round preserves the order, by moving all members or none.
         if len(ready) == len(self.members) or ready[0].slot != next(iter(self.members)):
-            rounds = max(min(limit // len(ready), lead, *[one.capacity for one in ready]), 1)
+            rounds = max(min(limit // len(ready), lead, *[member.capacity for member in ready]), 1)
         else:
             rounds = 1
-            for one in ready:
-                self._rotate(one)
-        for one in ready:
-            self._held[one.slot] += rounds
-        self._update([one.slot for one in ready])
+            for member in ready:
+                self._rotate(member)
+        for member in ready:
+            self._held[member.slot] += rounds
+        self._update([member.slot for member in ready])
         return ready * rounds
 
     def redistribute(self, slots: Iterable[int]) -> list[C]:
@@ -207,14 +207,14 @@ class MemberChoice(Generic[C]):
         members, held = self.members, self._held
         chosen: list[C] = []
         for slot in slots:
-            one = self._best() if self._capacity[False] else None
-            if one is None:
-                one = members[next(iter(members))]
-            self._rotate(one)
+            member = self._best() if self._capacity[False] else None
+            if member is None:
+                member = members[next(iter(members))]
+            self._rotate(member)
             held[slot] -= 1
-            held[one.slot] += 1
-            self._update({slot, one.slot})
-            chosen.append(one)
+            held[member.slot] += 1
+            self._update({slot, member.slot})
+            chosen.append(member)
         return chosen
 
     def _take_equals(self, limit: int) -> tuple[list[C], int]:
@@ -224,15 +224,15 @@ class MemberChoice(Generic[C]):
         """
         ready: list[C] = []
         level = 0
-        while (one := self._best()) is not None:
-            if ready and one.is_failing:  # only the first failing member gets a message (B306)
+        while (member := self._best()) is not None:
+            if ready and member.is_failing:  # only the first failing member gets a message (B306)
                 break
-            if ready and (self._held[one.slot] > level or len(ready) == limit):
-                return ready, self._held[one.slot] - level
+            if ready and (self._held[member.slot] > level or len(ready) == limit):
+                return ready, self._held[member.slot] - level
             heappop(self._heap)
-            one.key = NO_KEY
-            level = self._held[one.slot]
-            ready.append(one)
+            member.key = NO_KEY
+            level = self._held[member.slot]
+            ready.append(member)
         return ready, limit
 
     def _best(self) -> C | None:
@@ -274,8 +274,8 @@ class MemberChoice(Generic[C]):
         if self._is_balanced:
             self._is_balanced = False
             self._heap, self._capacity[False] = [], 0
-            for rank, one in enumerate(self.members.values()):
-                one.rank, one.capacity = rank, 0
+            for rank, member in enumerate(self.members.values()):
+                member.rank, member.capacity = rank, 0
             self._rank = len(self.members)
             self._update(self.members)
 
@@ -286,17 +286,19 @@ class MemberChoice(Generic[C]):
         """
         members, totals, heap = self.members, self._capacity, self._heap
         for slot in slots:
-            if (one := members.get(slot)) is None:
+            if (member := members.get(slot)) is None:
                 continue
             level = self._held[slot]
-            capacity = one.max_in_flight - level
+            capacity = member.max_in_flight - level
             if capacity > 0:
-                one.key = (FAILING_LEVEL if one.is_failing else level) << LEVEL_SHIFT | one.rank << RANK_SHIFT | slot
-                heappush(heap, one.key)
+                member.key = (
+                    (FAILING_LEVEL if member.is_failing else level) << LEVEL_SHIFT | member.rank << RANK_SHIFT | slot
+                )
+                heappush(heap, member.key)
             else:
-                capacity, one.key = 0, NO_KEY
-            totals[one.is_failing] += capacity - one.capacity
-            one.capacity = capacity
+                capacity, member.key = 0, NO_KEY
+            totals[member.is_failing] += capacity - member.capacity
+            member.capacity = capacity
         if len(heap) > 4 * len(members) + STALE_MIN:
-            self._heap = [one.key for one in members.values() if one.capacity]
+            self._heap = [member.key for member in members.values() if member.capacity]
             heapify(self._heap)

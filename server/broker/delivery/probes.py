@@ -309,12 +309,12 @@ class Probes:
         while self._quiet and self._quiet[0][0] <= quiet_ns:
             subscribers = self._quiet[0][1]
             while subscribers:
-                one = subscribers.pop()
-                if one.quiet_since_ns is not None and one.quiet_since_ns <= quiet_ns:
-                    if self.dispatchers.is_holding(one):
-                        self.request_probe(one)
+                subscriber = subscribers.pop()
+                if subscriber.quiet_since_ns is not None and subscriber.quiet_since_ns <= quiet_ns:
+                    if self.dispatchers.is_holding(subscriber):
+                        self.request_probe(subscriber)
                     else:
-                        one.quiet_since_ns = None
+                        subscriber.quiet_since_ns = None
                 yield
             self._quiet.popleft()
         for _ in range(min(len(self._unanswered), REPEATS_PER_TICK)):

@@ -116,7 +116,7 @@ class QueueGroupDispatcher(Dispatcher):
         """Start a full ack wait for each unacknowledged message of a channel moved here from another cluster group."""
         self.last_inherited_seq = self.window.holders.last
         now_ns = self.context.monotonic_ns()
-        due_ns = {slot: now_ns + one.ack_wait_s * 1_000_000_000 for slot, one in self.record.members.items()}
+        due_ns = {slot: now_ns + member.ack_wait_s * 1_000_000_000 for slot, member in self.record.members.items()}
 
         def schedule(seqs: list[int], slots: list[int]) -> Iterator[None]:
             self._schedule.add_each(zip(seqs, slots, map(due_ns.__getitem__, slots), strict=True), FIRST_EPOCH)
@@ -131,7 +131,7 @@ class QueueGroupDispatcher(Dispatcher):
         """
         self.last_inherited_seq = self.window.holders.last
         now_ns, wall_ns = self.context.monotonic_ns(), self.context.wall_ns()
-        waits_ns = {slot: one.ack_wait_s * 1_000_000_000 for slot, one in self.record.members.items()}
+        waits_ns = {slot: member.ack_wait_s * 1_000_000_000 for slot, member in self.record.members.items()}
         # Earlier deadlines make no difference (B264), so they share an entry.
         long_past_ns = now_ns - max(waits_ns.values())
 
@@ -287,7 +287,9 @@ class QueueGroupDispatcher(Dispatcher):
         So that no message moves twice, these are the members of clients not in `closing`, or else of the last to close.
         """
         order = {client_id: number for number, client_id in enumerate(closing)}
-        ranks = {slot: order.get(one.record.client_id, len(order)) for slot, one in self.subscribers.items()}
+        ranks = {
+            slot: order.get(subscriber.record.client_id, len(order)) for slot, subscriber in self.subscribers.items()
+        }
         last = max(ranks.values())
         return [slot for slot, rank in ranks.items() if rank == last]
 
@@ -381,8 +383,8 @@ class QueueGroupDispatcher(Dispatcher):
         context, schedule, holders = self.context, self._schedule, self.window.holders
         assert first == holders.last + 1
         chosen = self._choice.distribute(len(messages))
-        delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.output.parts)
-        seqs, slots = range(first, first + len(messages)), array("H", [one.slot for one in chosen])
+        delivery_frames_to([member.subscriber.frame_head for member in chosen], messages, context.output.parts)
+        seqs, slots = range(first, first + len(messages)), array("H", [member.slot for member in chosen])
         holders.append(slots)
         now_ns = context.monotonic_ns()
         self._note_sent(chosen, first, now_ns)
@@ -393,7 +395,7 @@ class QueueGroupDispatcher(Dispatcher):
             schedule.add(due_ns, seqs, slots)
         else:
             due_ns = now_ns
-            schedule.add_each(zip(seqs, slots, [now_ns + one.ack_wait_ns for one in chosen], strict=True))
+            schedule.add_each(zip(seqs, slots, [now_ns + member.ack_wait_ns for member in chosen], strict=True))
         if due_ns < self.alarm.due_ns:
             self.alarm.set(schedule.next_due_ns)
         if context.trace is not None:
@@ -402,11 +404,11 @@ class QueueGroupDispatcher(Dispatcher):
     def _note_sent(self, chosen: list[QueueMember], next_seq: int, now_ns: int) -> None:
         # Exact counts are slower, and are needed only when deliveries have a reply subject (`max_deliveries`).
         numbers = Counter(chosen) if self.limits.max_deliveries else dict.fromkeys(chosen, 1)
-        for one, number in numbers.items():
-            if one.resent and one.subscriber.quiet_since_ns is None:
-                one.resent = set()
-            self.context.probes.note_sent(one.subscriber, next_seq, now_ns)
-            one.subscriber.unbounced += number
+        for member, number in numbers.items():
+            if member.resent and member.subscriber.quiet_since_ns is None:
+                member.resent = set()
+            self.context.probes.note_sent(member.subscriber, next_seq, now_ns)
+            member.subscriber.unbounced += number
 
     # ---- redelivery
 
@@ -471,7 +473,7 @@ class QueueGroupDispatcher(Dispatcher):
 
     def _recall_new(self) -> Iterator[None]:
         recalled, self._recalled = self._recalled, {}
-        first = min(one.start for one in recalled.values())
+        first = min(seqs.start for seqs in recalled.values())
         for base, page in self.window.holders.pages():
             if base + PAGE > first:
                 self._make_due([seq for seq, slot in enumerate(page, base) if seq in recalled.get(slot, ())])
@@ -500,14 +502,14 @@ class QueueGroupDispatcher(Dispatcher):
         else:
             chosen = self._choice.redistribute(slots)
         self._note_sent(chosen, self.next_seq, now_ns)
-        for seq, slot, one in zip(seqs, slots, chosen, strict=True):
-            one.resent.add(seq)
-            if one.slot != slot:
-                window.holders.put(seq, one.slot)
+        for seq, slot, member in zip(seqs, slots, chosen, strict=True):
+            member.resent.add(seq)
+            if member.slot != slot:
+                window.holders.put(seq, member.slot)
                 if seq <= window.reported_last:
                     window.moved.add(seq)
                     self.unreported += 1
-        delivery_frames_to([one.subscriber.frame_head for one in chosen], frames, self.context.output.parts)
+        delivery_frames_to([member.subscriber.frame_head for member in chosen], frames, self.context.output.parts)
         self.context.scheduler.note_change(self)
         self._trace(chosen, seqs, is_redelivery=True)
         self.note_redelivered(frames)
@@ -536,8 +538,8 @@ class QueueGroupDispatcher(Dispatcher):
     def _trace(self, chosen: list[QueueMember], seqs: Iterable[int], *, is_redelivery: bool) -> None:
         trace = self.context.trace
         if trace is not None:
-            for one, seq in zip(chosen, seqs, strict=True):
-                trace.delivered(one.subscriber.record, self.channel.name, [seq], is_redelivery=is_redelivery)
+            for member, seq in zip(chosen, seqs, strict=True):
+                trace.delivered(member.subscriber.record, self.channel.name, [seq], is_redelivery=is_redelivery)
 
     # ---- reports
 
@@ -574,5 +576,5 @@ class QueueGroupDispatcher(Dispatcher):
     def statistics(self) -> tuple[int, int]:
         """Return the number of messages pending at the active members, and the number of stalled members."""
         held, members = self.window.held, self._members
-        stalled = sum(held[slot] >= one.max_in_flight for slot, one in members.items())
+        stalled = sum(held[slot] >= member.max_in_flight for slot, member in members.items())
         return max(sum(held[slot] for slot in members), 0), stalled

@@ -116,13 +116,13 @@ class Triage:
         The other messages are held back for later, dropped or dead-lettered.
         """
         dispatcher, histories = self._dispatcher, self.attempts.histories
-        due = [one for one in self._postpone_buffered(due, now_ns) if self._settle(*one)]
+        due = [deadline for deadline in self._postpone_buffered(due, now_ns) if self._settle(*deadline)]
         max_deliveries = dispatcher.limits.max_deliveries
         if exhausted := {seq: due_ns for seq, _, due_ns in due if histories[seq].attempts >= max_deliveries}:
             for seq in exhausted:
                 self.clear_suspicion(seq)
             kept = set(self._dead_lettering.give_up(list(exhausted), min(exhausted.values()), now_ns))
-            due = [one for one in due if one[0] in kept or one[0] not in exhausted]
+            due = [deadline for deadline in due if deadline[0] in kept or deadline[0] not in exhausted]
         if not self.attempts.idle_suspects and dispatcher.has_available():
             return due
         for seq, _, _ in due:
@@ -136,8 +136,8 @@ class Triage:
     def _postpone_buffered(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
         """Restart the ack wait of messages whose subscriber is still acknowledging earlier ones. Return the others."""
         dispatcher, overdue, buffered = self._dispatcher, list[Deadline](), dict[int, list[int]]()
-        for one in due:
-            seq, slot, due_ns = one
+        for deadline in due:
+            seq, slot, due_ns = deadline
             subscriber = dispatcher.subscribers.get(slot)
             is_tracked = seq > dispatcher.last_inherited_seq or seq in self.attempts.histories
             if subscriber is not None and subscriber.recent_acks and is_tracked:
@@ -147,7 +147,7 @@ class Triage:
                 if history.idle_at == IN_FLIGHT and acked_ns > history.sent_ns and later_ns > now_ns + SLACK_NS:
                     buffered.setdefault(later_ns, []).append(seq)
                     continue
-            overdue.append(one)
+            overdue.append(deadline)
         for due_ns, seqs in buffered.items():
             dispatcher.postpone(seqs, due_ns)
         return overdue

@@ -188,9 +188,9 @@ class Batches:
 
         Otherwise it could be dropped for waiting too long, although a later operation depends on it.
         """
-        for one in chain(self._operations, *(batch.operations for batch in self.full)):
-            if one.operation is operation:
-                one.deadline = math.inf
+        for pending in chain(self._operations, *(batch.operations for batch in self.full)):
+            if pending.operation is operation:
+                pending.deadline = math.inf
 
     def create_channel(self, operation: Creation) -> None:
         """Add a channel creation to the next log entry, ahead of the channel's messages. Does nothing once stopped."""
@@ -223,8 +223,8 @@ class Batches:
         if channel.messages:
             yield channel.seq + 1 - len(channel.messages), channel.messages
         for batch in reversed(self.full):
-            for one, first_seq, messages, _ in batch.messages:
-                if one is channel:
+            for batched, first_seq, messages, _ in batch.messages:
+                if batched is channel:
                     yield first_seq, messages
 
     # ---- used by the proposer

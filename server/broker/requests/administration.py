@@ -105,11 +105,11 @@ class Administration:
             done(result)
 
         def steps() -> Iterator[None]:
-            for one in ending:
-                if one is not None:
-                    self._delivery.begin_ending(one)
-                    if one.queue_group:
-                        queue_groups[group_key(one)] = None
+            for subscription in ending:
+                if subscription is not None:
+                    self._delivery.begin_ending(subscription)
+                    if subscription.queue_group:
+                        queue_groups[group_key(subscription)] = None
                 yield
             del self._unproposed[name]
             self._channels.delete(name, applied, cost=cost)
@@ -163,8 +163,8 @@ class Administration:
 
         def steps() -> Iterator[None]:
             nonlocal open_closes
-            for one in () if live is None else self._unapplied.known_in(live.channel_id):
-                if one is not None and (client := self._unapplied.client(one.client_id)) is not None:
+            for subscription in () if live is None else self._unapplied.known_in(live.channel_id):
+                if subscription is not None and (client := self._unapplied.client(subscription.client_id)) is not None:
                     open_closes += 1
                     digests.append(client.digest)
                     self.close_client(client, closed)
@@ -183,7 +183,7 @@ class Administration:
         channel, state, unapplied = self.channel(channel_name), self._state, self._unapplied
         if key in channel.group_ids and state.groups[key].durable_name:
             group = state.groups[key]
-            users = [one.client_id for one in group.members.values()]
+            users = [member.client_id for member in group.members.values()]
             if users or not unapplied.is_offline((channel.channel_id, group.durable_name, group.name)):
                 raise _in_use_error(group.full_name, users)
             return group
@@ -197,50 +197,54 @@ class Administration:
             raise _in_use_error(record.durable_name, [record.client_id])
         return record
 
-    def remove_durable(self, one: Durable, done: Done) -> None:
+    def remove_durable(self, durable: Durable, done: Done) -> None:
         """Remove an offline durable permanently, as if its client had unsubscribed (B288)."""
-        self._propose(one, self._removal_operations(one, new_token()), done)
+        self._propose(durable, self._removal_operations(durable, new_token()), done)
 
-    def reset_durable(self, one: Durable, start: SubscriptionRequest, done: Callable[[Refusal | int], None]) -> None:
+    def reset_durable(
+        self, durable: Durable, start: SubscriptionRequest, done: Callable[[Refusal | int], None]
+    ) -> None:
         """Recreate an offline durable at a new start position. `done` receives the sequence at which it resumes."""
-        name = self._state.channels_by_id[one.channel_id].name
+        name = self._state.channels_by_id[durable.channel_id].name
         live = self._channels.get(name)
         if live is None:
             raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
         last_sent = self._subscriptions.resolve_start(start, live)
-        client_id = one.last_member.client_id or new_token() if isinstance(one, Group) else one.client_id
-        removal = self._removal_operations(one, client_id)
-        recreated = self._resubscribe(one, client_id, last_sent)
+        client_id = durable.last_member.client_id or new_token() if isinstance(durable, Group) else durable.client_id
+        removal = self._removal_operations(durable, client_id)
+        recreated = self._resubscribe(durable, client_id, last_sent)
         operations = [*removal, recreated, CloseSubscription(recreated.subscription_id)]
-        self._propose(one, operations, lambda result: done(result if isinstance(result, Refusal) else last_sent + 1))
+        self._propose(
+            durable, operations, lambda result: done(result if isinstance(result, Refusal) else last_sent + 1)
+        )
 
-    def _removal_operations(self, one: Durable, client_id: str) -> list[Operation]:
-        """Return the operations that remove the durable `one`.
+    def _removal_operations(self, durable: Durable, client_id: str) -> list[Operation]:
+        """Return the operations that remove `durable`.
 
         A queue group is removed when its last member unsubscribes, so `client_id` first joins the empty queue group.
         """
-        if isinstance(one, Subscription):
-            return [Unsubscribe(one.subscription_id)]
-        member = self._resubscribe(one, client_id)
+        if isinstance(durable, Subscription):
+            return [Unsubscribe(durable.subscription_id)]
+        member = self._resubscribe(durable, client_id)
         return [member, Unsubscribe(member.subscription_id)]
 
-    def _resubscribe(self, one: Durable, client_id: str, last_sent: int = 0) -> Subscribe:
-        """Build a Subscribe operation with the settings of the durable `one`, or of its last queue member."""
-        former = one.last_member if isinstance(one, Group) else one
+    def _resubscribe(self, durable: Durable, client_id: str, last_sent: int = 0) -> Subscribe:
+        """Build a Subscribe operation with the settings of `durable`, or of its last queue member."""
+        former = durable.last_member if isinstance(durable, Group) else durable
         return Subscribe(
             subscription_id=self._unapplied.new_subscription_id(),
-            channel_id=one.channel_id,
+            channel_id=durable.channel_id,
             client_id=client_id,
             inbox=former.inbox,
             ack_inbox=f"{self._subscriptions.ack_inbox_prefix}.{new_token()}",
-            durable_name=one.durable_name,
-            queue_group=one.name if isinstance(one, Group) else "",
+            durable_name=durable.durable_name,
+            queue_group=durable.name if isinstance(durable, Group) else "",
             max_in_flight=former.max_in_flight,
             ack_wait_s=former.ack_wait_s,
             last_sent=last_sent,
         )
 
-    def _propose(self, one: Durable, operations: Sequence[Operation], done: Done) -> None:
+    def _propose(self, durable: Durable, operations: Sequence[Operation], done: Done) -> None:
         """Replicate the `operations` that change a durable as one log entry.
 
         Client requests that arrive in the meantime are validated as if the operations had already been applied.
@@ -252,9 +256,9 @@ class Administration:
         for member in created:
             unapplied.register(member)
             unapplied.end(member.ack_inbox, is_removed=Unsubscribe(member.subscription_id) in operations)
-        if isinstance(one, Subscription):
-            unapplied.end(one.ack_inbox, is_removed=True)
-            endings.append(one.ack_inbox)
+        if isinstance(durable, Subscription):
+            unapplied.end(durable.ack_inbox, is_removed=True)
+            endings.append(durable.ack_inbox)
 
         def applied(result: Result) -> None:
             for member in created:
@@ -262,7 +266,7 @@ class Administration:
             for ack_inbox in endings:
                 unapplied.ended(ack_inbox)
             if not isinstance(result, Refusal):
-                self._delivery.forget(one.group_id if isinstance(one, Group) else one.subscription_id)
+                self._delivery.forget(durable.group_id if isinstance(durable, Group) else durable.subscription_id)
             done(result)
 
         # These operations share one entry, because a batch is not closed until the next loop iteration.

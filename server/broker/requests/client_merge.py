@@ -53,8 +53,12 @@ class ClientMerge:
         self._clients.batches.add_sequentially(self._records(closed), recorded)
 
     def _records(self, closed: bytes) -> Iterator[RecordClosedConnections]:
-        theirs = (one for one in closed_connections.split(closed) if not one.startswith(closed_connections.MARK_PREFIX))
-        unknown = (one for one in theirs if one not in self._state.closed)
+        theirs = (
+            digest
+            for digest in closed_connections.split(closed)
+            if not digest.startswith(closed_connections.MARK_PREFIX)
+        )
+        unknown = (digest for digest in theirs if digest not in self._state.closed)
         while digests := b"".join(islice(unknown, DIGESTS_PER_ENTRY)):
             yield RecordClosedConnections(digests)
 
@@ -74,7 +78,7 @@ class ClientMerge:
             results.append(result)
             if len(results) < len(clients):
                 return
-            if refusal := next((one for one in results if isinstance(one, Refusal)), None):
+            if refusal := next((outcome for outcome in results if isinstance(outcome, Refusal)), None):
                 done(refusal)
             else:
                 self._shell.call_soon(partial(self._register_next, live, done))

@@ -323,10 +323,14 @@ class Subscriptions:
 
     def close_abandoned(self, channel_id: int, abandoned: AbandonedInboxes) -> Iterator[None]:
         """Close the subscriptions of an adopted channel that their clients gave up while it was moving (O787)."""
-        for one in self.unapplied.known_in(channel_id):
-            is_abandoned = one is not None and abandoned.has(one.client_id, one.inbox)
-            if one is not None and is_abandoned and self._by_ack_inbox(channel_id, one.ack_inbox) is one:
-                self._end(one, CloseSubscription(one.subscription_id), lambda _result: None)
+        for subscription in self.unapplied.known_in(channel_id):
+            is_abandoned = subscription is not None and abandoned.has(subscription.client_id, subscription.inbox)
+            if (
+                subscription is not None
+                and is_abandoned
+                and self._by_ack_inbox(channel_id, subscription.ack_inbox) is subscription
+            ):
+                self._end(subscription, CloseSubscription(subscription.subscription_id), lambda _result: None)
             yield
 
     def _by_ack_inbox(self, channel_id: int, ack_inbox: str) -> AnySubscription | None:

@@ -138,7 +138,7 @@ class ChannelTransfer:
 
     def senders(self, numbers: Container[int]) -> Iterator[Sender]:
         """Return the registered clients with these registration numbers, even if their close is being applied."""
-        return map(_sender, [one for one in self._state.clients.values() if one.number in numbers])
+        return map(_sender, [client for client in self._state.clients.values() if client.number in numbers])
 
     def refuse(self, publish: ChannelRequest) -> None:
         """Tell a publisher that its message was not stored, so that it can send it again."""
@@ -148,7 +148,9 @@ class ChannelTransfer:
     def _divert_acks(self, channel: Channel) -> None:
         """Divert the acks of the channel's online subscriptions too, once this broker no longer delivers to them."""
         known = [self._state.subscriptions[number] for number in channel.subscription_ids]
-        self._diverted_acks[channel.name] = inboxes = [one.ack_inbox.encode() for one in known if one.is_online]
+        self._diverted_acks[channel.name] = inboxes = [
+            subscription.ack_inbox.encode() for subscription in known if subscription.is_online
+        ]
         self._parser.forward_acks(inboxes, channel.name)
 
     def listen_for_publishes(self, name: str) -> None:
@@ -163,8 +165,8 @@ class ChannelTransfer:
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
         """Receive the acks of serialized subscriptions. Inboxes that this broker created are already covered."""
         known, own = self._ack_sids.setdefault(name, {}), f"{self._subscriptions.ack_inbox_prefix}."
-        for one in channel_moves.online_subscriptions_of(subscriptions):
-            inbox = one.ack_inbox
+        for subscription in channel_moves.online_subscriptions_of(subscriptions):
+            inbox = subscription.ack_inbox
             if inbox not in known and not inbox.startswith(own):
                 known[inbox] = sid = self._listener.listen(inbox, self._partition.acked)
                 self._parser.add_ack_sids([sid])

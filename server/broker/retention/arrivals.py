@@ -57,7 +57,7 @@ class _History:
         self.marks = [*self.marks[bisect_left(self.marks, first_seq, key=_SEQ) :], mark]
         while len(self.marks) > MARKS_MAX:
             self.step_ns *= 2
-            self.marks = list({one.seen_ns // self.step_ns: one for one in self.marks}.values())
+            self.marks = list({kept.seen_ns // self.step_ns: kept for kept in self.marks}.values())
         return True
 
 

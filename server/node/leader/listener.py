@@ -55,7 +55,7 @@ class Listener:
         parser = components.parser
         subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:
-            publishes = {f"{one.publish_prefix}.>" for one in components.served}
+            publishes = {f"{served.publish_prefix}.>" for served in components.served}
             parser.add_publish_sids(map(subscribe, publishes))
         else:
             parser.add_publish_sids(components.partition.open(subscribe))
@@ -69,26 +69,29 @@ class Listener:
         parser, partition = components.parser, components.partition
         prefix = f"{subscriptions.ack_inbox_prefix}."
         known = (*parser.ack_subjects, *parser.forwarded_acks)
-        imported = [one.decode() for one in known if not one.startswith(prefix.encode())]
-        ack_sids = [self.subscribe(one) for one in (f"{prefix}*", *imported)]
+        imported = [inbox.decode() for inbox in known if not inbox.startswith(prefix.encode())]
+        ack_sids = [self.subscribe(inbox) for inbox in (f"{prefix}*", *imported)]
         parser.add_ack_sids(ack_sids)
         if partition is not None:
             self._handlers |= dict.fromkeys(ack_sids, partition.acked)
         handlers: dict[str, Callable[[Message], None]] = {}
-        for one in components.served:
+        for served in components.served:
             handlers |= {
-                one.subscribe: subscriptions.subscribe,
-                one.unsubscribe: subscriptions.unsubscribe,
-                one.close_subscription: subscriptions.close,
+                served.subscribe: subscriptions.subscribe,
+                served.unsubscribe: subscriptions.unsubscribe,
+                served.close_subscription: subscriptions.close,
             }
         only_new = set(handlers)
         ping = clients.ping if partition is None else partition.registration_check.ping
-        for one in components.served:
-            handlers |= {one.close: clients.close, f"{one.connect}.pings": ping}
+        for served in components.served:
+            handlers |= {served.close: clients.close, f"{served.connect}.pings": ping}
         if partition is not None and (registration_check := partition.registration_check).group:
             handlers[f"{registration_check.subject_prefix}>"] = registration_check.answer
-        handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
-        sids = {one: self.listen(one, handler, only_new=one in only_new) for one, handler in handlers.items()}
+        handlers |= dict.fromkeys((served.connect for served in components.served), clients.connect)
+        sids = {
+            subject: self.listen(subject, handler, only_new=subject in only_new)
+            for subject, handler in handlers.items()
+        }
         self.connect_sid = sids[subjects.connect]
         if self.shell.connection.uses_queue_groups:
             for subject in (subjects.connect, f"{subjects.connect}.pings"):

@@ -48,8 +48,8 @@ async def write_preamble(
     await batches.shell.run_in_slices(_divide(limit_changes, entries))
     if is_clustered and (warning := limits_replaced(limit_changes)) is not None:
         logger.warning("%s", warning)
-    for one in entries:
-        await _apply(batches, one)
+    for entry in entries:
+        await _apply(batches, entry)
 
 
 def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operation]]) -> Iterator[None]:
@@ -59,7 +59,7 @@ def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operat
     """
     for channel, limits in changes:
         *earlier, last = (SetLimits(channel.channel_id, step) for step in removal_steps.steps(channel, limits))
-        entries += [[one] for one in earlier]
+        entries += [[operation] for operation in earlier]
         if earlier or len(entries[-1]) >= OPERATIONS_MAX:
             entries.append([])
         entries[-1].append(last)

@@ -144,8 +144,8 @@ class Proposer:
             return
         batches = self.batches.stop()
         self._report_idle()
-        creations = [one for batch in batches for one in batch.creations]
-        waiting = [one.done for batch in batches for one in batch.operations if one.done is not None]
+        creations = [creation for batch in batches for creation in batch.creations]
+        waiting = [pending.done for batch in batches for pending in batch.operations if pending.done is not None]
         acks = [fragment for batch in batches for fragment in batch.acks]
         self._refuse(creations, waiting, acks, responses.NOT_LEADER)
 
@@ -188,10 +188,10 @@ class Proposer:
     def _drop_expired(self, operations: list[PendingOperation]) -> list[tuple[Operation, Done | None]]:
         """Refuse the operations whose deadline has passed (B81), and return the others with their callbacks."""
         now = self.shell.monotonic_ns() / 1e9
-        for one in operations:
-            if one.deadline < now and one.done is not None:
-                one.done(Refusal(responses.WAITED_TOO_LONG))
-        return [(one.operation, one.done) for one in operations if one.deadline >= now]
+        for pending in operations:
+            if pending.deadline < now and pending.done is not None:
+                pending.done(Refusal(responses.WAITED_TOO_LONG))
+        return [(pending.operation, pending.done) for pending in operations if pending.deadline >= now]
 
     # ---- results
 
@@ -242,7 +242,7 @@ def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
         if not isinstance(result, Refusal) or result == refusals.INVALID_SUBSCRIPTION:
             continue
         if isinstance(operation, Append):
-            name = next(one.name for one in sealed.batch.channels if one.channel_id == operation.channel_id)
+            name = next(channel.name for channel in sealed.batch.channels if channel.channel_id == operation.channel_id)
             return f"a block was refused: channel={name} result={result}"
         if isinstance(operation, Progress):
             return f"progress was refused: subscription={operation.subscription_id} result={result.text}"
