@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 
 from raft.membership import Configuration, Member
 
-from .core import RaftCore
+from .replica import Replica
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +68,7 @@ class Admission:
     It tracks the pending membership changes, and the learners: joining nodes that receive the log but cannot vote yet.
     """
 
-    core: RaftCore
+    replica: Replica
     is_up: Callable[[Member], bool]
     is_alive: Callable[[Member], bool]
     """Returns whether a member's process was heard from recently.
@@ -93,7 +93,7 @@ class Admission:
 
         It does so after each response, new connection and timeout.
         """
-        configuration = self.core.configuration
+        configuration = self.replica.configuration
         has_unseen_members = configuration is not None and "" in dict(configuration.members).values()
         return self._is_serving and bool(self._learners or self._changes or has_unseen_members)
 
@@ -120,7 +120,7 @@ class Admission:
 
         An accepted node that is not a member yet becomes a learner: it receives the log, but does not vote.
         """
-        configuration = self.core.configuration
+        configuration = self.replica.configuration
         if not self._is_serving or configuration is None:
             done(NOT_LEADER)
             return
@@ -131,7 +131,7 @@ class Admission:
         rivals = [one for one in self._learners if one.node_id == member.node_id and one != member]
         if known is not None and known.incarnation and known != member:
             rivals.append(known)
-        running = next((one for one in rivals if one == self.core.me or self.is_alive(one)), None)
+        running = next((one for one in rivals if one == self.replica.me or self.is_alive(one)), None)
         if running is not None:
             if self.clock() - self._refusal_logged_s.get(member.node_id, -math.inf) >= REFUSAL_LOG_INTERVAL_S:
                 self._refusal_logged_s[member.node_id] = self.clock()
@@ -159,7 +159,7 @@ class Admission:
             self._changes.append(_Change(node_id, is_addition=True, done=done, since_s=self.clock()))
 
     def remove(self, node_id: str, done: MembershipCallback) -> None:
-        configuration = self.core.configuration
+        configuration = self.replica.configuration
         if not self._is_serving or configuration is None:
             done(NOT_LEADER)
         elif configuration.node_ids == (node_id,):
@@ -170,19 +170,19 @@ class Admission:
 
     def advance(self) -> None:
         """Complete the committed changes, update the learners, and propose the next configuration if one is ready."""
-        configuration = self.core.configuration
-        if not self._is_serving or configuration is None or not self.core.is_configuration_committed:
+        configuration = self.replica.configuration
+        if not self._is_serving or configuration is None or not self.replica.is_configuration_committed:
             return
-        self.is_self_removed = not self.core.is_voter
+        self.is_self_removed = not self.replica.is_voter
         self._complete_changes(configuration)
         self._add_awaited_learners(configuration)
         self._prune_learners(configuration)
-        self.core.set_learners(self._learners)
+        self.replica.set_learners(self._learners)
         wanted = self._next_configuration(configuration)
         if wanted is not None:
             logger.info("configuration proposed members=%s", ", ".join(wanted.node_ids))
-            self.core.propose_configuration(wanted)
-            self.core.flush()
+            self.replica.propose_configuration(wanted)
+            self.replica.flush()
 
     def _complete_changes(self, configuration: Configuration) -> None:
         done = [one for one in self._changes if (configuration.find(one.node_id) is not None) is one.is_addition]
@@ -255,15 +255,15 @@ class Admission:
 
         The lag alone does not show this: after an import or a restore, the log is short and the store is large.
         """
-        progress = None if self.core.sender is None else self.core.sender.find(learner)
+        progress = None if self.replica.sender is None else self.replica.sender.find(learner)
         if progress is None or progress.is_probing or not self.is_up(learner):
             return False
-        last_index = self.core.consensus.last_index
+        last_index = self.replica.consensus.last_index
         return progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
 
     def _has_appeared(self, learner: Member) -> bool:
         """Return whether `learner` is reachable or has ever responded. A link outlives its process by two seconds."""
-        progress = None if self.core.sender is None else self.core.sender.find(learner)
+        progress = None if self.replica.sender is None else self.replica.sender.find(learner)
         return self.is_up(learner) or (progress is not None and progress.confirmed_s >= 0)
 
     def _configuration_after(self, configuration: Configuration, change: _Change) -> Configuration | None:
@@ -277,5 +277,5 @@ class Admission:
 
     def _has_quorum(self, configuration: Configuration) -> bool:
         """Return whether a quorum of `configuration` is reachable now."""
-        reached = sum(member == self.core.me or self.is_up(member) for member in configuration.members)
+        reached = sum(member == self.replica.me or self.is_up(member) for member in configuration.members)
         return reached >= configuration.majority

@@ -143,7 +143,7 @@ class Consensus:
         shortest, longest = self._timing.election_min_s, self._timing.election_max_s
         self._kernel.set_election_deadline(self._clock() + shortest + (longest - shortest) * self._random.random())
 
-    # Messages from other members. `RaftCore` filters them first.
+    # Messages from other members. `Replica` filters them first.
 
     def append(self, leader: Member, message: AppendEntries) -> None:
         """Handle a leader's entries or heartbeat, and send a response that echoes the message's serial number."""

@@ -1,11 +1,11 @@
 """Schedules a node's work on the event loop: Raft processing, timeouts, network sends and journal writes.
 
-A *tick* is one run of the Raft logic (the core). There is no polling: the core ticks when the journal has fsynced
-entries that the leader is waiting for, when responses allow a commit, when committed entries remain to be applied, or
-when a timeout expires. An idle standalone leader never wakes up.
+A *tick* is one call of `Replica.tick`. There is no polling: the replica ticks when the journal has fsynced entries that
+the leader is waiting for, when responses allow a commit, when committed entries remain to be applied, or when a timeout
+expires. An idle standalone leader never wakes up.
 
 A *step* does whatever is pending, in this order: it flushes the links (sends the messages buffered for other nodes),
-starts a journal write, sends the responses that waited for a finished write, and ticks the core if that is useful. The
+starts a journal write, sends the responses that waited for a finished write, and ticks if that is useful. The
 followers' disks therefore work in parallel with the leader's, and a follower responds before it applies entries. Only
 one write is in progress at a time.
 """
@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from raft.consensus.core import RaftCore
+from raft.consensus.replica import Replica
 from raft.engine import Role
 from raft.journal.log import Log, WriteGroup
 from raft.journal.writer import JournalWriter
@@ -34,7 +34,7 @@ class Driver:
     def __init__(  # noqa: PLR0913  # keyword-only collaborators
         self,
         *,
-        core: RaftCore,
+        replica: Replica,
         log: Log,
         writer: JournalWriter,
         outbox: SyncedOutbox,
@@ -52,8 +52,8 @@ class Driver:
         `timer_fired` is called just before the timer triggers a tick (one run of the Raft logic). `fail` is called with
         any exception that a step raises.
         """
-        self._core = core
-        self._consensus = core.consensus
+        self._replica = replica
+        self._consensus = replica.consensus
         self._log = log
         self._writer = writer
         self._outbox = outbox
@@ -140,15 +140,15 @@ class Driver:
     def replicate(self) -> None:
         """Send newly proposed entries to the followers, and start writing them to the journal."""
         self._is_about_to_flush = True
-        self._core.flush()
+        self._replica.flush()
         self.write()
 
     def set_timer(self) -> None:
-        """Set the timer to the earliest deadline of the core, the links and the snapshot transfers."""
+        """Set the timer to the earliest deadline of the replica, the links and the snapshot transfers."""
         if self.is_closed:
             return
         self._timer_role = self._consensus.role
-        deadline = self._core.next_deadline_s
+        deadline = self._replica.next_deadline_s
         if self._peers is not None:
             deadline = min(deadline, self._peers.next_deadline())
         if self._exchange is not None:
@@ -197,7 +197,7 @@ class Driver:
             was_due, self._tick_is_due = self._tick_is_due, False
             if not self.is_closed and (was_due or self._consensus.can_advance):
                 self.ticks += 1
-                self._core.tick()
+                self._replica.tick()
                 self.write()
                 has_backlog = self._consensus.has_committed_unapplied
             if was_due or self._consensus.role is not self._timer_role:  # a commit makes no deadline earlier

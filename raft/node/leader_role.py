@@ -8,7 +8,7 @@ completes as `Unknown`: it may or may not be committed.
 from collections.abc import Callable, Sequence
 
 from raft.consensus.admission import Admission
-from raft.consensus.core import RaftCore
+from raft.consensus.replica import Replica
 from raft.errors import NotLeaderError
 from raft.journal.log import Log
 from raft.messages import TimeoutNow
@@ -27,7 +27,7 @@ class LeaderRole:
     def __init__(  # noqa: PLR0913  # keyword-only collaborators
         self,
         *,
-        core: RaftCore,
+        replica: Replica,
         log: Log,
         driver: Driver,
         messenger: Messenger,
@@ -37,9 +37,9 @@ class LeaderRole:
         events: NodeEvents,
         configure_peers: Callable[[], None],
     ) -> None:
-        self._core = core
+        self._replica = replica
         self._log = log
-        self._consensus = core.consensus
+        self._consensus = replica.consensus
         self._driver = driver
         self._messenger = messenger
         self._lease = lease
@@ -120,15 +120,15 @@ class LeaderRole:
     async def transfer(self, timeout_s: float, *, keep_running: bool, node_id: str) -> bool:
         """Try to transfer leadership, and return whether this node is no longer the leader. See `RaftNode.transfer`."""
         self.is_stopped = True
-        if self._core.sender is not None and self._core.configuration is not None and not self._driver.is_closed:
+        if self._replica.sender is not None and self._replica.configuration is not None and not self._driver.is_closed:
             self._transfer = LeadershipTransfer(
-                self._core, is_up=self._messenger.is_up, is_full=self._messenger.is_full, node_id=node_id
+                self._replica, is_up=self._messenger.is_up, is_full=self._messenger.is_full, node_id=node_id
             )
             self._request_takeover()
             await self._transfer.wait(timeout_s)
             self._transfer = None
         if keep_running and not self._driver.is_closed:
-            self._core.resign()
+            self._replica.resign()
             self.is_stopped = False
             self._driver.tick_soon()
         return not self._consensus.is_leader

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from raft.consensus.core import RaftCore
+from raft.consensus.replica import Replica
 from raft.membership import Member
 
 logger = logging.getLogger(__name__)
@@ -15,7 +15,7 @@ class LeadershipTransfer:
 
     def __init__(
         self,
-        core: RaftCore,
+        replica: Replica,
         *,
         is_up: Callable[[Member], bool],
         is_full: Callable[[Member], bool] = lambda _member: False,
@@ -26,7 +26,7 @@ class LeadershipTransfer:
         A member whose disk is full is never eligible (O609).
         """
         self._is_full = is_full
-        self._core = core
+        self._replica = replica
         self._node_id = node_id
         self._is_up = is_up
         self._finished = asyncio.Event()
@@ -39,7 +39,7 @@ class LeadershipTransfer:
 
         Returns None if no member is ready yet, or if a member has already been asked to take over.
         """
-        sender, configuration, consensus = self._core.sender, self._core.configuration, self._core.consensus
+        sender, configuration, consensus = self._replica.sender, self._replica.configuration, self._replica.consensus
         if (
             self.is_requested
             or sender is None
@@ -62,7 +62,7 @@ class LeadershipTransfer:
     @property
     def has_eligible_member(self) -> bool:
         """Whether any reachable member could take over."""
-        configuration = self._core.configuration
+        configuration = self._replica.configuration
         return configuration is not None and any(map(self._may_lead, configuration.members))
 
     def _may_lead(self, member: Member) -> bool:

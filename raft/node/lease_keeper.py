@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from raft.consensus.core import RaftCore
+from raft.consensus.replica import Replica
 from raft.engine import Timing
 
 from .wakeup import Scheduler, Wakeup
@@ -26,14 +26,14 @@ class LeaseKeeper:
     """Tracks the leader lease, the time during which no other node can be elected, whenever this node is the leader."""
 
     def __init__(
-        self, core: RaftCore, loop: Scheduler, timing: Timing, held: Callable[[], None], released: Callable[[], None]
+        self, replica: Replica, loop: Scheduler, timing: Timing, held: Callable[[], None], released: Callable[[], None]
     ) -> None:
         """Create a tracker for the leader's lease.
 
         `held` is called when the lease lapses and the leader must stop sending to clients, and `released` when the
         lease is renewed and it may resume.
         """
-        self._core = core
+        self._replica = replica
         self._loop = loop
         self._renewal_threshold_s = RENEWAL_THRESHOLD * timing.lease_s
         self._held = held
@@ -63,7 +63,7 @@ class LeaseKeeper:
         Call `update` after the application has been notified of that through its `leading` callback.
         """
         self._is_serving = True
-        self._until_s = self._core.lease_until_s
+        self._until_s = self._replica.lease_until_s
 
     def end(self) -> None:
         """Stop tracking the lease, because this node has stopped serving."""
@@ -87,7 +87,7 @@ class LeaseKeeper:
         """Recompute when the lease expires, set the timer, and report whether it has just lapsed or been renewed."""
         if not self._is_serving:
             return
-        self._until_s = -math.inf if self._is_revoked else self._core.lease_until_s
+        self._until_s = -math.inf if self._is_revoked else self._replica.lease_until_s
         is_confirmed = self._loop.time() < self._until_s
         self._wakeup.set(self._until_s if is_confirmed and self._until_s != math.inf else None)
         if is_confirmed is not self.is_suspended:

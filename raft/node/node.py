@@ -1,6 +1,6 @@
 """`RaftNode`, the interface through which the server uses Raft.
 
-The node connects the consensus core to the journal, the state machine, the network and snapshot transfers. The core
+The node connects a `Replica` to the journal, the state machine, the network and snapshot transfers. The replica
 makes all Raft decisions. `Driver` schedules the work, `Messenger` sends messages, and `LeaderRole` does a leader's
 work.
 
@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
 
 from raft.consensus.admission import Admission, MembershipCallback
-from raft.consensus.core import CorePorts, RaftCore
+from raft.consensus.replica import CorePorts, Replica
 from raft.engine import CONFIGURATION, RandomSource, Role, Timing
 from raft.journal.alignment import align_journal
 from raft.journal.log import Log, LogEntry
@@ -89,7 +89,7 @@ class RaftNode:
                 message=self._received,
                 fragment_received=self._fragment_received,
                 changed=events.link_changed,
-                excluded=lambda term: self._core.excluded(term),  # noqa: PLW0108  built below
+                excluded=lambda term: self._replica.excluded(term),  # noqa: PLW0108  built below
             )
             self._peers = Peers(member, network, ports, self._loop.time)
         self._messenger: Messenger = Messenger(
@@ -99,7 +99,7 @@ class RaftNode:
             timing=self._timing,
             queued=lambda: self._driver.flush_soon(),  # noqa: PLW0108  built below
         )
-        self._core = RaftCore(
+        self._replica = Replica(
             me=member,
             log=log,
             store=state_machine,
@@ -119,11 +119,11 @@ class RaftNode:
             random=Random(SystemRandom().getrandbits(64)) if random is None else random,  # noqa: S311  only for jitter
             timing=self._timing,
         )
-        if self._core.is_alone:
+        if self._replica.is_alone:
             # There is no member to fetch a snapshot from, so missing entries raise RecoveryError.
             align_journal(log, *state_machine.last_applied(), can_fetch=False)
-        self._consensus = self._core.consensus
-        self._lease = LeaseKeeper(self._core, self._loop, self._timing, events.suspended, events.resumed)
+        self._consensus = self._replica.consensus
+        self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events.suspended, events.resumed)
         self.check_lease = self._lease.is_confirmed
         """Returns `is_confirmed` in a single call, for callers that check the lease several times for each entry."""
         self._exchange: SnapshotExchange | None = None
@@ -136,14 +136,14 @@ class RaftNode:
                 is_full=self.is_full,
             )
         self._admission = Admission(
-            core=self._core,
+            replica=self._replica,
             is_up=self._messenger.is_up,
             is_alive=self._messenger.is_alive,
             up_members=self._messenger.up_members,
             clock=self._loop.time,
         )
         self._driver: Driver = Driver(
-            core=self._core,
+            replica=self._replica,
             log=log,
             writer=writer,
             outbox=self._messenger.outbox,
@@ -157,7 +157,7 @@ class RaftNode:
             fail=self.fail,
         )
         self._leader_role: LeaderRole = LeaderRole(
-            core=self._core,
+            replica=self._replica,
             log=log,
             driver=self._driver,
             messenger=self._messenger,
@@ -206,7 +206,7 @@ class RaftNode:
     @property
     def configuration(self) -> Configuration | None:
         """The cluster configuration in effect, or None if this node has never received one."""
-        return self._core.configuration
+        return self._replica.configuration
 
     @property
     def is_new(self) -> bool:
@@ -229,9 +229,9 @@ class RaftNode:
         return NodeStatistics(
             role=self._consensus.role,
             term=self._consensus.term,
-            leader_id=None if (leader := self._core.live_leader) is None else leader.node_id,
-            is_member=self._core.is_member,
-            is_in_sync=self._core.is_in_sync,
+            leader_id=None if (leader := self._replica.live_leader) is None else leader.node_id,
+            is_member=self._replica.is_member,
+            is_in_sync=self._replica.is_in_sync,
             snapshot_status="" if self._exchange is None else self._exchange.status,
             is_serving=self._leader_role.is_serving,
             is_suspended=self._lease.is_suspended,
@@ -244,7 +244,7 @@ class RaftNode:
             journal_bytes_in_memory=self._log.bytes_in_memory,
             ticks=self._driver.ticks,
             writes=self._driver.writes,
-            peers=peer_statistics(self._core.sender, self._messenger.is_up),
+            peers=peer_statistics(self._replica.sender, self._messenger.is_up),
         )
 
     # ---- commands
@@ -252,7 +252,7 @@ class RaftNode:
     def start(self) -> None:
         """Start the node. The only member of a cluster elects itself at once, and serves after the next fsync."""
         try:
-            self._core.start()
+            self._replica.start()
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self.fail(error)
         else:
@@ -261,7 +261,7 @@ class RaftNode:
     def form(self, configuration: Configuration) -> None:
         """Form a new cluster: log its first configuration, and start the node. Requires `is_new`."""
         assert self.is_new
-        self._core.form(configuration)
+        self._replica.form(configuration)
         self._configure_peers()
         self.start()
 
@@ -296,7 +296,7 @@ class RaftNode:
         `headroom_mib` is the space left above the minimum that must stay free. Before a follower appends entries, it
         calls `claim_space` with their size in bytes, and does not append them if the result is false.
         """
-        self._core.claim_space = claim_space
+        self._replica.claim_space = claim_space
         if self._exchange is not None and level is not SpaceLevel.OK:
             self._exchange.server.remove_unused()
         if self._peers is not None and not self._driver.is_closed:
@@ -372,7 +372,7 @@ class RaftNode:
         if self._exchange is not None:
             self._exchange.close()
 
-    # ---- callbacks of the core
+    # ---- callbacks of the replica
 
     def _applied(self, entries: list[LogEntry]) -> None:
         index = entries[-1].index
@@ -416,7 +416,7 @@ class RaftNode:
             assert self._exchange is not None
             self._exchange.ports.install(prepared)
             self._missing_up_to = 0
-            self._core.installed(index, term, decode_optional_configuration(self._state_machine.configuration()))
+            self._replica.installed(index, term, decode_optional_configuration(self._state_machine.configuration()))
             self._trailing = TrailingEntries(self._log, index)
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self.fail(error)
@@ -429,10 +429,10 @@ class RaftNode:
     def _configure_peers(self) -> None:
         if self._peers is not None:
             self._peers.configure(self.configuration, is_new=self.is_new, newcomers=self._admission.targets())
-            self._peers.set_followers(self.term if self._consensus.is_leader else 0, self._core.followers)
+            self._peers.set_followers(self.term if self._consensus.is_leader else 0, self._replica.followers)
 
     def _connected(self, member: Member) -> None:
-        self._core.connected(member)
+        self._replica.connected(member)
         self._leader_role.advance_admission_if_busy()
         self._driver.step_soon()
 
@@ -442,7 +442,7 @@ class RaftNode:
         On a slow network, a large message delays all others, so this follower would seem unresponsive. The keepalive
         prevents the leader from stepping down, but does not renew its lease.
         """
-        if not self._driver.is_closed and self._core.fragment_received(member):
+        if not self._driver.is_closed and self._replica.fragment_received(member):
             self._messenger.send_keepalive(member, self._consensus.term, 0, 0)
 
     def _received(self, member: Member, message: Message) -> None:
@@ -453,7 +453,7 @@ class RaftNode:
                 if self._exchange is not None:
                     self._exchange.handle(member, message)
                 return
-            self._core.receive(member, message)
+            self._replica.receive(member, message)
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self.fail(error)
             return

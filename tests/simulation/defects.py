@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
-from raft.consensus.core import RaftCore
 from raft.consensus.election import Ballot, Stickiness
+from raft.consensus.replica import Replica
 from raft.consensus.sender import LogSender, MemberProgress
 from raft.engine.adapters import OWN_JOURNAL, PeerNode
 from raft.engine.kernel import Kernel
@@ -66,15 +66,15 @@ def _truncate_literally(log: Log, position: int) -> None:
     if tail:
         told = log._truncated_index
         log._truncated(tail)
-        log._truncated_index = told  # or the core would notice
+        log._truncated_index = told  # or the replica would notice
 
 
 def _count_undurable(kernel: Kernel, node: PeerNode, index: int, now_s: float) -> None:
     _acknowledged(kernel, node, kernel._log[-1].index if node is OWN_JOURNAL and index else index, now_s)
 
 
-def _ignore_term_of_answers(core: RaftCore, member: Member, message: AppendResponse) -> None:
-    _append_response(core, member, replace(message, term=core.consensus.term))
+def _ignore_term_of_answers(replica: Replica, member: Member, message: AppendResponse) -> None:
+    _append_response(replica, member, replace(message, term=replica.consensus.term))
 
 
 def _count_every_vote(ballot: Ballot, voter: Member, term: int, configuration: Configuration | None) -> bool:
@@ -98,16 +98,16 @@ def _lower_next_index(sender: LogSender, member: Member, answer: AppendResponse)
     return progress
 
 
-def _install_over_all(core: RaftCore, index: int, term: int, configuration: Configuration | None) -> None:
-    core._log.reset(index, term, term)
-    core._configurations.truncated(0)
-    _installed(core, index, term, configuration)
+def _install_over_all(replica: Replica, index: int, term: int, configuration: Configuration | None) -> None:
+    replica._log.reset(index, term, term)
+    replica._configurations.truncated(0)
+    _installed(replica, index, term, configuration)
 
 
-def _commit_on_offer(core: RaftCore, member: Member, message: SnapshotOffer) -> None:
-    if message.term >= core.consensus.term:
-        core.consensus.raise_commit(min(message.base_index, core.consensus.last_index))
-    _snapshot_offer(core, member, message)
+def _commit_on_offer(replica: Replica, member: Member, message: SnapshotOffer) -> None:
+    if message.term >= replica.consensus.term:
+        replica.consensus.raise_commit(min(message.base_index, replica.consensus.last_index))
+    _snapshot_offer(replica, member, message)
 
 
 def _send_placeholder(sender: LogSender, progress: MemberProgress, now: float, *, is_heartbeat: bool) -> None:
@@ -131,11 +131,11 @@ def _confirm_at_receipt(sender: LogSender, member: Member, answer: AppendRespons
     return progress
 
 
-def _ask_nobody_first(core: RaftCore) -> None:
-    if not core._may_stand:
-        core.consensus.postpone_election()
+def _ask_nobody_first(replica: Replica) -> None:
+    if not replica._may_stand:
+        replica.consensus.postpone_election()
     else:
-        core.consensus.elect()
+        replica.consensus.elect()
 
 
 def _keep_incarnation(group: Group, host: Host) -> None:
@@ -151,9 +151,9 @@ def _forget_vote(image: JournalImage) -> Log:
     return _recovered(image)
 
 
-def _drop_notices(core: RaftCore, member: Member, message: Message) -> None:
+def _drop_notices(replica: Replica, member: Member, message: Message) -> None:
     if not isinstance(message, TermNotice):
-        _receive(core, member, message)
+        _receive(replica, member, message)
 
 
 def _apply_nothing_again(kernel: Kernel, applied_index: int) -> None:
@@ -176,10 +176,10 @@ def _free_window(sender: LogSender, member: Member, answer: AppendResponse) -> M
     return progress
 
 
-def _keep_asking(core: RaftCore, member: Member, term: int) -> bool:
-    voters, asked = core._pre_votes.voters, core._pre_votes.term
-    accepts = _accepts_leader(core, member, term)
-    core._pre_votes.term, core._pre_votes.voters = asked, voters
+def _keep_asking(replica: Replica, member: Member, term: int) -> bool:
+    voters, asked = replica._pre_votes.voters, replica._pre_votes.term
+    accepts = _accepts_leader(replica, member, term)
+    replica._pre_votes.term, replica._pre_votes.voters = asked, voters
     return accepts
 
 
@@ -210,13 +210,13 @@ def _acknowledge_later(dead_lettering: DeadLettering, *moved: object) -> None:
 
 _append_letter = DeadLetterChannels.append
 _acknowledge = DeadLettering._acknowledge
-_accepts_leader = RaftCore._accepts_leader
-_append_response = RaftCore._append_response
+_accepts_leader = Replica._accepts_leader
+_append_response = Replica._append_response
 _answered = LogSender.answered
-_installed = RaftCore.installed
-_snapshot_offer = RaftCore._snapshot_offer
+_installed = Replica.installed
+_snapshot_offer = Replica._snapshot_offer
 _send_to = LogSender._send_to
-_receive = RaftCore.receive
+_receive = Replica.receive
 _continue_after = Kernel.continue_after
 _acknowledged = Kernel.acknowledged
 _new_identity = Group.new_identity
@@ -246,7 +246,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "term_of_answers": Defect(
         "an answer of an earlier term counts",
-        lambda: [(RaftCore, "_append_response", _ignore_term_of_answers)],
+        lambda: [(Replica, "_append_response", _ignore_term_of_answers)],
         "answer_of_an_earlier_term",
         ("commit not durable",),
     ),
@@ -280,13 +280,13 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "snapshot_over_log": Defect(
         "a snapshot replaces a log that goes further",
-        lambda: [(RaftCore, "installed", _install_over_all)],
+        lambda: [(Replica, "installed", _install_over_all)],
         "snapshot_up_to_the_log",
         ("leader completeness", "node failed"),
     ),
     "commit_on_offer": Defect(
         "an offer of a snapshot commits what the log happens to have",
-        lambda: [(RaftCore, "_snapshot_offer", _commit_on_offer)],
+        lambda: [(Replica, "_snapshot_offer", _commit_on_offer)],
         "offer_over_a_foreign_tail",
         ("R6",),
     ),
@@ -310,13 +310,13 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "no_pre_vote": Defect(
         "an election begins unasked",
-        lambda: [(RaftCore, "_election_due", _ask_nobody_first)],
+        lambda: [(Replica, "_election_due", _ask_nobody_first)],
         "return_of_the_isolated",
         ("F16",),
     ),
     "late_pre_vote": Defect(
         "a node that has asked for pre-votes stands although it hears a leader meanwhile",
-        lambda: [(RaftCore, "_accepts_leader", _keep_asking)],
+        lambda: [(Replica, "_accepts_leader", _keep_asking)],
         "late_pre_vote",
         ("R7",),
     ),
@@ -340,7 +340,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "two_changes": Defect(
         "a configuration is proposed while the last one is not committed",
-        lambda: [(RaftCore, "is_configuration_committed", property(lambda core: True))],
+        lambda: [(Replica, "is_configuration_committed", property(lambda replica: True))],
         "two_removals",
         ("leader completeness",),
     ),
@@ -364,7 +364,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "no_term_notice": Defect(
         "nobody learns that its term is over",
-        lambda: [(RaftCore, "receive", _drop_notices)],
+        lambda: [(Replica, "receive", _drop_notices)],
         "unheard_candidate",
         ("R19",),
     ),

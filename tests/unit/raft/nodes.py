@@ -9,7 +9,7 @@ from raft.membership import Configuration, Member
 from raft.node import NodeEvents, RaftNode
 from raft.peers.peers import Network
 from raft.snapshot.exchange import SnapshotPorts
-from tests.unit.raft.cores import GENESIS, Store, founded, member
+from tests.unit.raft.replicas import GENESIS, Store, founded, member
 from tests.unit.raft.snapshot.fakes import MemorySink, MemorySnapshot
 
 WIRE_MAX_BYTES = 1024 * 1024

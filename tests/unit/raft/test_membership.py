@@ -17,7 +17,7 @@ from raft.membership import (
     decode_configuration,
     digest_of_peers,
 )
-from tests.unit.raft.cores import GENESIS, configuration, member
+from tests.unit.raft.replicas import GENESIS, configuration, member
 
 INCARNATIONS = st.one_of(st.just(""), st.text("0123456789abcdef", min_size=32, max_size=32))
 NODE_IDS = st.text(min_size=1, max_size=20)

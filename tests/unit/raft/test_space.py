@@ -10,7 +10,7 @@ from raft.space import (
     members_blocking_publishes,
     quorum_headroom_mib,
 )
-from tests.unit.raft.cores import configuration, member
+from tests.unit.raft.replicas import configuration, member
 
 OK, LOW, FULL = SpaceLevel
 

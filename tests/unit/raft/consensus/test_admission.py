@@ -19,8 +19,8 @@ from raft.engine import CONFIGURATION, Role
 from raft.journal.log import Log
 from raft.journal.trailing import TrailingBounds
 from raft.membership import Member, decode_configuration
-from tests.unit.raft.cores import member
 from tests.unit.raft.nodes import Nodes, other_journal
+from tests.unit.raft.replicas import member
 
 
 class Told:

@@ -4,7 +4,7 @@ import pytest
 
 from raft.consensus.election import Ballot, Stickiness, is_up_to_date
 from raft.membership import Member
-from tests.unit.raft.cores import configuration, member
+from tests.unit.raft.replicas import configuration, member
 
 VOTERS = configuration("abcde")
 

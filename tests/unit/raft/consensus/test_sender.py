@@ -15,7 +15,7 @@ from raft.engine import REGULAR
 from raft.journal.log import BASE_COMMAND, Log
 from raft.membership import Member
 from raft.messages import AppendEntries, SnapshotOffer
-from tests.unit.raft.cores import entries, founded, member, rejection, sign_of_life, success
+from tests.unit.raft.replicas import entries, founded, member, rejection, sign_of_life, success
 
 TERM = 3
 B = member("b")
@@ -60,7 +60,7 @@ class Bench:
         return self.take()
 
     def answer(self, message, name="b"):
-        """Hand an answer over and send what follows, as the core does."""
+        """Hand an answer over and send what follows, as the replica does."""
         progress = self.sender.answered(member(name), message)
         if progress is not None:
             self.sender.send_to(member(name))

@@ -8,7 +8,7 @@ import pytest
 
 from raft.engine.adapters import PeerNode
 from raft.membership import Member
-from tests.unit.raft.cores import member
+from tests.unit.raft.replicas import member
 
 
 def test_peers_of_the_same_journal_are_the_same():

@@ -8,66 +8,66 @@ import pytest
 from raft.engine import NO_OP, REGULAR, Role, Timing
 from raft.journal.log import Log
 from raft.messages import AppendEntries, AppendResponse, TimeoutNow, VoteRequest, VoteResponse
-from tests.unit.raft.cores import append, member
-from tests.unit.raft.engine.engines import Engine, leader_of
+from tests.unit.raft.engine.bare_node import BareNode, leader_of
+from tests.unit.raft.replicas import append, member
 
 
 def test_cluster_of_one_elects_itself():
     """One vote of one is a majority; the term and the vote for itself are in the journal (Raft 5.2)."""
-    engine = Engine()
-    engine.consensus.elect()
-    assert engine.consensus.role is Role.LEADER
-    assert engine.consensus.leader == member("a")
-    assert (engine.consensus.term, engine.vote) == (1, (1, member("a").key))
-    assert engine.roles == [(Role.FOLLOWER, Role.CANDIDATE), (Role.CANDIDATE, Role.LEADER)]
+    node = BareNode()
+    node.consensus.elect()
+    assert node.consensus.role is Role.LEADER
+    assert node.consensus.leader == member("a")
+    assert (node.consensus.term, node.vote) == (1, (1, member("a").key))
+    assert node.roles == [(Role.FOLLOWER, Role.CANDIDATE), (Role.CANDIDATE, Role.LEADER)]
 
 
 def test_noop_of_an_election_inside_a_tick_waits_for_its_sync():
     """The tick that elects a cluster of one does not commit the no-op it has just written: it is not durable."""
-    engine = Engine()
-    engine.consensus.elect()
-    assert (engine.consensus.last_index, engine.consensus.noop_index, engine.consensus.commit_index) == (2, 2, 1)
-    engine.sync()
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 2
-    assert [entry for entries in engine.applied for entry in entries] == [(NO_OP, 1, 0), (NO_OP, 2, 1)]
+    node = BareNode()
+    node.consensus.elect()
+    assert (node.consensus.last_index, node.consensus.noop_index, node.consensus.commit_index) == (2, 2, 1)
+    node.sync()
+    node.consensus.tick()
+    assert node.consensus.commit_index == 2
+    assert [entry for entries in node.applied for entry in entries] == [(NO_OP, 1, 0), (NO_OP, 2, 1)]
 
 
 def test_leader_counts_itself_only_for_durable_entries():
     """A lone leader commits up to its durable index, not to the end of its log."""
-    engine = Engine().elect_alone()
+    node = BareNode().elect_alone()
     for number in range(2):
-        engine.consensus.propose([b"x", b"%d" % number])
-    engine.consensus.tick()
-    assert (engine.consensus.commit_index, engine.applied) == (2, [])
-    group = engine.log.take()
-    engine.consensus.propose([b"later"])
-    engine.log.done(group)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 4
-    assert engine.applied == [[(REGULAR + b"x0", 3, 1), (REGULAR + b"x1", 4, 1)]]
+        node.consensus.propose([b"x", b"%d" % number])
+    node.consensus.tick()
+    assert (node.consensus.commit_index, node.applied) == (2, [])
+    group = node.log.take()
+    node.consensus.propose([b"later"])
+    node.log.done(group)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 4
+    assert node.applied == [[(REGULAR + b"x0", 3, 1), (REGULAR + b"x1", 4, 1)]]
 
 
 def test_two_followers_commit_without_the_leaders_disk():
     """A majority without the leader commits what the leader's own disk still lacks: two of three disks have it."""
-    engine = leader_of()
-    engine.matches("b", 2)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 1
-    engine.matches("c", 2)
-    engine.consensus.tick()
-    assert (engine.consensus.commit_index, engine.log.durable_index) == (2, 0)
+    node = leader_of()
+    node.matches("b", 2)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 1
+    node.matches("c", 2)
+    node.consensus.tick()
+    assert (node.consensus.commit_index, node.log.durable_index) == (2, 0)
 
 
 def test_leader_of_three_needs_a_follower():
     """The leader's own durable copy is one of three and commits nothing."""
-    engine = leader_of()
-    engine.sync()
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 1
-    engine.matches("c", 2)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 2
+    node = leader_of()
+    node.sync()
+    node.consensus.tick()
+    assert node.consensus.commit_index == 1
+    node.matches("c", 2)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 2
 
 
 @pytest.mark.parametrize(
@@ -87,16 +87,16 @@ def test_leader_of_three_needs_a_follower():
 def test_commit_needs_a_majority_of_the_configuration(others, is_member, needed_with_own_disk, needed_without):
     """Holds for 2 to 5 members, with or without the leader's disk, and when the leader is not a member."""
     for is_synced, needed in ((True, needed_with_own_disk), (False, needed_without)):
-        engine = leader_of("a" + others)
-        engine.configure(others + "a" * is_member)
+        node = leader_of("a" + others)
+        node.configure(others + "a" * is_member)
         if is_synced:
-            engine.sync()
+            node.sync()
         committed_with = None
         for count, name in enumerate(others, start=1):
-            engine.matches(name, 2)
-            is_tick_useful = engine.consensus.can_advance
-            engine.consensus.tick()
-            if engine.consensus.commit_index == 2 and committed_with is None:
+            node.matches(name, 2)
+            is_tick_useful = node.consensus.can_advance
+            node.consensus.tick()
+            if node.consensus.commit_index == 2 and committed_with is None:
                 committed_with = count
             assert count == 1 or is_tick_useful == (committed_with == count)  # the first tick also applies entry 1
         assert committed_with == needed
@@ -104,91 +104,91 @@ def test_commit_needs_a_majority_of_the_configuration(others, is_member, needed_
 
 def test_a_match_below_does_not_commit_what_is_above():
     """Each index needs a majority of its own: five members with matches 2, 3, 4 and an own disk at 5 commit 3."""
-    engine = leader_of("abcde")
+    node = leader_of("abcde")
     for _ in range(4):
-        engine.consensus.propose([b"x"])
-    engine.sync()
+        node.consensus.propose([b"x"])
+    node.sync()
     for name, index in zip("bcd", (2, 3, 4), strict=True):
-        engine.matches(name, index)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 3
+        node.matches(name, index)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 3
 
 
 def test_new_member_counts_from_nothing_and_a_returned_one_again():
     """Acknowledgements from before a node's removal do not count when it is added again."""
-    engine = leader_of()
-    engine.consensus.propose([b"x"])
-    engine.sync()
-    engine.matches("b", 3)
-    engine.configure("ac")
-    engine.configure("abc")
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 1
-    engine.matches("b", 3)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 3
+    node = leader_of()
+    node.consensus.propose([b"x"])
+    node.sync()
+    node.matches("b", 3)
+    node.configure("ac")
+    node.configure("abc")
+    node.consensus.tick()
+    assert node.consensus.commit_index == 1
+    node.matches("b", 3)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 3
 
 
 def test_entries_that_a_member_lost_no_longer_count():
     """PySyncObj's own handler of responses never lowers a member's match index."""
-    engine = leader_of()
-    engine.consensus.propose([b"x"])
-    engine.matches("b", 3)
-    engine.matches("b", 2)
-    engine.sync()
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 2
+    node = leader_of()
+    node.consensus.propose([b"x"])
+    node.matches("b", 3)
+    node.matches("b", 2)
+    node.sync()
+    node.consensus.tick()
+    assert node.consensus.commit_index == 2
 
 
 @pytest.mark.parametrize(("others", "needed"), [("b", 1), ("bc", 1), ("bcd", 2), ("bcde", 2)])
 def test_an_election_needs_a_quorum(others, needed):
-    engine = Engine(others=others)
-    engine.consensus.elect()
-    assert sorted(name for name, _ in engine.take_sent()) == list(others)
+    node = BareNode(others=others)
+    node.consensus.elect()
+    assert sorted(name for name, _ in node.take_sent()) == list(others)
     for name in others[:needed]:
-        assert engine.consensus.role is Role.CANDIDATE
-        engine.consensus.vote_response(member(name), VoteResponse(1))
-    assert engine.consensus.role is Role.LEADER
+        assert node.consensus.role is Role.CANDIDATE
+        node.consensus.vote_response(member(name), VoteResponse(1))
+    assert node.consensus.role is Role.LEADER
 
 
 def test_a_tick_polls_no_socket():
     """PySyncObj's poller costs a system call per tick, which fails on Windows if there is no socket."""
     with mock.patch.object(select, "select", return_value=([], [], [])) as polled:
-        Engine().elect_alone()
+        BareNode().elect_alone()
     assert not polled.called
 
 
 def test_earlier_terms_commit_only_with_an_entry_of_the_own_term():
     """Entries found in the journal are committed by the new leader's no-op, not by counting (Raft 5.4.2)."""
-    engine = Engine(log=Log([(NO_OP, 1, 0), (NO_OP, 2, 1), (REGULAR + b"x", 3, 1)], term=1))
-    engine.consensus.elect()
-    assert (engine.consensus.term, engine.consensus.last_index, engine.consensus.commit_index) == (2, 4, 1)
-    engine.sync()
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 4
+    node = BareNode(log=Log([(NO_OP, 1, 0), (NO_OP, 2, 1), (REGULAR + b"x", 3, 1)], term=1))
+    node.consensus.elect()
+    assert (node.consensus.term, node.consensus.last_index, node.consensus.commit_index) == (2, 4, 1)
+    node.sync()
+    node.consensus.tick()
+    assert node.consensus.commit_index == 4
 
 
 def test_copies_of_earlier_terms_commit_nothing():
     """All members have the old entries, on disk: only one of the leader's own term commits them (Raft 5.4.2)."""
-    engine = leader_of("abc", Log([(NO_OP, 1, 0), (NO_OP, 2, 1), (REGULAR + b"x", 3, 1)], term=1))
-    engine.sync()
+    node = leader_of("abc", Log([(NO_OP, 1, 0), (NO_OP, 2, 1), (REGULAR + b"x", 3, 1)], term=1))
+    node.sync()
     for name in "bc":
-        engine.matches(name, 3)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 1
-    engine.matches("b", 4)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 4
+        node.matches(name, 3)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 1
+    node.matches("b", 4)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 4
 
 
 def test_entries_up_to_the_applied_index_are_not_applied_again():
     """The state machine reports its applied index, and the journal up to that index is not replayed."""
     entries = [(NO_OP, 1, 0), (NO_OP, 2, 1), (REGULAR + b"x", 3, 1), (REGULAR + b"y", 4, 1)]
-    engine = Engine(log=Log(entries, term=1), applied_index=3)
-    engine.consensus.elect()
-    engine.sync()
-    engine.consensus.tick()
-    assert engine.applied == [[(REGULAR + b"y", 4, 1), (NO_OP, 5, 2)]]
+    node = BareNode(log=Log(entries, term=1), applied_index=3)
+    node.consensus.elect()
+    node.sync()
+    node.consensus.tick()
+    assert node.applied == [[(REGULAR + b"y", 4, 1), (NO_OP, 5, 2)]]
 
 
 def test_entries_of_earlier_terms_are_not_rescanned():
@@ -201,21 +201,21 @@ def test_entries_of_earlier_terms_are_not_rescanned():
             self.looks += 1
             return super().__getitem__(position)
 
-    engine = leader_of("abc", Counted([(REGULAR, index, 1) for index in range(1, 10_001)], term=1))
-    engine.may_apply = False
-    engine.sync()
-    engine.matches("b", 10_000)
-    engine.consensus.tick()
-    assert engine.log.looks < 40
-    engine.matches("b", 10_001)
-    engine.consensus.tick()
-    assert engine.consensus.commit_index == 10_001
+    node = leader_of("abc", Counted([(REGULAR, index, 1) for index in range(1, 10_001)], term=1))
+    node.may_apply = False
+    node.sync()
+    node.matches("b", 10_000)
+    node.consensus.tick()
+    assert node.log.looks < 40
+    node.matches("b", 10_001)
+    node.consensus.tick()
+    assert node.consensus.commit_index == 10_001
 
 
 def test_three_members_elect_one_leader_on_a_virtual_clock():
     """The ports carry votes; who asks first becomes leader with a majority (Raft 5.2)."""
-    engines = {name: Engine(name, "abc".replace(name, ""), seed=seed) for seed, name in enumerate("abc")}
-    first = min(engines.values(), key=lambda engine: engine.consensus.election_deadline_s)
+    engines = {name: BareNode(name, "abc".replace(name, ""), seed=seed) for seed, name in enumerate("abc")}
+    first = min(engines.values(), key=lambda node: node.consensus.election_deadline_s)
     first.now = first.consensus.election_deadline_s + 0.001
     first.consensus.elect()
     assert first.consensus.role is Role.CANDIDATE
@@ -225,24 +225,24 @@ def test_three_members_elect_one_leader_on_a_virtual_clock():
         assert engines[name].vote == (1, member(first.name).key)
         assert engines[name].take_sent() == [(first.name, VoteResponse(1))]
         first.consensus.vote_response(member(name), VoteResponse(1))
-    assert [engine.consensus.role for engine in engines.values() if engine is not first] == [Role.FOLLOWER] * 2
+    assert [node.consensus.role for node in engines.values() if node is not first] == [Role.FOLLOWER] * 2
     assert first.consensus.role is Role.LEADER
     assert first.appends_due > 0
 
 
 def test_no_election_begins_by_itself():
     """However long nobody is heard: others are asked first, which is not the engine's business."""
-    engine = Engine(others="bc")
-    engine.now = 3600.0
-    engine.consensus.tick()
-    assert (engine.consensus.role, engine.consensus.term, engine.sent) == (Role.FOLLOWER, 0, [])
+    node = BareNode(others="bc")
+    node.now = 3600.0
+    node.consensus.tick()
+    assert (node.consensus.role, node.consensus.term, node.sent) == (Role.FOLLOWER, 0, [])
 
 
 def test_random_source_and_clock_are_each_members_own():
     """Timeouts come from the given random source and clock, so equal seeds give equal deadlines."""
-    same = [Engine(others="bc", seed=7) for _ in range(2)]
-    other = Engine(others="bc", seed=8)
-    deadlines = [engine.consensus.election_deadline_s for engine in (*same, other)]
+    same = [BareNode(others="bc", seed=7) for _ in range(2)]
+    other = BareNode(others="bc", seed=8)
+    deadlines = [node.consensus.election_deadline_s for node in (*same, other)]
     assert deadlines[0] == deadlines[1] != deadlines[2]
     assert all(Timing().election_min_s <= deadline <= Timing().election_max_s for deadline in deadlines)
     same[0].now = 100.0
@@ -254,144 +254,142 @@ def test_random_source_and_clock_are_each_members_own():
 
 def test_stock_sender_never_runs():
     """A new leader and a due heartbeat call the port for appends. The engine sends none itself."""
-    engine = leader_of()
-    engine.take_sent()
-    due = engine.appends_due
-    engine.now = engine.consensus.next_heartbeat_s + 0.001
-    engine.consensus.tick()
-    assert engine.appends_due == due + 1 > 1
-    assert engine.sent == []
+    node = leader_of()
+    node.take_sent()
+    due = node.appends_due
+    node.now = node.consensus.next_heartbeat_s + 0.001
+    node.consensus.tick()
+    assert node.appends_due == due + 1 > 1
+    assert node.sent == []
 
 
 def test_heartbeat_follows_one_period_after_the_last():
     """The next heartbeat of a leader is due one period after it sent."""
-    engine = leader_of()
-    assert engine.consensus.next_heartbeat_s == pytest.approx(engine.now + Timing().heartbeat_s)
+    node = leader_of()
+    assert node.consensus.next_heartbeat_s == pytest.approx(node.now + Timing().heartbeat_s)
 
 
 def test_leader_that_hears_no_majority_steps_down():
     """After `quorum_silence_s` without a majority the leader becomes follower and says so."""
-    engine = leader_of()
-    engine.sync()
-    engine.now += Timing().quorum_silence_s - 0.01
-    engine.consensus.tick()
-    assert engine.consensus.role is Role.LEADER
-    engine.now += 0.02
-    engine.consensus.tick()
-    assert engine.consensus.role is Role.FOLLOWER
-    assert engine.roles[-1] == (Role.LEADER, Role.FOLLOWER)
-    assert engine.consensus.leader is None
+    node = leader_of()
+    node.sync()
+    node.now += Timing().quorum_silence_s - 0.01
+    node.consensus.tick()
+    assert node.consensus.role is Role.LEADER
+    node.now += 0.02
+    node.consensus.tick()
+    assert node.consensus.role is Role.FOLLOWER
+    assert node.roles[-1] == (Role.LEADER, Role.FOLLOWER)
+    assert node.consensus.leader is None
 
 
 def test_leader_that_hears_one_of_two_stays():
     """One answer within the time is a majority of three, together with the leader."""
-    engine = leader_of()
+    node = leader_of()
     for _ in range(10):
-        engine.now += Timing().quorum_silence_s / 2
-        engine.matches("c", 0)
-        engine.consensus.tick()
-    assert engine.consensus.role is Role.LEADER
+        node.now += Timing().quorum_silence_s / 2
+        node.matches("c", 0)
+        node.consensus.tick()
+    assert node.consensus.role is Role.LEADER
 
 
 def test_append_of_a_newer_leader_is_stored_applied_and_answered():
     """A deposed leader accepts the new leader's entries and applies the committed ones."""
-    engine = leader_of()
-    engine.take_sent()
-    engine.log.begin_append()
+    node = leader_of()
+    node.take_sent()
+    node.log.begin_append()
     new = [(NO_OP, 2, 2), (REGULAR + b"x", 3, 2)]
-    engine.consensus.append(member("b"), append(2, new, after=(1, 0), commit=3, number=17))
-    assert engine.log.end_append() == 2
-    assert engine.roles[-1] == (Role.LEADER, Role.FOLLOWER)
-    assert (engine.consensus.leader, engine.consensus.term, engine.vote) == (member("b"), 2, (2, None))
-    assert engine.sent == [("b", AppendResponse(2, 4, 17, is_success=True, is_rejection=False))]
-    assert engine.consensus.has_committed_unapplied
-    engine.consensus.tick()
-    assert engine.applied[-1] == new
+    node.consensus.append(member("b"), append(2, new, after=(1, 0), commit=3, number=17))
+    assert node.log.end_append() == 2
+    assert node.roles[-1] == (Role.LEADER, Role.FOLLOWER)
+    assert (node.consensus.leader, node.consensus.term, node.vote) == (member("b"), 2, (2, None))
+    assert node.sent == [("b", AppendResponse(2, 4, 17, is_success=True, is_rejection=False))]
+    assert node.consensus.has_committed_unapplied
+    node.consensus.tick()
+    assert node.applied[-1] == new
 
 
 def test_rejection_asks_for_what_is_behind_the_commit_index():
     """Committed entries match by leader completeness, so backing off takes one round trip."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 20))], term=1)
-    engine = Engine(others="bc", log=log, applied_index=5)
-    engine.consensus.append(member("b"), append(2, after=(50, 2), number=3))
-    engine.consensus.append(member("b"), append(2, after=(19, 2), number=4))
-    assert engine.sent == [
-        ("b", AppendResponse(2, 6, number, is_success=False, is_rejection=True)) for number in (3, 4)
-    ]
+    node = BareNode(others="bc", log=log, applied_index=5)
+    node.consensus.append(member("b"), append(2, after=(50, 2), number=3))
+    node.consensus.append(member("b"), append(2, after=(19, 2), number=4))
+    assert node.sent == [("b", AppendResponse(2, 6, number, is_success=False, is_rejection=True)) for number in (3, 4)]
 
 
 def test_heartbeat_without_position_commits_and_answers_nothing():
     """PySyncObj's handler accepts a commit index with a snapshot message, so this message carries none."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
-    engine = Engine(others="bc", log=log)
-    engine.consensus.heartbeat(member("b"), 2)
-    assert (engine.consensus.leader, engine.consensus.term, engine.consensus.commit_index) == (member("b"), 2, 1)
-    assert engine.sent == []
+    node = BareNode(others="bc", log=log)
+    node.consensus.heartbeat(member("b"), 2)
+    assert (node.consensus.leader, node.consensus.term, node.consensus.commit_index) == (member("b"), 2, 1)
+    assert node.sent == []
 
 
 def test_later_term_is_taken_without_a_vote():
     """A term notice deposes the leader and leaves the vote of the new term unused."""
-    engine = leader_of()
-    engine.take_sent()
-    engine.consensus.term_seen(member("b"), 7)
-    assert (engine.consensus.role, engine.vote, engine.consensus.leader) == (Role.FOLLOWER, (7, None), None)
-    assert engine.sent == []
+    node = leader_of()
+    node.take_sent()
+    node.consensus.term_seen(member("b"), 7)
+    assert (node.consensus.role, node.vote, node.consensus.leader) == (Role.FOLLOWER, (7, None), None)
+    assert node.sent == []
 
 
 def test_request_to_take_over_begins_a_forced_election():
     """Only what the leader asked for is flagged as forced, and only the election that it asked for."""
-    engine = Engine(others="bc")
-    engine.consensus.append(member("b"), append(1, after=(1, 0)))
-    engine.take_sent()
-    engine.consensus.timeout_now(member("b"), TimeoutNow(1))
-    assert engine.consensus.is_taking_over
-    engine.consensus.elect()
-    assert {message.is_forced for _, message in engine.take_sent()} == {True}
-    engine.consensus.elect()
-    assert {message.is_forced for _, message in engine.take_sent()} == {False}
-    assert engine.vote == (3, member("a").key)
+    node = BareNode(others="bc")
+    node.consensus.append(member("b"), append(1, after=(1, 0)))
+    node.take_sent()
+    node.consensus.timeout_now(member("b"), TimeoutNow(1))
+    assert node.consensus.is_taking_over
+    node.consensus.elect()
+    assert {message.is_forced for _, message in node.take_sent()} == {True}
+    node.consensus.elect()
+    assert {message.is_forced for _, message in node.take_sent()} == {False}
+    assert node.vote == (3, member("a").key)
 
 
 def test_restart_remembers_the_vote():
     """The vote is stored in the journal, so a restarted node does not vote twice in one term."""
     log = Log([(NO_OP, 1, 0)], term=3, voted_for=member("b").key)
-    engine = Engine(others="bc", log=log)
-    engine.consensus.vote_request(member("c"), VoteRequest(3, 9, 2, is_forced=False))
-    assert (engine.sent, engine.vote) == ([], (3, member("b").key))
+    node = BareNode(others="bc", log=log)
+    node.consensus.vote_request(member("c"), VoteRequest(3, 9, 2, is_forced=False))
+    assert (node.sent, node.vote) == ([], (3, member("b").key))
 
 
 def test_term_is_at_least_that_of_the_last_entry():
     """A journal that was reset to the store's last entry has recorded no term of its own."""
-    assert Engine(others="bc", log=Log([(NO_OP, 1, 0), (NO_OP, 2, 3)])).consensus.term == 3
+    assert BareNode(others="bc", log=Log([(NO_OP, 1, 0), (NO_OP, 2, 3)])).consensus.term == 3
 
 
 def test_restart_commits_nothing_beyond_what_was_applied():
     """The commit index from before a restart is not trusted. The journal's tail must be committed again."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
-    assert Engine(others="bc", log=log, applied_index=4).consensus.commit_index == 4
-    assert Engine(others="bc", log=Log(log[:], term=1)).consensus.commit_index == 1
+    assert BareNode(others="bc", log=log, applied_index=4).consensus.commit_index == 4
+    assert BareNode(others="bc", log=Log(log[:], term=1)).consensus.commit_index == 1
 
 
 def test_installed_snapshot_moves_commit_and_apply_forward():
     """After a snapshot, the commit index is at least the applied index, and it never decreases."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
-    engine = Engine(others="bc", log=log)
-    engine.consensus.raise_commit(9)
-    engine.consensus.installed(6)
-    assert (engine.consensus.commit_index, engine.consensus.applied_index) == (9, 6)
-    engine.log.reset(20, 1, 1)
-    engine.consensus.installed(20)
-    assert (engine.consensus.commit_index, engine.consensus.applied_index) == (20, 20)
-    engine.consensus.raise_commit(7)
-    assert engine.consensus.commit_index == 20
+    node = BareNode(others="bc", log=log)
+    node.consensus.raise_commit(9)
+    node.consensus.installed(6)
+    assert (node.consensus.commit_index, node.consensus.applied_index) == (9, 6)
+    node.log.reset(20, 1, 1)
+    node.consensus.installed(20)
+    assert (node.consensus.commit_index, node.consensus.applied_index) == (20, 20)
+    node.consensus.raise_commit(7)
+    assert node.consensus.commit_index == 20
 
 
 def test_no_message_of_ours_becomes_a_pickled_piece():
     """An append of any size carries whole entries. PySyncObj's pickled fragments are never created or read."""
-    engine = Engine(others="bc")
+    node = BareNode(others="bc")
     big = (REGULAR + bytes(131071), 2, 1)
-    engine.consensus.append(member("b"), AppendEntries(1, 0, 1, 0, 1, [big]))
-    assert engine.log[:] == [(NO_OP, 1, 0), big]
+    node.consensus.append(member("b"), AppendEntries(1, 0, 1, 0, 1, [big]))
+    assert node.log[:] == [(NO_OP, 1, 0), big]
 
 
 @pytest.mark.parametrize(

@@ -10,126 +10,126 @@ from raft.engine import CONFIGURATION, NO_OP, REGULAR
 from raft.engine.apply_feed import APPLY_ENTRIES_MAX, APPLY_SLICE_S
 from raft.errors import InvariantError
 from raft.journal.log import BASE_COMMAND, Log
-from tests.unit.raft.engine.engines import Engine
+from tests.unit.raft.engine.bare_node import BareNode
 
 
 def with_committed(count):
     """Return a sole member whose next tick commits `count` proposals, which start at index 3."""
-    engine = Engine().elect_alone()
+    node = BareNode().elect_alone()
     for _ in range(count):
-        engine.consensus.propose([b"x"])
-    engine.sync()
-    return engine
+        node.consensus.propose([b"x"])
+    node.sync()
+    return node
 
 
 def test_the_library_applies_a_proposal_and_reports_its_result():
     """The store is called by PySyncObj's apply loop through the replicated method, and the entry is not a pickle."""
-    engine, results, callers = Engine().elect_alone(), [], []
-    engine.store.on_applied = lambda: callers.extend(frame.name for frame in traceback.extract_stack())
-    engine.consensus.propose([b"one ", b"batch"], lambda *outcome: results.append(outcome))
-    assert engine.log[-1] == (REGULAR + b"one batch", 3, 1)
-    engine.sync()
-    engine.consensus.tick()
+    node, results, callers = BareNode().elect_alone(), [], []
+    node.store.on_applied = lambda: callers.extend(frame.name for frame in traceback.extract_stack())
+    node.consensus.propose([b"one ", b"batch"], lambda *outcome: results.append(outcome))
+    assert node.log[-1] == (REGULAR + b"one batch", 3, 1)
+    node.sync()
+    node.consensus.tick()
     assert results == [(b"one batch", FAIL_REASON.SUCCESS)]
     assert callers[-7:-3] == ["_onTick", "__applyLogEntries", "__doApplyCommand", "newFunc"]
 
 
 def test_an_entry_is_copied_only_to_join_its_parts():
-    size, engine, seen = 4 << 20, Engine().elect_alone(), []
-    engine.store.apply = lambda entries: [seen.extend(entries)]
+    size, node, seen = 4 << 20, BareNode().elect_alone(), []
+    node.store.apply = lambda entries: [seen.extend(entries)]
     part = bytes(size)
     tracemalloc.start()
     try:
-        engine.consensus.propose([part])
-        engine.sync()
-        engine.consensus.tick()
+        node.consensus.propose([part])
+        node.sync()
+        node.consensus.tick()
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert size < peak < 2 * size
-    assert seen[0].data.obj is engine.log[-1].command
+    assert seen[0].data.obj is node.log[-1].command
 
 
 def test_a_proposal_is_logged_even_if_the_process_pauses():
     """PySyncObj stops reading its command queue after one heartbeat interval, which a pause can use up."""
-    engine, times = Engine().elect_alone(), iter([0.0, 60.0])
-    engine.consensus._clock = lambda: next(times, 60.0)
-    engine.consensus.propose([b"x"])
-    assert engine.log[-1] == (REGULAR + b"x", 3, 1)
+    node, times = BareNode().elect_alone(), iter([0.0, 60.0])
+    node.consensus._clock = lambda: next(times, 60.0)
+    node.consensus.propose([b"x"])
+    assert node.log[-1] == (REGULAR + b"x", 3, 1)
 
 
 def test_no_ops_and_configurations_reach_the_store():
     """PySyncObj skips both, but the store must record their index, and a snapshot must contain the configuration."""
-    engine = Engine(log=Log([(NO_OP, 1, 0), (CONFIGURATION + b"members", 2, 0), (REGULAR + b"members", 3, 1)], term=1))
-    engine.elect_alone()
-    assert (engine.store.at, engine.store.config, engine.store.applied) == ((4, 2), b"members", [(3, b"members")])
+    node = BareNode(log=Log([(NO_OP, 1, 0), (CONFIGURATION + b"members", 2, 0), (REGULAR + b"members", 3, 1)], term=1))
+    node.elect_alone()
+    assert (node.store.at, node.store.config, node.store.applied) == ((4, 2), b"members", [(3, b"members")])
 
 
 def test_a_callback_may_propose():
     """The new entry gets the next index, and waits for its own fsync."""
-    engine = Engine().elect_alone()
-    engine.consensus.propose([b"first"], lambda *_: engine.consensus.propose([b"second"]))
+    node = BareNode().elect_alone()
+    node.consensus.propose([b"first"], lambda *_: node.consensus.propose([b"second"]))
     for applied in ([(3, b"first")], [(3, b"first"), (4, b"second")]):
-        engine.sync()
-        engine.consensus.tick()
-        assert engine.store.applied == applied
-        assert not engine.consensus.has_committed_unapplied
+        node.sync()
+        node.consensus.tick()
+        assert node.store.applied == applied
+        assert not node.consensus.has_committed_unapplied
 
 
 def test_an_error_of_the_store_leaves_the_tick_and_skips_nothing():
-    engine = with_committed(1)
-    engine.store.error = OSError("disk failed")
+    node = with_committed(1)
+    node.store.error = OSError("disk failed")
     with pytest.raises(OSError, match="disk failed"):
-        engine.consensus.tick()
-    engine.store.error = None
-    engine.consensus.tick()
-    assert engine.applied == [[(REGULAR + b"x", 3, 1)]]
+        node.consensus.tick()
+    node.store.error = None
+    node.consensus.tick()
+    assert node.applied == [[(REGULAR + b"x", 3, 1)]]
 
 
 def test_one_tick_applies_a_bounded_number_of_entries():
-    engine = with_committed(APPLY_ENTRIES_MAX + 100)
-    engine.consensus.tick()
-    assert [len(entries) for entries in engine.applied] == [APPLY_ENTRIES_MAX]
-    engine.consensus.tick()
-    assert [index for index, _ in engine.store.applied] == list(range(3, APPLY_ENTRIES_MAX + 103))
-    assert not engine.consensus.has_committed_unapplied
+    node = with_committed(APPLY_ENTRIES_MAX + 100)
+    node.consensus.tick()
+    assert [len(entries) for entries in node.applied] == [APPLY_ENTRIES_MAX]
+    node.consensus.tick()
+    assert [index for index, _ in node.store.applied] == list(range(3, APPLY_ENTRIES_MAX + 103))
+    assert not node.consensus.has_committed_unapplied
 
 
 @pytest.mark.parametrize(("share", "taken"), [(0.0, 9), (0.4, 3), (1.0, 1), (7.0, 1)])
 def test_no_entry_is_started_after_the_time_slice(share, taken):
     """One entry is always applied, however long it takes."""
-    engine = with_committed(9)
-    engine.store.on_applied = lambda: setattr(engine, "now", engine.now + share * APPLY_SLICE_S)
-    engine.consensus.tick()
-    assert len(engine.store.applied) == taken
+    node = with_committed(9)
+    node.store.on_applied = lambda: setattr(node, "now", node.now + share * APPLY_SLICE_S)
+    node.consensus.tick()
+    assert len(node.store.applied) == taken
 
 
 def test_applying_pauses_while_the_store_is_full():
     """Commits continue meanwhile."""
-    engine = with_committed(9)
-    engine.store.on_applied = lambda: setattr(engine, "may_apply", len(engine.store.applied) != 3)
+    node = with_committed(9)
+    node.store.on_applied = lambda: setattr(node, "may_apply", len(node.store.applied) != 3)
     for _ in range(2):
-        engine.consensus.tick()
-    assert (engine.consensus.commit_index, engine.consensus.applied_index) == (11, 5)
-    assert not engine.consensus.has_committed_unapplied
-    engine.may_apply = True
-    engine.consensus.tick()
-    assert engine.consensus.applied_index == 11
+        node.consensus.tick()
+    assert (node.consensus.commit_index, node.consensus.applied_index) == (11, 5)
+    assert not node.consensus.has_committed_unapplied
+    node.may_apply = True
+    node.consensus.tick()
+    assert node.consensus.applied_index == 11
 
 
 def test_a_committed_entry_missing_from_the_log_is_an_error():
     """PySyncObj alone would wait for it forever."""
-    engine = Engine(log=Log([(BASE_COMMAND, 4, 1), (BASE_COMMAND, 5, 1)], term=1), applied_index=2)
-    engine.consensus.raise_commit(5)
+    node = BareNode(log=Log([(BASE_COMMAND, 4, 1), (BASE_COMMAND, 5, 1)], term=1), applied_index=2)
+    node.consensus.raise_commit(5)
     with pytest.raises(InvariantError, match="committed entry 3 is not in the log, which begins at 4"):
-        engine.consensus.tick()
+        node.consensus.tick()
 
 
 @pytest.mark.parametrize("type_byte", [BASE_COMMAND, b"\x02", b"\x03"])
 def test_placeholders_and_pickled_types_are_never_applied(type_byte):
     """A placeholder has lost its content, so skipping it would drop a committed entry."""
-    engine = Engine(log=Log([(NO_OP, 1, 0), (type_byte, 2, 1)], term=1), applied_index=1)
-    engine.consensus.raise_commit(2)
+    node = BareNode(log=Log([(NO_OP, 1, 0), (type_byte, 2, 1)], term=1), applied_index=1)
+    node.consensus.raise_commit(2)
     with pytest.raises(InvariantError, match=f"cannot apply entry 2 of type 0x{type_byte.hex()}"):
-        engine.consensus.tick()
-    assert engine.store.at[0] == 1
+        node.consensus.tick()
+    assert node.store.at[0] == 1

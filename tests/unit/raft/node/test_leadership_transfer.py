@@ -6,8 +6,8 @@ from raft.engine import Timing
 from raft.errors import NotLeaderError
 from raft.node.leadership_transfer import LeadershipTransfer
 from raft.node.proposals import Applied
-from tests.unit.raft.cores import Cores, member, success
 from tests.unit.raft.nodes import Nodes, begun, result
+from tests.unit.raft.replicas import Replicas, member, success
 
 LONG_S = 10.0
 
@@ -16,20 +16,20 @@ class TestChoice:
     """Raft dissertation, section 3.10: which member is asked to take over, and when."""
 
     def hand_over(self, names="abc"):
-        cores = Cores(names)
-        a = cores.elect("a")
-        cores.move(0.5)
+        replicas = Replicas(names)
+        a = replicas.elect("a")
+        replicas.move(0.5)
         a.propose("x")
-        cores.queue.clear()
-        attempt = LeadershipTransfer(a.core, is_up=lambda one: cores.is_up(member("a"), one))
-        return cores, a, attempt
+        replicas.queue.clear()
+        attempt = LeadershipTransfer(a.replica, is_up=lambda one: replicas.is_up(member("a"), one))
+        return replicas, a, attempt
 
     def answer(self, a, *names):
         """These have everything, which then is committed."""
         for name in names:
-            a.receive(name, success(1, a.consensus.last_index + 1, a.core.sender.find(member(name)).round))
+            a.receive(name, success(1, a.consensus.last_index + 1, a.replica.sender.find(member(name)).round))
         a.sync()
-        a.core.tick()
+        a.replica.tick()
 
     def test_member_that_has_everything_is_asked(self):
         """A member is asked only once it has every entry and all are committed. No second member is asked."""
@@ -45,30 +45,30 @@ class TestChoice:
 
     def test_member_that_is_not_up_is_not_asked(self):
         """The request would be lost."""
-        cores, a, attempt = self.hand_over()
+        replicas, a, attempt = self.hand_over()
         self.answer(a, "b")
-        cores.cut("b")
+        replicas.cut("b")
         assert attempt.successor() is None
 
     def test_only_the_named_member_is_asked(self):
         """Others may have everything before it."""
         _, a, _ = self.hand_over()
-        attempt = LeadershipTransfer(a.core, is_up=lambda one: one != member("a"), node_id="c")
+        attempt = LeadershipTransfer(a.replica, is_up=lambda one: one != member("a"), node_id="c")
         self.answer(a, "b")
         assert attempt.successor() is None
         self.answer(a, "c")
         assert attempt.successor() == member("c")
         assert attempt.has_eligible_member
-        assert not LeadershipTransfer(a.core, is_up=lambda one: one != member("c"), node_id="c").has_eligible_member
+        assert not LeadershipTransfer(a.replica, is_up=lambda one: one != member("c"), node_id="c").has_eligible_member
 
     def test_learner_is_not_asked(self):
         """It may not stand."""
-        cores, a, attempt = self.hand_over()
-        cores.start("d", cores["b"].log)
-        a.core.set_learners([member("d")])
-        a.core.tick()
+        replicas, a, attempt = self.hand_over()
+        replicas.start("d", replicas["b"].log)
+        a.replica.set_learners([member("d")])
+        a.replica.tick()
         self.answer(a, "b", "d")
-        cores.cut("b")
+        replicas.cut("b")
         assert attempt.successor() is None
 
     def test_leader_that_lost_its_role_asks_nobody(self):
@@ -221,7 +221,7 @@ class TestStaying:
         """Its term is the highest, so it would win most elections against them."""
         leader = three.leader()
         for _ in range(10):
-            leader.node._core.resign()
+            leader.node._replica.resign()
             three.move(2.5)
             assert three.leader() is not leader
             leader = three.leader()

@@ -13,8 +13,8 @@ from raft.membership import Configuration
 from raft.node import NodeEvents, RaftNode
 from raft.node.proposals import Applied, Unknown
 from tests.support.moved_loop import NS, MovedLoop
-from tests.unit.raft.cores import GENESIS, Store, config_entry, entries, founded, member
 from tests.unit.raft.nodes import Harness, Nodes, begun, result
+from tests.unit.raft.replicas import GENESIS, Store, config_entry, entries, founded, member
 
 
 @pytest.fixture

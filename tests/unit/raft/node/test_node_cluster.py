@@ -14,8 +14,8 @@ from raft.node.statistics import PeerStatistics
 from raft.peers.frame import FrameKind, decode_frame
 from raft.peers.links import SILENCE_S
 from raft.peers.wire import decode
-from tests.unit.raft.cores import GENESIS, Store, configuration, entries, founded, member
 from tests.unit.raft.nodes import Nodes
+from tests.unit.raft.replicas import GENESIS, Store, configuration, entries, founded, member
 
 TIMING = Timing()
 LEASE_AND_TIMER_S = TIMING.lease_s + 0.01
@@ -432,7 +432,7 @@ class TestDisk:
         follower.disk.is_held = True
         leader.propose("x")
         three.move(0.01)
-        old_round = leader.node._core.sender.find(follower.me).round
+        old_round = leader.node._replica.sender.find(follower.me).round
         follower.node.link_restarted()
         three.move(1)
         rounds, carry = [], three.carry
@@ -458,7 +458,7 @@ class TestDisk:
         three.move(0.5)
         followers = three.followers(leader)
         assert [leader.disk.may_block, *(one.disk.may_block for one in followers)] == [False, True, True]
-        leader.node._core.resign()
+        leader.node._replica.resign()
         three.move(3)
         three.leader().propose("y")
         three.move(0.5)

@@ -12,7 +12,7 @@ from raft.journal.writer import FileWriter
 from raft.membership import Configuration
 from raft.node import NodeEvents, RaftNode
 from raft.node.proposals import Unknown
-from tests.unit.raft.cores import GENESIS, Store, member
+from tests.unit.raft.replicas import GENESIS, Store, member
 
 
 class FileMember:

@@ -4,14 +4,14 @@ import pytest
 
 from raft.journal.log import Log
 from raft.journal.trailing import TrailingBounds
-from tests.unit.raft.cores import Store
 from tests.unit.raft.nodes import Nodes
+from tests.unit.raft.replicas import Store
 
 
 @pytest.mark.slow
 def test_log_of_a_member_that_fetches_its_state_is_bounded(loop, monkeypatch):
     """R20: while a member that lost its store waits for a snapshot, its in-memory log stays bounded."""
-    monkeypatch.setattr("raft.consensus.core.UNAPPLIED_MAX_BYTES", 500_000)
+    monkeypatch.setattr("raft.consensus.replica.UNAPPLIED_MAX_BYTES", 500_000)
     nodes = Nodes(loop, "abc", trailing=TrailingBounds(entries_max=3, bytes_max=10_000))
     leader = nodes.leader()
     for number in range(20):

@@ -5,7 +5,7 @@ import pytest
 from raft.membership import Member
 from raft.peers.formation import Form, Join, PeerListMismatch, Wait, decide, peers_digest
 from raft.peers.frame import NodeInfo
-from tests.unit.raft.cores import GENESIS, member
+from tests.unit.raft.replicas import GENESIS, member
 
 DIGEST = peers_digest("a", ["b", "c"])
 NEW = NodeInfo(is_fresh=True, peers_digest=DIGEST)

@@ -15,7 +15,7 @@ from raft.messages import (
     VoteResponse,
 )
 from raft.peers.outbox import SyncedOutbox
-from tests.unit.raft.cores import append, member, success
+from tests.unit.raft.replicas import append, member, success
 
 B, C = member("b"), member("c")
 ASSERTING = [success(1, 5, 1), VoteRequest(1, 5, 1, is_forced=False), VoteResponse(1)]

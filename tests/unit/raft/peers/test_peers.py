@@ -9,8 +9,8 @@ from raft.messages import TermNotice
 from raft.peers.frame import NodeInfo
 from raft.peers.links import SILENCE_S
 from raft.peers.peers import UNREACHABLE_S, Network, PeerPorts, Peers
-from tests.unit.raft.cores import GENESIS, configuration, member
 from tests.unit.raft.nodes import WIRE_MAX_BYTES
+from tests.unit.raft.replicas import GENESIS, configuration, member
 
 OTHER_GENESIS = b"another beginning"[:16]
 

@@ -30,6 +30,6 @@ def test_node_that_is_about_to_join() -> None:
     leader = nodes.leader()
     nodes["b"].node.set_hello_targets(["a"])
     nodes.move(1)
-    leader.node._core.set_learners([nodes["b"].me])
+    leader.node._replica.set_learners([nodes["b"].me])
     answer = json.loads(peers_reply("a", leader.node.statistics()))
     assert answer["members"][1] == {"node_id": "b", "state": "joining", "lag": None}

@@ -92,7 +92,7 @@ def test_nobody_who_could_lead(three):
     lone.leader()
     lone["b"].node.set_hello_targets(["a"])
     lone.move(1)
-    lone["a"].node._core.set_learners([lone["b"].me])
+    lone["a"].node._replica.set_learners([lone["b"].me])
     assert [peer.is_up for peer in lone["a"].node.statistics().peers] == [True]
     for scene in (Scene(three, leader), Scene(lone, lone["a"])):
         scene.begin(seconds=0.1)
@@ -105,7 +105,7 @@ def test_leadership_that_is_over_meanwhile(three):
     scene = Scene(three, old)
     scene.can_end.clear()
     scene.begin(seconds=0.0)
-    old.node._core.resign()
+    old.node._replica.resign()
     three.move(5)
     leader = three.leader()
     term = leader.node.term
@@ -188,7 +188,7 @@ def test_operator_hears_of_a_leadership_that_was_lost(three):
     answers = []
     scene.step_down.request("", answers.append)
     three.move(0.0)
-    old.node._core.resign()
+    old.node._replica.resign()
     three.move(5)
     scene.can_end.set()
     three.move(0.0)

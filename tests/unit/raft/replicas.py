@@ -1,4 +1,4 @@
-"""Real cores with real logs and outboxes, connected by a message queue and driven by a manual clock.
+"""Real replicas with real logs and outboxes, connected by a message queue and driven by a manual clock.
 
 The test drives every step: messages wait in `queue` until it delivers them, and a peer with a slow disk fsyncs only on
 request.
@@ -7,7 +7,7 @@ request.
 import random
 from collections import deque
 
-from raft.consensus.core import CorePorts, RaftCore
+from raft.consensus.replica import CorePorts, Replica
 from raft.engine import CONFIGURATION, NO_OP, REGULAR, Role, Timing
 from raft.journal.log import Log, LogEntry
 from raft.membership import Configuration, Member, decode_configuration
@@ -90,7 +90,7 @@ class Store:
 
 
 class Peer:
-    """One member: its core and the components that surround it in a node."""
+    """One member: its replica and the components that surround it in a node."""
 
     def __init__(self, cluster, me, log, store, *, seed=1):
         self.cluster, self.me, self.log, self.store = cluster, me, log, store
@@ -100,7 +100,7 @@ class Peer:
         self.outbox = SyncedOutbox(
             send=lambda to, message: cluster.queue.append((me, to, message)), synced=lambda: log.synced
         )
-        self.core = RaftCore(
+        self.replica = Replica(
             me=me,
             log=log,
             store=store,
@@ -119,7 +119,7 @@ class Peer:
             random=random.Random(seed),
             timing=cluster.timing,
         )
-        self.consensus = self.core.consensus
+        self.consensus = self.replica.consensus
 
     def _changed(self):
         self.changes += 1
@@ -131,7 +131,7 @@ class Peer:
     @property
     def names(self):
         """The members of the configuration, as letters."""
-        return "" if self.core.configuration is None else "".join(self.core.configuration.node_ids)
+        return "" if self.replica.configuration is None else "".join(self.replica.configuration.node_ids)
 
     @property
     def commands(self):
@@ -141,23 +141,23 @@ class Peer:
     def propose(self, *texts):
         for text in texts:
             self.consensus.propose([text.encode()])
-        self.core.flush()
+        self.replica.flush()
         self.work()
 
     def sync(self):
-        """Complete the pending disk writes and notify the core."""
+        """Complete the pending disk writes and notify the replica."""
         group = self.log.take()
         if group is not None:
             self.log.done(group)
         self.outbox.flush()
         if self.is_leader:
-            self.core.tick()
+            self.replica.tick()
 
     def work(self):
         """Do the work that a node does after each event."""
         for _ in range(100):
             if self.is_leader or self.consensus.has_committed_unapplied:
-                self.core.tick()
+                self.replica.tick()
             if self.is_disk_slow or not self.log.is_dirty:
                 self.outbox.flush()
                 return
@@ -172,11 +172,11 @@ class Peer:
 
     def receive(self, name, message):
         """Deliver a message that the test has constructed or is repeating."""
-        self.core.receive(member(name) if isinstance(name, str) else name, message)
+        self.replica.receive(member(name) if isinstance(name, str) else name, message)
         self.work()
 
 
-class Cores:
+class Replicas:
     """Peers by name, all reachable until `cut`."""
 
     def __init__(self, names="abc", *, of=None, logs=None, stores=None, timing=None):
@@ -218,8 +218,8 @@ class Cores:
         for pair in pairs:
             first, second = sorted(pair)
             if first in self.peers and second in self.peers:
-                self[first].core.connected(self[second].me)
-                self[second].core.connected(self[first].me)
+                self[first].replica.connected(self[second].me)
+                self[second].replica.connected(self[first].me)
 
     def deliver(self, count=1):
         """Deliver the oldest messages; those of a link that is cut are lost."""
@@ -228,7 +228,7 @@ class Cores:
             peer = self.peers.get(to.node_id)
             if peer is None or peer.me != to or not self.is_up(source, to) or self.lose(source, to, message):
                 continue
-            peer.core.receive(source, message)
+            peer.replica.receive(source, message)
             peer.work()
 
     def settle(self):
@@ -246,8 +246,8 @@ class Cores:
         while self.now < end:
             self.now = min(end, self.now + step)
             for peer in list(self.peers.values()):
-                if peer.core.next_deadline_s < self.now:
-                    peer.core.tick()
+                if peer.replica.next_deadline_s < self.now:
+                    peer.replica.tick()
                     peer.work()
             self.settle()
 
@@ -258,7 +258,7 @@ class Cores:
         for other in self.peers.values():
             if other is not peer:
                 other.consensus.postpone_election()
-        peer.core.tick()
+        peer.replica.tick()
         peer.work()
         self.settle()
         assert peer.is_leader, peer.consensus.role

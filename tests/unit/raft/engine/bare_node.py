@@ -7,11 +7,11 @@ from raft.engine import Consensus, EnginePorts, Timing
 from raft.journal.log import Log
 from raft.membership import Configuration
 from raft.messages import VoteResponse
-from tests.unit.raft.cores import GENESIS, Store, member
+from tests.unit.raft.replicas import GENESIS, Store, member
 
 
 @dataclass
-class Engine:
+class BareNode:
     name: str = "a"
     others: str = ""
     log: Log = field(default_factory=Log)
@@ -76,9 +76,9 @@ class Engine:
 
 def leader_of(names="abc", log=None):
     """Return member "a" after the others have elected it. Its no-op is not yet fsynced."""
-    engine = Engine(others=names.replace("a", ""), log=Log() if log is None else log)
-    engine.consensus.elect()
-    for name in engine.others:
-        engine.consensus.vote_response(member(name), VoteResponse(engine.consensus.term))
-    assert engine.consensus.is_leader
-    return engine
+    node = BareNode(others=names.replace("a", ""), log=Log() if log is None else log)
+    node.consensus.elect()
+    for name in node.others:
+        node.consensus.vote_response(member(name), VoteResponse(node.consensus.term))
+    assert node.consensus.is_leader
+    return node

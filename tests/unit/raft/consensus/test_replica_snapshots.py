@@ -1,12 +1,12 @@
-"""Covers raft/consensus/core.py: snapshot offers, and the log and commit index after an installation."""
+"""Covers raft/consensus/replica.py: snapshot offers, and the log and commit index after an installation."""
 
 import pytest
 
 from raft.engine import NO_OP, Role
 from raft.journal.log import BASE_COMMAND
 from raft.messages import SnapshotOffer, TermNotice, VoteResponse
-from tests.unit.raft.cores import (
-    Cores,
+from tests.unit.raft.replicas import (
+    Replicas,
     Store,
     append,
     config_entry,
@@ -21,8 +21,8 @@ from tests.unit.raft.cores import (
 
 def follower(log, at=None, *, names="abc"):
     """A member `c` with that log and a store that has applied up to `at`."""
-    cores = Cores("abc", of=names, logs={"c": log}, stores={"c": None if at is None else Store(*at, names)})
-    return cores["c"]
+    replicas = Replicas("abc", of=names, logs={"c": log}, stores={"c": None if at is None else Store(*at, names)})
+    return replicas["c"]
 
 
 def offer(base, term=2, base_term=2, number=7):
@@ -97,7 +97,7 @@ class TestOffers:
         c.cluster.now += 0.5
         c.receive("a", offer(20))
         assert c.consensus.election_deadline_s > before
-        assert c.core._stickiness.holds(c.cluster.now)
+        assert c.replica._stickiness.holds(c.cluster.now)
 
 
 class TestInstalled:
@@ -105,16 +105,16 @@ class TestInstalled:
 
     def installed(self, c, index, term, names="abc"):
         c.store.at, c.store.config = (index, term), configuration(names).encode()
-        c.core.installed(index, term, configuration(names))
+        c.replica.installed(index, term, configuration(names))
         c.work()
 
     def test_a_candidate_gives_up_when_the_members_change(self):
         """The votes that it has collected may be those of nodes that the snapshot's configuration has removed."""
-        c = Cores("abcde")["c"]
+        c = Replicas("abcde")["c"]
         c.consensus.elect()
-        c.core.receive(member("e"), VoteResponse(1))
+        c.replica.receive(member("e"), VoteResponse(1))
         self.installed(c, 20, 1, names="abc")
-        c.core.receive(member("a"), VoteResponse(1))
+        c.replica.receive(member("a"), VoteResponse(1))
         assert (c.consensus.role, c.consensus.term) == (Role.FOLLOWER, 2)
 
     def test_log_behind_the_snapshot_is_kept(self):
@@ -188,7 +188,7 @@ class TestInstalled:
         self.installed(c, 20, 2, "abc")
         c.cluster.now = c.consensus.election_deadline_s + 0.01
         c.take()
-        c.core.tick()
+        c.replica.tick()
         assert [(to, message.last_index, message.last_term) for to, message in c.take()] == [("a", 20, 2), ("b", 20, 2)]
 
 
@@ -197,42 +197,42 @@ class TestWholeWay:
 
     def test_lagging_member_goes_on_behind_the_snapshot(self):
         """Offer, installation, then entries: nothing in between is sent, nothing is applied twice."""
-        cores = Cores("abc")
-        a = cores.elect("a")
-        cores.cut("c")
+        replicas = Replicas("abc")
+        a = replicas.elect("a")
+        replicas.cut("c")
         a.propose(*map(str, range(30)))
-        cores.settle()
+        replicas.settle()
         a.log.trim(25)
-        cores.heal()
-        cores.move(1)
-        c = cores["c"]
+        replicas.heal()
+        replicas.move(1)
+        c = replicas["c"]
         assert c.needed
         assert {leader for leader, _ in c.needed} == {member("a")}
         assert {index for _, index in c.needed} == {25}
-        assert a.core.sender.find(member("c")).match_index <= 3
+        assert a.replica.sender.find(member("c")).match_index <= 3
         c.store.at, c.store.applied = a.store.at, list(a.store.applied)
         c.store.config = a.store.config
-        c.core.installed(*a.store.at, configuration("abc"))
+        c.replica.installed(*a.store.at, configuration("abc"))
         c.work()
         a.propose("next")
-        cores.move(0.5)
+        replicas.move(0.5)
         assert c.store.applied == a.store.applied
         assert c.store.applied[-1][1] == b"next"
 
     def test_leader_with_a_reset_log_sends_no_placeholder(self):
         """A new leader offers a snapshot for the entries that its own snapshot replaced, then sends later ones."""
         base = [(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2)]
-        cores = Cores(
+        replicas = Replicas(
             "abc",
             logs={"a": base, "b": base, "c": LOG},
             stores={"a": Store(20, 2, "abc"), "b": Store(20, 2, "abc"), "c": Store(10, 2, "abc")},
         )
-        cores.elect("a")
-        cores.move(1)
-        assert cores["b"].log[-1][:2] == (NO_OP, 21)
-        assert cores["c"].log[:] == LOG
-        assert set(cores["c"].needed) == {(member("a"), 20)}
-        assert cores["c"].consensus.role is Role.FOLLOWER
+        replicas.elect("a")
+        replicas.move(1)
+        assert replicas["b"].log[-1][:2] == (NO_OP, 21)
+        assert replicas["c"].log[:] == LOG
+        assert set(replicas["c"].needed) == {(member("a"), 20)}
+        assert replicas["c"].consensus.role is Role.FOLLOWER
 
     def test_restart_between_store_and_journal(self):
         """After a crash between replacing the state and trimming the journal, the journal is used, not cleared."""
@@ -244,8 +244,8 @@ class TestWholeWay:
     def test_log_says_what_it_has(self):
         """`log_has` matches entries by index and term, including placeholders."""
         c = follower([(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2), *entries(21, 22, 3)], (20, 2))
-        assert c.core.log_has(20, 2)
-        assert c.core.log_has(22, 3)
-        assert not c.core.log_has(22, 2)
-        assert not c.core.log_has(23, 3)
-        assert not c.core.log_has(18, 2)
+        assert c.replica.log_has(20, 2)
+        assert c.replica.log_has(22, 3)
+        assert not c.replica.log_has(22, 2)
+        assert not c.replica.log_has(23, 3)
+        assert not c.replica.log_has(18, 2)

@@ -1,6 +1,6 @@
 """The Raft logic of one member: its reaction to each message and tick. Pure apart from its callbacks.
 
-`raft.node` drives the core. The core wraps the engine, and adds the rules that PySyncObj lacks or gets wrong:
+`raft.node` drives the replica. The replica wraps the engine, and adds the rules that PySyncObj lacks or gets wrong:
 - An append response counts only in the term and leadership that it belongs to. Each member's vote counts once.
 - An append or a vote request from an earlier term is answered with the current term, so a deposed leader steps down.
 - An append truncates only the entries that conflict with it. If any of those was committed, the node stops.
@@ -54,7 +54,7 @@ _COMMAND: Final = attrgetter("command")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CorePorts:
-    """The callbacks that the core uses. They are called synchronously from its methods."""
+    """The callbacks that the replica uses. They are called synchronously from its methods."""
 
     send: Callable[[Member, Message], None]
     """Sends a message to a member. The message must wait until the journal has fsynced the state that it reports."""
@@ -70,14 +70,14 @@ class CorePorts:
     It is False while the state machine reports that it is full, or while it must first be restored from a snapshot.
     """
     role_changed: Callable[[Role, Role], None]
-    """Called with the old and the new role, before the core acts in the new role."""
+    """Called with the old and the new role, before the replica acts in the new role."""
     snapshot_needed: Callable[[Member, int], None]
     """Called with the leader and an index when this node needs a snapshot that reaches at least that index."""
     configuration_changed: Callable[[], None]
     """Called when a different configuration has taken effect."""
 
 
-class RaftCore:
+class Replica:
     """The Raft logic of one member: it combines the PySyncObj engine, log replication, pre-voting and membership."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: candidacy, voting, and how long a leader may serve."""
+"""Covers raft/consensus/replica.py: candidacy, voting, and how long a leader may serve."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from tests.unit.raft.cores import Cores, Store, append, entries, founded, member, sign_of_life
+from tests.unit.raft.replicas import Replicas, Store, append, entries, founded, member, sign_of_life
 
 TIMING = Timing()
 
@@ -26,17 +26,17 @@ def vote_request(term, *, last=(9, 9), is_forced=False):
 @pytest.fixture
 def three():
     """Three members, `a` leads in term 1, everything settled."""
-    cores = Cores("abc")
-    cores.elect("a")
-    cores.move(0.5)
-    return cores
+    replicas = Replicas("abc")
+    replicas.elect("a")
+    replicas.move(0.5)
+    return replicas
 
 
-def timed_out(cores, name):
+def timed_out(replicas, name):
     """A member has waited long enough and asks, while the others do not."""
-    peer = cores[name]
-    cores.now = max(cores.now, peer.consensus.election_deadline_s) + 0.01
-    peer.core.tick()
+    peer = replicas[name]
+    replicas.now = max(replicas.now, peer.consensus.election_deadline_s) + 0.01
+    peer.replica.tick()
     peer.work()
     return peer
 
@@ -76,8 +76,8 @@ class TestPreVote:
     @pytest.mark.parametrize(("voter", "term"), [("b", 0), ("c", 1), ("x", 0), (Member("c", "f" * 32), 0)])
     def test_answers_that_do_not_count(self, voter, term):
         """Votes from a repeated member, another term, a non-member or another journal do not count toward a quorum."""
-        cores = Cores("abcde")
-        a = timed_out(cores, "a")
+        replicas = Replicas("abcde")
+        a = timed_out(replicas, "a")
         a.take()
         a.receive("b", PreVoteResponse(0))
         a.receive(voter, PreVoteResponse(term))
@@ -154,12 +154,12 @@ class TestStickiness:
     @pytest.mark.parametrize("message", [PreVoteRequest(1, 9, 9), vote_request(5), vote_request(1)])
     def test_nobody_is_helped_soon_after_a_start(self, message):
         """B401: before it ended the process may have told a leader that it was heard, whose lease still runs."""
-        cores = Cores("abc")
-        c = cores.start("c", Log(founded("abc"), term=1))
-        cores.now += TIMING.election_min_s - 0.01
+        replicas = Replicas("abc")
+        c = replicas.start("c", Log(founded("abc"), term=1))
+        replicas.now += TIMING.election_min_s - 0.01
         c.receive("b", message)
         assert c.take() == []
-        cores.now += 0.02
+        replicas.now += 0.02
         c.receive("b", message)
         assert len(c.take()) == 1
 
@@ -193,8 +193,8 @@ class TestVotes:
     """Requesting, granting and counting votes."""
 
     def candidate(self, names="abcde"):
-        cores = Cores(names)
-        a = timed_out(cores, "a")
+        replicas = Replicas(names)
+        a = timed_out(replicas, "a")
         for name in names[1:]:
             a.receive(name, PreVoteResponse(0))
         a.take()
@@ -237,12 +237,12 @@ class TestVotes:
 
     def test_second_candidacy_needs_votes_of_its_own(self):
         """Votes of an earlier term are gone with it."""
-        cores = Cores("abcde")
-        a = timed_out(cores, "a")
+        replicas = Replicas("abcde")
+        a = timed_out(replicas, "a")
         for name in "bc":
             a.receive(name, PreVoteResponse(0))
         a.receive("b", VoteResponse(1))
-        timed_out(cores, "a")
+        timed_out(replicas, "a")
         for name in "bc":
             a.receive(name, PreVoteResponse(1))
         assert a.consensus.term == 2
@@ -279,10 +279,10 @@ class TestVotes:
     def test_lagging_log_gets_no_vote(self):
         """Raft paper, section 5.4.1: a member that lacks what is committed cannot win."""
         full = [*founded("abc"), *entries(3, 9, 1)]
-        cores = Cores("abc", logs={"a": full, "b": full, "c": full[:6]})
-        cores.move(30)
-        assert cores.leaders
-        assert cores.leaders != ["c"]
+        replicas = Replicas("abc", logs={"a": full, "b": full, "c": full[:6]})
+        replicas.move(30)
+        assert replicas.leaders
+        assert replicas.leaders != ["c"]
 
 
 class TestStanding:
@@ -290,60 +290,66 @@ class TestStanding:
 
     def test_node_without_a_configuration_waits(self):
         """A new node never starts an election."""
-        cores = Cores("ab", of="")
-        cores.move(30)
-        assert [(peer.consensus.role, peer.consensus.term) for peer in cores.peers.values()] == [(Role.FOLLOWER, 0)] * 2
+        replicas = Replicas("ab", of="")
+        replicas.move(30)
+        assert [(peer.consensus.role, peer.consensus.term) for peer in replicas.peers.values()] == [
+            (Role.FOLLOWER, 0)
+        ] * 2
 
     def test_node_that_is_no_member_waits(self):
         """A journal of before a loss, or of a removed node."""
-        cores = Cores("abcd", of="abc")
-        cores.cut("a")
-        cores.cut("b")
-        cores.cut("c")
-        cores.move(30)
-        assert (cores["d"].consensus.role, cores["d"].consensus.term, cores["d"].take()) == (Role.FOLLOWER, 0, [])
+        replicas = Replicas("abcd", of="abc")
+        replicas.cut("a")
+        replicas.cut("b")
+        replicas.cut("c")
+        replicas.move(30)
+        assert (replicas["d"].consensus.role, replicas["d"].consensus.term, replicas["d"].take()) == (
+            Role.FOLLOWER,
+            0,
+            [],
+        )
 
     def test_node_that_lacks_the_state_before_its_log_waits(self):
         """It could not apply what it would commit; it still votes for others, by its log."""
-        cores = Cores("abc")
-        c = cores["c"]
+        replicas = Replicas("abc")
+        c = replicas["c"]
         c.may_apply = False
-        timed_out(cores, "c")
+        timed_out(replicas, "c")
         assert c.take() == []
         c.receive("b", vote_request(1))
         assert c.take() == [("b", VoteResponse(1))]
 
     def test_node_that_may_not_stand_does_not_take_over(self):
         """A request to take over is for those that can lead."""
-        cores = Cores("abc")
-        cores.elect("a")
-        cores.move(0.5)
-        cores["c"].may_apply = False
-        cores["c"].receive("a", TimeoutNow(1))
-        assert (cores["c"].consensus.role, cores["c"].consensus.term) == (Role.FOLLOWER, 1)
+        replicas = Replicas("abc")
+        replicas.elect("a")
+        replicas.move(0.5)
+        replicas["c"].may_apply = False
+        replicas["c"].receive("a", TimeoutNow(1))
+        assert (replicas["c"].consensus.role, replicas["c"].consensus.term) == (Role.FOLLOWER, 1)
 
     def test_new_node_votes_for_a_founder(self):
         """Members of a new cluster learn that they are with the first append; until then they vote by their logs."""
-        cores = Cores("abc", logs={"a": founded("abc"), "b": [], "c": []})
-        cores.move(10)
-        assert cores.leaders == ["a"]
-        assert {peer.names for peer in cores.peers.values()} == {"abc"}
+        replicas = Replicas("abc", logs={"a": founded("abc"), "b": [], "c": []})
+        replicas.move(10)
+        assert replicas.leaders == ["a"]
+        assert {peer.names for peer in replicas.peers.values()} == {"abc"}
 
     def test_lone_member_leads_without_waiting(self):
         """There is nobody to ask."""
-        cores = Cores("a")
-        cores["a"].core.start()
-        assert cores["a"].is_leader
+        replicas = Replicas("a")
+        replicas["a"].replica.start()
+        assert replicas["a"].is_leader
 
     def test_lone_member_that_lost_leadership_leads_again(self):
         """A later term, seen somewhere, costs a cluster of one an election timeout and no more."""
-        cores = Cores("a")
-        cores["a"].core.start()
-        cores["a"].work()
-        cores["a"].receive("a", vote_request(7))
-        assert not cores["a"].is_leader
-        cores.move(2)
-        assert (cores.leaders, cores["a"].consensus.term) == (["a"], 8)
+        replicas = Replicas("a")
+        replicas["a"].replica.start()
+        replicas["a"].work()
+        replicas["a"].receive("a", vote_request(7))
+        assert not replicas["a"].is_leader
+        replicas.move(2)
+        assert (replicas.leaders, replicas["a"].consensus.term) == (["a"], 8)
 
 
 class TestTakingOver:
@@ -375,65 +381,65 @@ class TestTakingOver:
 class TestLease:
     """B401: until when a leader is certain that nobody else leads."""
 
-    def confirm(self, cores, name, at):
+    def confirm(self, replicas, name, at):
         """A member answers what the leader sent at that time."""
-        progress = cores["a"].core.sender.find(member(name))
+        progress = replicas["a"].replica.sender.find(member(name))
         number = next(number for number, sent in progress.sent_s if sent == at)
-        cores["a"].receive(name, sign_of_life(1, 1, number))
+        replicas["a"].receive(name, sign_of_life(1, 1, number))
 
     @pytest.mark.parametrize(("names", "needed"), [("ab", 1), ("abc", 1), ("abcd", 2), ("abcde", 2)])
     def test_majority_confirms(self, names, needed):
         """2 to 5 members: the lease ends a fixed time after sending what the last one needed has answered."""
-        cores = Cores(names)
-        a = cores.elect("a")
-        cores.lose = lambda source, to, message: True
-        before = a.core.lease_until_s
-        cores.now += 5
+        replicas = Replicas(names)
+        a = replicas.elect("a")
+        replicas.lose = lambda source, to, message: True
+        before = a.replica.lease_until_s
+        replicas.now += 5
         for name in names[1:]:
-            cores["a"].core.sender.find(member(name)).heard_s = cores.now
+            replicas["a"].replica.sender.find(member(name)).heard_s = replicas.now
             a.consensus.acknowledged(member(name), 0)
-        sent_at = cores.now
-        a.core.tick()
-        cores.queue.clear()
-        cores.now += 0.1
+        sent_at = replicas.now
+        a.replica.tick()
+        replicas.queue.clear()
+        replicas.now += 0.1
         for name in names[1:needed]:
-            self.confirm(cores, name, sent_at)
-            assert a.core.lease_until_s == before
-        self.confirm(cores, names[needed], sent_at)
-        assert a.core.lease_until_s == sent_at + TIMING.lease_s
+            self.confirm(replicas, name, sent_at)
+            assert a.replica.lease_until_s == before
+        self.confirm(replicas, names[needed], sent_at)
+        assert a.replica.lease_until_s == sent_at + TIMING.lease_s
 
     def test_lone_leader_has_it_for_ever(self):
         """No other node could be elected."""
-        cores = Cores("a")
-        cores["a"].core.start()
-        assert cores["a"].core.lease_until_s == float("inf")
+        replicas = Replicas("a")
+        replicas["a"].replica.start()
+        assert replicas["a"].replica.lease_until_s == float("inf")
 
     def test_only_a_leader_has_one(self, three):
         """It ends with leadership, and a new one begins with nothing."""
-        assert three["b"].core.lease_until_s == float("-inf")
-        assert three["a"].core.lease_until_s > three.now
+        assert three["b"].replica.lease_until_s == float("-inf")
+        assert three["a"].replica.lease_until_s > three.now
         three["a"].receive("b", TermNotice(2))
-        assert three["a"].core.lease_until_s == float("-inf")
+        assert three["a"].replica.lease_until_s == float("-inf")
         three.queue.clear()
         three.lose = lambda source, to, message: (
             not isinstance(message, (PreVoteRequest, PreVoteResponse, VoteRequest, VoteResponse))
         )
-        assert three.elect("a").core.lease_until_s == float("-inf")
+        assert three.elect("a").replica.lease_until_s == float("-inf")
 
     def test_nobody_else_leads_while_it_lasts(self):
         """Whatever is cut: at no moment two members hold a lease. Every order of cuts of five members, on a clock."""
-        cores = Cores("abcde")
-        cores.move(3)
+        replicas = Replicas("abcde")
+        replicas.move(3)
         for cut in ("a", "b", "ab", "cd", "e", "ce", "d"):
             for name in cut:
-                cores.cut(name, *(set("abcde") - set(cut)))
+                replicas.cut(name, *(set("abcde") - set(cut)))
             for _ in range(60):
-                cores.move(0.05)
-                holders = [name for name, peer in cores.peers.items() if cores.now < peer.core.lease_until_s]
+                replicas.move(0.05)
+                holders = [name for name, peer in replicas.peers.items() if replicas.now < peer.replica.lease_until_s]
                 assert len(holders) <= 1
-            cores.heal()
-            cores.move(1)
-        assert len(cores.leaders) == 1
+            replicas.heal()
+            replicas.move(1)
+        assert len(replicas.leaders) == 1
 
     def test_silent_leader_gives_up_its_role(self, three):
         """A leader steps down after `quorum_silence_s` without a quorum, rather than after 30 s."""
@@ -450,7 +456,7 @@ def test_restarted_member_is_the_same_voter(three):
     """A process that comes back with its journal keeps its vote, term and log, and its place."""
     old = three["b"]
     three.start("b", Log(old.log[:], term=1, voted_for=old.log.getVotedForNodeId()), Store(3, 1, "abc"))
-    three["a"].core.connected(member("b"))
+    three["a"].replica.connected(member("b"))
     three["a"].propose("x")
     three.move(0.5)
     assert three["b"].store.applied == [(4, b"x")]

@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: when a configuration takes effect, and when the previous one is restored."""
+"""Covers raft/consensus/replica.py: when a configuration takes effect, and when the previous one is restored."""
 
 import pytest
 
@@ -6,9 +6,9 @@ from raft.engine import NO_OP, Role
 from raft.journal.log import BASE_COMMAND, Log
 from raft.membership import Configuration, Member
 from raft.messages import AppendEntries, VoteRequest, VoteResponse
-from tests.unit.raft.cores import (
+from tests.unit.raft.replicas import (
     GENESIS,
-    Cores,
+    Replicas,
     Store,
     append,
     config_entry,
@@ -23,17 +23,17 @@ from tests.unit.raft.cores import (
 @pytest.fixture
 def four():
     """Three members of which `a` leads, and a node that is none."""
-    cores = Cores("abcd", of="abc", logs={"d": [(NO_OP, 1, 0)]})
-    cores.elect("a")
-    cores.move(0.5)
-    return cores
+    replicas = Replicas("abcd", of="abc", logs={"d": [(NO_OP, 1, 0)]})
+    replicas.elect("a")
+    replicas.move(0.5)
+    return replicas
 
 
-def change(cores, names, name="a"):
+def change(replicas, names, name="a"):
     """The leader proposes that the members are `names`."""
-    logged = cores[name].core.propose_configuration(configuration(names))
-    cores[name].core.flush()
-    cores[name].work()
+    logged = replicas[name].replica.propose_configuration(configuration(names))
+    replicas[name].replica.flush()
+    replicas[name].work()
     return logged
 
 
@@ -45,7 +45,7 @@ class TestEffect:
         four.cut("a", "c", "d")
         change(four, "abcd")
         assert four["a"].names == "abcd"
-        assert not four["a"].core.is_configuration_committed
+        assert not four["a"].replica.is_configuration_committed
         four.cut("b", "a")
         four["b"].receive("a", append(1, four["a"].log[-1:], after=(3, 1), number=99))
         assert four["b"].names == "abcd"
@@ -61,14 +61,14 @@ class TestEffect:
         four.cut("d")
         four.settle()
         assert four["a"].consensus.commit_index == 4
-        assert four["a"].core.is_configuration_committed
+        assert four["a"].replica.is_configuration_committed
 
     def test_place_without_a_journal_counts_but_has_no_voice(self, four):
         """O430: a node that was never seen makes the majority larger; three of four must have an entry."""
         wanted = configuration("abc").with_member(Member("d", ""))
         four.cut("c")
-        four["a"].core.propose_configuration(wanted)
-        four["a"].core.flush()
+        four["a"].replica.propose_configuration(wanted)
+        four["a"].replica.flush()
         four["a"].work()
         four.settle()
         assert four["a"].consensus.commit_index == 3
@@ -88,7 +88,7 @@ class TestEffect:
 
     def test_only_a_leader_proposes_one(self, four):
         """Elsewhere nothing is logged."""
-        assert four["b"].core.propose_configuration(configuration("ab")) is None
+        assert four["b"].replica.propose_configuration(configuration("ab")) is None
         assert four["b"].names == "abc"
 
     def test_member_that_was_added_gets_everything_and_counts(self, four):
@@ -109,14 +109,14 @@ class TestEffect:
         four.settle()
         four.cut("a")
         four["a"].propose("x")
-        four["a"].receive("c", success(1, 6, four["a"].core.sender.find(member("b")).round))
+        four["a"].receive("c", success(1, 6, four["a"].replica.sender.find(member("b")).round))
         assert four["a"].consensus.commit_index == 4
-        assert four["a"].core.sender.find(member("c")) is None
+        assert four["a"].replica.sender.find(member("c")) is None
 
     def test_leader_that_removed_itself_commits_with_the_others(self, four):
         """Raft dissertation, section 4.2.2: it leads until that is committed, and does not count itself."""
         change(four, "bc")
-        assert not four["a"].core.is_voter
+        assert not four["a"].replica.is_voter
         four.cut("c")
         four.settle()
         assert four["a"].consensus.commit_index == 3
@@ -180,8 +180,8 @@ class TestUndone:
         """A member that lost its state rejects entries from before the start of its log, and keeps running."""
         old = [*founded("abc"), *entries(3, 4, 1), config_entry(5, "abcd", 1), *entries(6, 9, 1)]
         for last in (12, 30):
-            cores = Cores("abc", logs={"c": entries(10, last, 1)}, stores={"c": Store(3, 1, "abc")})
-            c = cores["c"]
+            replicas = Replicas("abc", logs={"c": entries(10, last, 1)}, stores={"c": Store(3, 1, "abc")})
+            c = replicas["c"]
             c.may_apply = False
             c.receive("a", append(1, old[3:], after=(3, 1), number=1))
             assert (c.names, c.log[:]) == ("abc", entries(10, last, 1))
@@ -194,39 +194,39 @@ class TestFound:
     def test_newest_in_the_log_counts_and_the_applied_one_is_before_it(self):
         """Committed or not; an older log may hold configurations that the state has already."""
         log = [*founded("ab"), *entries(3, 4, 1), config_entry(5, "abc", 1), config_entry(6, "abcd", 1)]
-        cores = Cores("a", logs={"a": log}, stores={"a": Store(5, 1, "abc")})
-        a = cores["a"]
+        replicas = Replicas("a", logs={"a": log}, stores={"a": Store(5, 1, "abc")})
+        a = replicas["a"]
         assert a.names == "abcd"
-        assert not a.core.is_configuration_committed
+        assert not a.replica.is_configuration_committed
         a.receive("b", append(2, [(NO_OP, 6, 2)], after=(5, 1)))
         assert a.names == "abc"
 
     def test_state_alone_knows_it_when_the_log_was_reset(self):
         """Behind a snapshot the log has none: it is part of the state."""
         log = [(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2)]
-        cores = Cores("a", logs={"a": log}, stores={"a": Store(20, 2, "abc")})
-        assert cores["a"].names == "abc"
-        assert cores["a"].core.is_configuration_committed
+        replicas = Replicas("a", logs={"a": log}, stores={"a": Store(20, 2, "abc")})
+        assert replicas["a"].names == "abc"
+        assert replicas["a"].replica.is_configuration_committed
 
     def test_founding(self):
         """The first configuration is entry 2 in no term: whoever is elected builds on it."""
-        cores = Cores("abc", of="")
-        cores["a"].core.form(configuration("abc"))
-        cores["a"].work()
-        assert cores["a"].log[:] == founded("abc")
-        assert cores["a"].log.getCurrentTerm() == 0
-        cores.elect("a")
-        cores.move(0.5)
-        assert [peer.store.at for peer in cores.peers.values()] == [(3, 1)] * 3
-        assert {peer.store.config for peer in cores.peers.values()} == {configuration("abc").encode()}
+        replicas = Replicas("abc", of="")
+        replicas["a"].replica.form(configuration("abc"))
+        replicas["a"].work()
+        assert replicas["a"].log[:] == founded("abc")
+        assert replicas["a"].log.getCurrentTerm() == 0
+        replicas.elect("a")
+        replicas.move(0.5)
+        assert [peer.store.at for peer in replicas.peers.values()] == [(3, 1)] * 3
+        assert {peer.store.config for peer in replicas.peers.values()} == {configuration("abc").encode()}
 
     def test_two_clusters_cannot_be_made_one_by_a_founding(self):
         """A log with anything in it founds nothing."""
-        cores = Cores("a", of="")
-        cores["a"].core.form(configuration("a"))
+        replicas = Replicas("a", of="")
+        replicas["a"].replica.form(configuration("a"))
         with pytest.raises(AssertionError):
-            cores["a"].core.form(Configuration.of(b"another genesis!", [member("a")]))
-        assert cores["a"].core.configuration.genesis == GENESIS
+            replicas["a"].replica.form(Configuration.of(b"another genesis!", [member("a")]))
+        assert replicas["a"].replica.configuration.genesis == GENESIS
 
 
 class TestLearners:
@@ -234,7 +234,7 @@ class TestLearners:
 
     def test_learner_gets_the_log_and_counts_for_nothing(self, four):
         """Raft dissertation, section 4.2.1: a commit never waits for it, and is never made by it."""
-        four["a"].core.set_learners([member("d")])
+        four["a"].replica.set_learners([member("d")])
         four["a"].propose("x")
         four.move(0.5)
         assert four["d"].commands == ["x"]
@@ -246,45 +246,45 @@ class TestLearners:
 
     def test_learner_that_becomes_a_member_keeps_what_is_known(self, four):
         """It counts with its next answer, and is not probed anew."""
-        four["a"].core.set_learners([member("d")])
+        four["a"].replica.set_learners([member("d")])
         four["a"].propose("x")
         four.move(0.5)
-        progress = four["a"].core.sender.find(member("d"))
+        progress = four["a"].replica.sender.find(member("d"))
         change(four, "abcd")
-        assert four["a"].core.sender.find(member("d")) is progress
+        assert four["a"].replica.sender.find(member("d")) is progress
         four.cut("b")
         four.settle()
         assert four["a"].consensus.commit_index == 5
 
     def test_learners_are_forgotten_with_leadership(self, four):
         """The next leader decides anew."""
-        four["a"].core.set_learners([member("d")])
+        four["a"].replica.set_learners([member("d")])
         four["a"].receive("b", VoteRequest(2, 9, 9, is_forced=True))
         four.queue.clear()
         four.elect("a")
-        assert four["a"].core.sender.find(member("d")) is None
+        assert four["a"].replica.sender.find(member("d")) is None
 
     def test_later_term_of_a_learner_ends_the_leadership(self, four):
         """A newcomer may have a later term in its journal; the leader must pass it, or could never send to it."""
         four["d"].log.setCurrentTerm(9, None)
-        cores = Cores("abcd", of="abc")
-        cores.start("d", Log([(NO_OP, 1, 0)], term=9))
-        cores.elect("a")
-        cores["a"].core.set_learners([member("d")])
-        cores.move(5)
-        assert cores[cores.leaders[0]].consensus.term >= 9
+        replicas = Replicas("abcd", of="abc")
+        replicas.start("d", Log([(NO_OP, 1, 0)], term=9))
+        replicas.elect("a")
+        replicas["a"].replica.set_learners([member("d")])
+        replicas.move(5)
+        assert replicas[replicas.leaders[0]].consensus.term >= 9
 
 
 def test_votes_of_former_members_elect_nobody():
     """A candidate whose configuration has changed meanwhile, by a snapshot, needs a majority of the new one."""
-    cores = Cores("abcdefg")
-    a = cores["a"]
-    cores.now = a.consensus.election_deadline_s + 0.01
+    replicas = Replicas("abcdefg")
+    a = replicas["a"]
+    replicas.now = a.consensus.election_deadline_s + 0.01
     a.consensus.elect()
     a.work()
     for name in "fg":
         a.receive(name, VoteResponse(1))
-    a.core.installed(5, 0, configuration("abcde"))
+    a.replica.installed(5, 0, configuration("abcde"))
     a.receive("b", VoteResponse(1))
     assert a.consensus.role is not Role.LEADER
 
@@ -298,12 +298,12 @@ def test_append_carries_configurations_of_the_leader(four):
 
 def test_deposed_leader_cannot_exclude_a_node():
     """O640: it may have missed that the node was added, so only the newest known leader is believed."""
-    core = Cores("abc")["b"]
-    core.receive("a", append(3))
-    core.core.excluded(2)
-    assert core.core.is_member
-    core.core.excluded(4)
-    core.receive("a", append(3))
-    assert not core.core.is_member
-    core.receive("c", append(4))
-    assert core.core.is_member
+    replica = Replicas("abc")["b"]
+    replica.receive("a", append(3))
+    replica.replica.excluded(2)
+    assert replica.replica.is_member
+    replica.replica.excluded(4)
+    replica.receive("a", append(3))
+    assert not replica.replica.is_member
+    replica.receive("c", append(4))
+    assert replica.replica.is_member

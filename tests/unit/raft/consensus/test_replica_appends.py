@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: appends, their replies, and commits."""
+"""Covers raft/consensus/replica.py: appends, their replies, and commits."""
 
 import pytest
 
@@ -6,16 +6,16 @@ from raft.engine import REGULAR, Role
 from raft.errors import InvariantError
 from raft.membership import Member
 from raft.messages import AppendEntries, AppendResponse, SnapshotRequest, TermNotice
-from tests.unit.raft.cores import Cores, Store, append, entries, founded, member, rejection, sign_of_life, success
+from tests.unit.raft.replicas import Replicas, Store, append, entries, founded, member, rejection, sign_of_life, success
 
 
 @pytest.fixture
 def three():
     """Three members, `a` leads in term 1, everything settled."""
-    cores = Cores("abc")
-    cores.elect("a")
-    cores.move(0.5)
-    return cores
+    replicas = Replicas("abc")
+    replicas.elect("a")
+    replicas.move(0.5)
+    return replicas
 
 
 class TestCommit:
@@ -61,7 +61,7 @@ class TestCommit:
         three["c"].is_disk_slow = True
         three["a"].propose("x")
         three.settle()
-        three["a"].core.tick()
+        three["a"].replica.tick()
         assert three["a"].store.applied == []
         three["a"].sync()
         assert three["a"].store.applied == [(4, b"x")]
@@ -80,27 +80,27 @@ class TestAnswers:
 
     def test_answer_of_an_earlier_leadership_is_not_counted(self):
         """An acknowledgement that outlived two elections refers to entries that its sender may have lost."""
-        cores = Cores("abc")
-        a = cores.elect("a")
-        cores.cut("a")
+        replicas = Replicas("abc")
+        a = replicas.elect("a")
+        replicas.cut("a")
         a.propose("lost")
-        cores.elect("b")
-        cores.heal()
-        cores.move(0.5)
-        cores.cut("b")
-        cores.elect("a")
+        replicas.elect("b")
+        replicas.heal()
+        replicas.move(0.5)
+        replicas.cut("b")
+        replicas.elect("a")
         term = a.consensus.term
         assert term == 3
-        cores.heal()
-        cores.move(0.5)
-        cores.cut("a")
+        replicas.heal()
+        replicas.move(0.5)
+        replicas.cut("a")
         a.propose("x", "y", "z")
         before = a.consensus.commit_index
         for old in range(1, term):
             a.receive("b", success(old, a.consensus.last_index + 1, 1))
             a.receive("c", success(old, a.consensus.last_index + 1, 1))
         assert a.consensus.commit_index == before
-        assert {one.match_index for one in a.core.sender.progress()} <= set(range(before + 1))
+        assert {one.match_index for one in a.replica.sender.progress()} <= set(range(before + 1))
 
     def test_answer_of_a_later_term_is_not_counted(self, three):
         """Nobody can answer a leader in a term it is not in; such an answer is dropped, too."""
@@ -112,12 +112,12 @@ class TestAnswers:
 
     def test_same_answer_twice_counts_once(self, three):
         """One member is one of a majority, however often it is heard; here two of five, and three are needed."""
-        cores = Cores("abcde")
-        a = cores.elect("a")
-        cores.move(0.5)
-        cores.cut("a")
+        replicas = Replicas("abcde")
+        a = replicas.elect("a")
+        replicas.move(0.5)
+        replicas.cut("a")
         a.propose("x")
-        number = a.core.sender.find(member("b")).round
+        number = a.replica.sender.find(member("b")).round
         for _ in range(3):
             a.receive("b", success(1, 5, number))
         assert a.consensus.commit_index == 3
@@ -136,7 +136,7 @@ class TestAnswers:
         a = three["a"]
         three.cut("a")
         a.propose("x")
-        number = a.core.sender.find(member("b")).round
+        number = a.replica.sender.find(member("b")).round
         a.receive("b", sign_of_life(1, 5, number))
         assert a.consensus.commit_index == 3
         a.receive("b", success(1, 5, number))
@@ -208,22 +208,22 @@ class TestConvergence:
         """A hundred divergent entries cost at most two rejections."""
         shared = [*founded("abc"), *entries(3, 10, 1)]
         new = [*shared, *entries(11, 20, 3)]
-        cores = Cores(
+        replicas = Replicas(
             "abc",
             logs={"a": new, "b": new, "c": [*shared, *entries(11, 120, 2, "lost")]},
             stores={name: Store(10, 1, "abc") for name in "abc"},
         )
         rejections = []
-        cores.lose = lambda source, to, message: (
+        replicas.lose = lambda source, to, message: (
             isinstance(message, AppendResponse) and message.is_rejection and rejections.append(message)
         )
-        a = cores["a"]
-        cores.cut("c")
-        cores.elect("a")
-        cores.heal()
-        cores.settle()
-        cores.move(0.5)
-        assert cores["c"].log[:] == a.log[:]
+        a = replicas["a"]
+        replicas.cut("c")
+        replicas.elect("a")
+        replicas.heal()
+        replicas.settle()
+        replicas.move(0.5)
+        assert replicas["c"].log[:] == a.log[:]
         assert len(rejections) == 1
 
     def test_divergent_tail_and_backlog_converge(self):
@@ -234,14 +234,14 @@ class TestConvergence:
         shared = [*founded("abc"), *entries(3, 5, 1)]
         new = [(REGULAR + bytes(100_000) + b"%d" % index, index, 2) for index in range(6, 60)]
         lost = entries(6, 30, 1, "lost")
-        cores = Cores("abc", logs={"a": [*shared, *new], "b": [*shared, *new], "c": [*shared, *lost]})
-        a = cores.elect("a")
+        replicas = Replicas("abc", logs={"a": [*shared, *new], "b": [*shared, *new], "c": [*shared, *lost]})
+        a = replicas.elect("a")
         a.propose("end")
-        assert cores.settle() < 400
-        cores.move(0.5)
+        assert replicas.settle() < 400
+        replicas.move(0.5)
         for name in "bc":
-            assert cores[name].log[:] == a.log[:]
-            assert cores[name].store.at == a.store.at
+            assert replicas[name].log[:] == a.log[:]
+            assert replicas[name].store.at == a.store.at
 
     def test_lost_messages_are_made_good(self, three):
         """Every third message is lost: everybody still gets everything."""
@@ -256,13 +256,13 @@ class TestConvergence:
             if three.leaders:
                 leader = three[three.leaders[0]]
                 leader.consensus.propose([b"%d" % number])
-                leader.core.flush()
+                leader.replica.flush()
                 leader.work()
             three.move(0.1)
         three.lose = lambda source, to, message: False
         for name in three.leaders:
             for other in set("abc") - {name}:
-                three[name].core.connected(member(other))
+                three[name].replica.connected(member(other))
         three.move(5)
         assert three["a"].store.applied == three["b"].store.applied == three["c"].store.applied
         assert len(three["a"].store.applied) >= 20
@@ -298,7 +298,7 @@ class TestTerms:
         a = three["a"]
         a.receive("b", TermNotice(5))
         assert (a.consensus.role, a.consensus.term, a.log.getVotedForNodeId()) == (Role.FOLLOWER, 5, None)
-        assert a.core.sender is None
+        assert a.replica.sender is None
 
     def test_notice_of_a_stranger_deposes_nobody(self, three):
         """A node that is not part of the cluster has no say in its terms."""
@@ -322,11 +322,11 @@ class TestTerms:
     def test_messages_that_are_not_rafts_are_a_bug(self, three):
         """Snapshot chunks go another way."""
         with pytest.raises(InvariantError, match="SnapshotRequest reached the core"):
-            three["a"].core.receive(member("b"), SnapshotRequest(b"", 0, 1))
+            three["a"].replica.receive(member("b"), SnapshotRequest(b"", 0, 1))
 
     def test_rejections_of_an_earlier_term_move_nothing(self, three):
         """A rejection from an earlier term refers to the messages of another leadership, so it is ignored."""
         a = three["a"]
-        before = a.core.sender.find(member("b")).next_index
+        before = a.replica.sender.find(member("b")).next_index
         a.receive("b", rejection(0, 1, 1))
-        assert a.core.sender.find(member("b")).next_index == before
+        assert a.replica.sender.find(member("b")).next_index == before
