@@ -481,7 +481,7 @@ class Replica:
             # retries after the commit index.
             self._log.reset(index, term, term)
             self._configurations.truncated(0)
-        self.consensus.installed(index)
+        self.consensus.continue_after(index)
         self._configurations.restored(configuration, index)
         self._configuration_changed()
         leader = self.consensus.leader

@@ -1,6 +1,6 @@
 """The PySyncObj state machine (`machine`), behind the interface `Consensus`. No other package imports PySyncObj."""
 
-from .commands import CONFIGURATION, NO_OP, REGULAR
+from .codec import CONFIGURATION, NO_OP, REGULAR
 from .consensus import SUCCESS, Consensus
 from .ports import EnginePorts, RandomSource, ResultCallback, Role, Timing
 

@@ -1,8 +1,13 @@
-"""Takes the place of the `pickle` module inside PySyncObj, so that nothing is ever pickled or unpickled. Pure.
+"""The format of a log entry's command, with which PySyncObj never pickles or unpickles anything. Pure.
+
+A command starts with a type byte. The values 0 to 3 are PySyncObj's, and the library writes no-ops itself. Types 2
+(membership) and 3 (code version) carry pickles, and are never written or accepted here. The journal defines one more
+value, for the placeholder entries that it writes when it resets the log.
 
 PySyncObj logs a call of a replicated method as `type byte + dumps((method number, arguments))`, and applies it with
 `loads(command[1:])`. There is one such method, and its one argument is already encoded, so a log entry consists of the
-type byte and that argument. An entry can have many megabytes, and neither the `+` nor the slice copies it.
+type byte and that argument. An entry can have many megabytes, and neither the `+` nor the slice copies it. This
+module provides `dumps` and `loads`, and takes the place of `pickle` inside the library.
 """
 
 from collections.abc import Sequence
@@ -10,7 +15,14 @@ from typing import Final
 
 from raft.state_machine import CommittedEntry
 
-from .commands import REGULAR
+REGULAR: Final = b"\x00"
+"""The type of an application entry, whose content is opaque to `raft`."""
+
+NO_OP: Final = b"\x01"
+"""The type of the empty entry that starts each leadership, and of entry 1 of every log."""
+
+CONFIGURATION: Final = b"\x04"
+"""The type byte of a log entry that holds the cluster membership (`raft.membership`). PySyncObj ignores this value."""
 
 METHOD_NUMBER: Final = 0
 """PySyncObj's number for `ReplicatedStore.apply`, the only replicated method."""

@@ -1,33 +1,42 @@
-"""The typed interface to PySyncObj, which elects the leader, decides which entries are committed, and applies them.
+"""Elects the leader, and logs, commits and applies entries, with PySyncObj. No other module uses its private names.
 
 PySyncObj holds the role, the term and the commit index, while the log belongs to the journal. All calls must be made on
 one thread. An election starts only through `elect`, so that a pre-vote can run first (`raft.consensus.election`).
+
+PySyncObj counts the local node towards every quorum, even if the node has not fsynced an entry or is no longer a
+member. Two additional peers correct that. `COUNTERWEIGHT` never responds, and so cancels the library's count of itself.
+`OWN_JOURNAL` takes that place while the node is a member, and acknowledges an entry once it is fsynced. For n members,
+of which k have acknowledged, the library's rule `1 + k > (n + 2) / 2` then equals Raft's `k > n / 2`.
+
+PySyncObj reads its clock and its random numbers from module globals, which all nodes of a process share. Each call into
+the library therefore sets them first.
 """
 
 import logging
 import math
-from dataclasses import replace
-from typing import Final, cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
+from typing import Any, Final, Self, TypeAlias, cast
+from zlib import crc32
 
-from pysyncobj import FAIL_REASON, syncobj
+from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, syncobj
+from pysyncobj.node import Node
+from pysyncobj.transport import Transport
 
 from raft.errors import InvariantError
-from raft.journal.log import Log
+from raft.journal.log import Log, LogEntry
 from raft.membership import Configuration, Member
-from raft.messages import (
-    AppendEntries,
-    AppendResponse,
-    TimeoutNow,
-    VoteRequest,
-    VoteResponse,
-)
-from raft.state_machine import StateMachine
+from raft.messages import AppendEntries, AppendResponse, TimeoutNow, VoteRequest, VoteResponse
+from raft.state_machine import CommittedEntry, StateMachine
 
 from . import codec
-from .adapters import OWN_JOURNAL, PeerNode, PeerNodes, PortTransport
-from .kernel import Kernel, library_field
-from .ports import Clock, EnginePorts, RandomSource, Role, StockMessage, Timing
+from .codec import CONFIGURATION, NO_OP, REGULAR, CommittedCommand
+from .machine import ReplicatedStore
+from .ports import Clock, EnginePorts, RandomSource, ResultCallback, Role, Timing
 from .self_check import check
+
+LibraryMessage: TypeAlias = dict[str, Any]
+"""A PySyncObj message. Its `type` is request_vote, response_vote, append_entries, next_node_idx or timeout_now."""
 
 SUCCESS: Final[int] = FAIL_REASON.SUCCESS
 """The second argument of a proposal's callback if the proposal was committed and applied."""
@@ -38,9 +47,62 @@ NO_TERM: Final = -1
 A vote request that carries it is refused, but still advances the receiver's term.
 """
 
+APPLY_SLICE_S: Final = 0.005
+"""The time slice for applying entries, in seconds. Messages from other nodes are handled between slices."""
 
-class Consensus:
-    """The Raft state of one member. Translates between this package's messages and PySyncObj's.
+APPLY_ENTRIES_MAX: Final = 256
+"""The maximum number of entries that one tick applies."""
+
+
+class PeerNode(Node, int):  # type: ignore[misc]  # pysyncobj has no types
+    """A peer as PySyncObj sees it. Its hash is deterministic, so sets have the same order in every process.
+
+    The class derives from `int` only to store that hash: the library looks peers up many times in each tick, and a
+    `__hash__` method written in Python would run for every lookup.
+    """
+
+    __hash__ = int.__hash__
+
+    def __new__(cls, key: str, _member: Member | None = None) -> Self:
+        return int.__new__(cls, crc32(key.encode()) or 1)  # a peer must not be false
+
+    def __init__(self, key: str, member: Member | None = None) -> None:
+        super().__init__(key)
+        self.member = member
+        """The cluster member, or None for the two local peers below."""
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, PeerNode) and bool(self._id == other._id)
+
+    def __ne__(self, other: object) -> bool:
+        return self is not other and not self == other
+
+
+class PeerNodes(dict[Member, PeerNode]):
+    """The `PeerNode` of each member, which is created on first use."""
+
+    def __missing__(self, member: Member) -> PeerNode:
+        node = self[member] = PeerNode(member.key, member)
+        return node
+
+
+OWN_JOURNAL: Final = PeerNode("own journal")
+"""The peer that represents this node in quorums. It acknowledges only what is fsynced."""
+
+COUNTERWEIGHT: Final = PeerNode("counterweight")
+"""A peer that never responds, which cancels PySyncObj's unconditional count of the local node."""
+
+_ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
+_ALONE: Final = {OWN_JOURNAL, COUNTERWEIGHT}
+
+
+def library_field(name: str) -> Any:
+    """Return a read-only property that reads a private field of `SyncObj`, without a Python call."""
+    return property(attrgetter(f"_SyncObj__{name}"))
+
+
+class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
+    """The PySyncObj instance of one node. It translates between this package's messages and the library's.
 
     `clock` returns monotonic seconds, and `random` chooses election timeouts. A simulation can replace both. The
     constructor raises SelfCheckError if the installed PySyncObj is not the tested version.
@@ -56,6 +118,9 @@ class Consensus:
     """The clock time after which the leader's next tick sends heartbeats."""
     is_taking_over: bool = library_field("transferInProgress")
 
+    _SyncObj__otherNodes: set[PeerNode]
+    _SyncObj__newAppendEntriesTime = 0.0  # the library's constructor reads every property before it sets this field
+
     def __init__(
         self,
         *,
@@ -70,6 +135,8 @@ class Consensus:
         check(syncobj)
         self._me = me
         self._log = log
+        self._store = store
+        self._machine = ReplicatedStore(store)
         self._timing = timing
         self._clock = clock
         self._random = random
@@ -78,44 +145,45 @@ class Consensus:
         self.role = Role.FOLLOWER
         self.is_leader = False
         """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
+        self.noop_index: int | None = None
+        """The index of the no-op that this node logged when it last became leader.
+
+        Once it is applied, all entries committed in earlier terms are too.
+        """
         self._round = 0
         self._is_forced = False
-        self._transport = PortTransport(self._send)
+        self._transport = PortTransport(self)
+        self._hooks = syncobj.monotonicTime, syncobj.random = clock, random
         syncobj.createJournal = _given_journal
         syncobj.pickle = codec
         # PySyncObj logs a critical error when an append repeats applied entries, although nothing is truncated.
         logging.getLogger(syncobj.__name__).disabled = True
-        self._kernel = Kernel(
-            me=self._nodes[me],
-            transport=self._transport,
-            log=log,
-            store=store,
-            ports=replace(ports, role_changed=self._role_changed),
-            clock=clock,
-            random=random,
-            timing=timing,
+        conf = SyncObjConf(
+            autoTick=False,
+            journalFile=log,
+            raftMinTimeout=timing.election_min_s,
+            raftMaxTimeout=timing.election_max_s,
+            appendEntriesPeriod=timing.heartbeat_s,
+            leaderFallbackTimeout=timing.quorum_silence_s,
+            connectionTimeout=math.inf,
+            logCompactionMinEntries=math.inf,  # the library's snapshots are pickles, so `RaftNode.trim` trims instead
+            logCompactionMinTime=math.inf,
+            onStateChanged=self._on_state_changed,
         )
-        self._kernel.continue_after(store.last_applied()[0])
-        self.propose = self._kernel.propose
-        """Appends an entry that consists of the given parts to the leader's log, through the replicated method."""
-        self.tick = self._kernel.run_tick
-        """Commits, applies and sends whatever is due, but starts no election."""
+        super().__init__(self._nodes[me], [COUNTERWEIGHT], conf, consumers=[self._machine], transport=self._transport)
+        self._poller = NullPoller()
+        self.continue_after(store.last_applied()[0])
 
     @property
     def leader(self) -> Member | None:
         """The leader of the current term, if known."""
-        leader = self._kernel._getLeader()  # noqa: SLF001  part of PySyncObj's documented interface
+        leader = self._getLeader()  # part of PySyncObj's documented interface
         return None if leader is None else cast("PeerNode", leader).member
 
     @property
     def last_index(self) -> int:
         """The index of the last entry in the log, whether or not it is durable."""
         return self._log[-1].index
-
-    @property
-    def noop_index(self) -> int | None:
-        """The index of this leader's no-op. Once it is applied, all entries committed in earlier terms are too."""
-        return self._kernel.noop_index
 
     @property
     def has_committed_unapplied(self) -> bool:
@@ -125,30 +193,107 @@ class Consensus:
     @property
     def can_advance(self) -> bool:
         """Whether the next tick has entries to commit or to apply."""
-        return (self.is_leader and self._kernel.can_commit()) or self.has_committed_unapplied
+        return (self.is_leader and self._can_commit()) or self.has_committed_unapplied
+
+    def _can_commit(self) -> bool:
+        """Return whether this leader has enough new acknowledgements for a tick to commit something."""
+        committed: int = self._SyncObj__raftCommitIndex
+        if committed == self._log[-1].index:
+            return False
+        matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
+        if nodes == _ALONE:
+            return committed < self._log.durable_index
+        self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)
+        count = 0
+        for node in nodes:
+            count += matches[node] > committed
+        return 2 * count >= len(nodes)
+
+    # From a proposal to its callback.
+
+    def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None = None) -> None:
+        """Call the replicated method, and have PySyncObj log the call (`Log.add`) now instead of in its next tick.
+
+        The entry is not sent to the followers yet. This method may be called from the callback of another proposal.
+        """
+        syncobj.monotonicTime, syncobj.random = self._hooks
+        assert self.role is Role.LEADER  # a follower would forward the call
+        last = self._log[-1]
+        self._machine.apply(parts, callback=callback)
+        while self._log[-1] is last:  # the library returns early if the process was paused
+            self._checkCommandsToApply()
+
+    def tick(self) -> None:
+        """Commit, apply and send whatever is due, but start no election. The store's exceptions propagate.
+
+        PySyncObj takes each committed entry from `_entries_to_apply`, passes it to `ReplicatedStore.apply`, and passes
+        the result to the callback that was given to `propose`.
+        """
+        syncobj.monotonicTime, syncobj.random = self._hooks
+        if self.is_leader:
+            self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)
+        self.doTick()
+
+    def _entries_to_apply(self, first: int, count: int) -> Iterator[tuple[CommittedCommand | bytes, int, int]]:
+        """Yield up to `count` entries from index `first`, until the time slice ends or the store cannot accept more.
+
+        By itself, PySyncObj would apply all committed entries in one call, and block the event loop in a long replay.
+        It applies each entry before it requests the next. It skips no-ops and configurations, so they are passed to the
+        store from here: the store must record their index, and a snapshot must contain the configuration.
+
+        Raises InvariantError for a missing entry or an unexpected type, such as a placeholder or a type that PySyncObj
+        would unpickle, because stopping the node is safer than corrupting its state.
+        """
+        log = self._log
+        applied: list[LogEntry] = []
+        end_s = self._clock() + APPLY_SLICE_S
+        for index in range(first, first + min(count, APPLY_ENTRIES_MAX)):
+            if not self._ports.may_apply() or (applied and self._clock() >= end_s):
+                break
+            position = index - log.first_index
+            if position < 0:
+                raise InvariantError(f"committed entry {index} is not in the log, which begins at {log.first_index}")
+            command, _, term = entry = log[position]
+            kind, data = command[:1], memoryview(command)[1:]
+            if kind == REGULAR:
+                encoded_from = self._ports.encoded_from(index, term)
+                yield CommittedCommand(CommittedEntry(index, term, data, False, encoded_from)), index, term
+            elif kind in (NO_OP, CONFIGURATION):
+                self._store.apply((CommittedEntry(index, term, data, kind == CONFIGURATION),))
+                yield entry
+            else:
+                raise InvariantError(f"cannot apply entry {index} of type 0x{kind.hex()}; allowed: 0x00, 0x01, 0x04")
+            applied.append(entry)
+        if applied:
+            self._ports.applied(applied)
+
+    # Elections.
 
     def elect(self) -> None:
         """Start an election now: after a won pre-vote, in a leadership transfer, or as the only member."""
         self._is_forced = self.is_taking_over  # PySyncObj clears the flag before it requests votes
-        self._kernel.set_election_deadline(-math.inf)
+        self._set_election_deadline(-math.inf)
         self._transport.allow_election(is_allowed=True)
         self.tick()
         self._transport.allow_election(is_allowed=False)
         self._is_forced = False
         # The own vote may count before its fsync, because the vote requests and every commit wait for that fsync.
-        self._kernel.receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
+        self._receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
 
     def postpone_election(self) -> None:
         """Restart the election timeout with a new random duration."""
         shortest, longest = self._timing.election_min_s, self._timing.election_max_s
-        self._kernel.set_election_deadline(self._clock() + shortest + (longest - shortest) * self._random.random())
+        self._set_election_deadline(self._clock() + shortest + (longest - shortest) * self._random.random())
+
+    def _set_election_deadline(self, deadline_s: float) -> None:
+        self._SyncObj__raftElectionDeadline = deadline_s
 
     # Messages from other members. `Replica` filters them first.
 
     def append(self, leader: Member, message: AppendEntries) -> None:
         """Handle a leader's entries or heartbeat, and send a response that echoes the message's serial number."""
         self._round = message.round
-        self._kernel.receive(
+        self._receive(
             self._nodes[leader],
             {
                 "type": "append_entries",
@@ -162,11 +307,11 @@ class Consensus:
 
     def heartbeat(self, leader: Member, term: int) -> None:
         """Record that the leader of `term` is alive, without changing the log or sending a response."""
-        self._kernel.receive(self._nodes[leader], {"type": "append_entries", "term": term, "commit_index": 0})
+        self._receive(self._nodes[leader], {"type": "append_entries", "term": term, "commit_index": 0})
 
     def vote_request(self, candidate: Member, message: VoteRequest) -> None:
         """Handle a candidate's vote request, and send a response if the vote is granted."""
-        self._kernel.receive(
+        self._receive(
             self._nodes[candidate],
             {
                 "type": "request_vote",
@@ -178,44 +323,77 @@ class Consensus:
 
     def vote_response(self, voter: Member, message: VoteResponse) -> None:
         """Count a vote for this candidate. The caller must filter out repeated votes, and those of non-members."""
-        self._kernel.receive(self._nodes[voter], {"type": "response_vote", "term": message.term})
+        self._receive(self._nodes[voter], {"type": "response_vote", "term": message.term})
 
     def timeout_now(self, leader: Member, message: TimeoutNow) -> None:
         """Handle the leader's request to take over, which makes an election due immediately."""
-        self._kernel.receive(self._nodes[leader], {"type": "timeout_now", "term": message.term})
+        self._receive(self._nodes[leader], {"type": "timeout_now", "term": message.term})
 
     def term_seen(self, member: Member, term: int) -> None:
         """Move to the later `term` as a follower, without voting for any node."""
-        request: StockMessage = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": NO_TERM}
-        self._kernel.receive(self._nodes[member], request)
+        request: LibraryMessage = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": NO_TERM}
+        self._receive(self._nodes[member], request)
 
     # Updates from membership changes, replication and snapshots.
 
     def set_configuration(self, configuration: Configuration | None) -> None:
-        """Set the members that count towards quorums from now on."""
+        """Set the members that count towards quorums from now on. A new one has acknowledged nothing."""
         members = () if configuration is None else configuration.members
-        self._kernel.set_voters(OWN_JOURNAL if member == self._me else self._nodes[member] for member in members)
+        nodes = {OWN_JOURNAL if member == self._me else self._nodes[member] for member in members}
+        nodes.add(COUNTERWEIGHT)
+        for node in nodes - self._SyncObj__otherNodes:
+            self._set_match(node, 0, self._clock())
+        self._SyncObj__otherNodes = nodes
 
     def acknowledged(self, member: Member, index: int) -> None:
         """Record that a voting member has responded in this term, and that its log is durable up to `index`."""
-        self._kernel.acknowledged(self._nodes[member], index, self._clock())
+        self._set_match(self._nodes[member], index, self._clock())
+
+    def _set_match(self, node: PeerNode, index: int, now_s: float) -> None:
+        """Record that a voter has responded, and that its log is durable and matches this leader's up to `index`.
+
+        The index can decrease if the voter has lost entries, which the library's own handler would ignore. Entries from
+        before this leader's no-op commit nothing, and are withheld because the library would rescan them in every tick.
+        """
+        self._SyncObj__raftMatchIndex[node] = index if index >= (self.noop_index or 0) else 0
+        self._SyncObj__lastResponseTime[node] = now_s
 
     def raise_commit(self, index: int) -> None:
         """Raise the commit index to at least `index`, which must not be beyond the end of the log."""
         assert index <= self._log[-1].index
-        self._kernel.raise_commit(index)
+        self._SyncObj__raftCommitIndex = max(index, self.commit_index)
 
-    def installed(self, index: int) -> None:
-        """Record that the state machine was replaced by a snapshot that ends at `index`."""
-        self._kernel.continue_after(index)
+    def continue_after(self, index: int) -> None:
+        """Record that the store contains all entries up to `index`, after a restart or a snapshot."""
+        self._SyncObj__raftLastApplied = index
+        self._SyncObj__raftCommitIndex = max(index, self.commit_index)
 
-    # Calls to and from PySyncObj.
+    # Calls to and from PySyncObj. The mangled names override its private methods.
 
-    def _role_changed(self, old: Role, new: Role) -> None:
-        self.role, self.is_leader = new, new is Role.LEADER
-        self._ports.role_changed(old, new)
+    def _receive(self, node: PeerNode, message: LibraryMessage) -> None:
+        syncobj.monotonicTime, syncobj.random = self._hooks
+        self._transport.receive(node, message)
 
-    def _send(self, member: Member, message: StockMessage) -> None:
+    def _on_state_changed(self, old: int, new: int) -> None:
+        self.role = _ROLES[new]
+        self.is_leader = self.role is Role.LEADER
+        if self.is_leader:
+            self.noop_index = self._log[-1].index + 1
+        self._ports.role_changed(_ROLES[old], self.role)
+
+    def _SyncObj__getEntries(self, first: int, count: int | None = None) -> Iterable[object]:  # noqa: N802
+        """Read the log. Only the apply loop requests a counted range of committed entries, and it gets them lazily."""
+        if count is not None and first <= self._SyncObj__raftCommitIndex:
+            return self._entries_to_apply(first, count)
+        position = first - self._log.first_index
+        return [] if position < 0 else self._log[position : None if count is None else position + count]
+
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
+        """Send through `raft.consensus.sender`: the library's sender has no flow control, and pickles large entries."""
+        self._SyncObj__newAppendEntriesTime = self._clock() + self.conf.appendEntriesPeriod
+        self._ports.send_appends()
+
+    def translate_and_send(self, member: Member, message: LibraryMessage) -> None:
         match message["type"]:
             case "next_node_idx":
                 index, reset = message["next_node_idx"], message["reset"]
@@ -231,6 +409,41 @@ class Consensus:
                 raise InvariantError(
                     f"PySyncObj sent an unexpected {message['type']} message; allowed: votes and append responses"
                 )
+
+
+class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
+    """A PySyncObj transport that passes outgoing messages to `Consensus`. It manages no connections."""
+
+    ready = True
+    receive: Callable[[PeerNode, LibraryMessage], None]
+    """PySyncObj's handler for incoming messages."""
+
+    def __init__(self, consensus: Consensus) -> None:
+        super().__init__(None, None, None)
+        self._consensus = consensus
+
+    def send(self, node: PeerNode, message: LibraryMessage) -> bool:
+        """Send the message unless `node` is a local peer. The result, True, does not guarantee delivery."""
+        if node.member is not None:
+            self._consensus.translate_and_send(node.member, message)
+        return True
+
+    def setOnMessageReceivedCallback(self, callback: Callable[[PeerNode, LibraryMessage], None]) -> None:  # noqa: N802
+        self.receive = callback
+
+    def allow_election(self, *, is_allowed: bool) -> None:
+        """Report a connection, or none. PySyncObj starts an election only while it is connected to a peer."""
+        (self._onNodeConnected if is_allowed else self._onNodeDisconnected)(OWN_JOURNAL)
+
+    def destroy(self) -> None:
+        """Do nothing, because this transport holds no resources."""
+
+
+class NullPoller:
+    """A PySyncObj poller that does nothing, because the event loop owns all sockets and timers."""
+
+    def poll(self, timeout_s: float) -> None:
+        """Return immediately."""
 
 
 def _given_journal(journal: Log) -> Log:

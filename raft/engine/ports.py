@@ -3,14 +3,11 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 from raft.journal.log import LogEntry
 from raft.membership import Member
 from raft.messages import Message
-
-StockMessage: TypeAlias = dict[str, Any]
-"""A PySyncObj message. Its `type` is request_vote, response_vote, append_entries, next_node_idx or timeout_now."""
 
 ResultCallback: TypeAlias = Callable[[object, int], None]
 """PySyncObj's callback for a proposal. It receives the store's result, and `SUCCESS` or the reason for a failure."""

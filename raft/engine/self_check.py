@@ -1,6 +1,6 @@
-"""Verifies that the installed PySyncObj is the version that the engine was tested with.
+"""Verifies that the installed PySyncObj is the version that `Consensus` was tested with.
 
-The engine overrides and reads private names, so another version could silently fall back to library behaviour that
+`Consensus` overrides and reads private names, so another version could silently fall back to library behaviour that
 loses data. The check runs at every start. Allow a new version only after the cluster simulation has passed with it.
 """
 
@@ -13,10 +13,10 @@ from raft.errors import SelfCheckError
 ALLOWED_VERSION: Final = "0.3.17"
 
 REPLACED_GLOBALS: Final = ("createJournal", "monotonicTime", "pickle", "random")
-"""The globals of `pysyncobj.syncobj` that the engine replaces."""
+"""The globals of `pysyncobj.syncobj` that `Consensus` replaces."""
 
 PRIVATE_METHODS: Final = ("_SyncObj__getEntries", "_SyncObj__sendAppendEntries", "_checkCommandsToApply")
-"""The private methods that `Kernel` overrides or calls. An override of a renamed method would be ignored silently."""
+"""The private methods that `Consensus` overrides or calls. An override of a renamed method would go unused."""
 
 PRIVATE_ATTRIBUTES: Final = (
     "_SyncObj__lastResponseTime",
@@ -30,7 +30,7 @@ PRIVATE_ATTRIBUTES: Final = (
     "_SyncObj__transferInProgress",
     "_poller",
 )
-"""The attributes that must appear in `SyncObj.__init__`, because the engine reads or replaces them."""
+"""The attributes that must appear in `SyncObj.__init__`, because `Consensus` reads or replaces them."""
 
 
 def check(module: ModuleType) -> None:

@@ -19,7 +19,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raft.constants import ENTRY_MAX_BYTES
-from raft.engine.commands import CONFIGURATION, NO_OP, REGULAR
+from raft.engine.codec import CONFIGURATION, NO_OP, REGULAR
 from raft.errors import WireError
 from raft.journal.log import LogEntry
 from raft.messages import (

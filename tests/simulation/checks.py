@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raft.consensus.sender import APPEND_BYTES, WINDOW_BYTES
 from raft.engine import Role
-from raft.engine.apply_feed import APPLY_ENTRIES_MAX
+from raft.engine.consensus import APPLY_ENTRIES_MAX
 from raft.errors import WireError
 from raft.journal.trailing import TRAILING_BYTES_MAX
 from raft.membership import Configuration, Member

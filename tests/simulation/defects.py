@@ -12,8 +12,7 @@ from typing import Final
 from raft.consensus.election import Ballot, Stickiness
 from raft.consensus.replica import Replica
 from raft.consensus.sender import LogSender, MemberProgress
-from raft.engine.adapters import OWN_JOURNAL, PeerNode
-from raft.engine.kernel import Kernel
+from raft.engine.consensus import OWN_JOURNAL, Consensus, PeerNode
 from raft.journal.log import BASE_COMMAND, Log
 from raft.membership import Configuration, Configurations, Member
 from raft.messages import AppendEntries, AppendResponse, Message, SnapshotOffer, TermNotice
@@ -69,8 +68,8 @@ def _truncate_literally(log: Log, position: int) -> None:
         log._truncated_index = told  # or the replica would notice
 
 
-def _count_undurable(kernel: Kernel, node: PeerNode, index: int, now_s: float) -> None:
-    _acknowledged(kernel, node, kernel._log[-1].index if node is OWN_JOURNAL and index else index, now_s)
+def _count_undurable(consensus: Consensus, node: PeerNode, index: int, now_s: float) -> None:
+    _set_match(consensus, node, consensus._log[-1].index if node is OWN_JOURNAL and index else index, now_s)
 
 
 def _ignore_term_of_answers(replica: Replica, member: Member, message: AppendResponse) -> None:
@@ -156,9 +155,9 @@ def _drop_notices(replica: Replica, member: Member, message: Message) -> None:
         _receive(replica, member, message)
 
 
-def _apply_nothing_again(kernel: Kernel, applied_index: int) -> None:
-    last = kernel._log[-1].index if applied_index else applied_index
-    _continue_after(kernel, last)
+def _apply_nothing_again(consensus: Consensus, applied_index: int) -> None:
+    last = consensus._log[-1].index if applied_index else applied_index
+    _continue_after(consensus, last)
 
 
 def _refuse_no_data(session: LinkSession, header: Header, _own_session: int) -> DropReason | None:
@@ -217,8 +216,8 @@ _installed = Replica.installed
 _snapshot_offer = Replica._snapshot_offer
 _send_to = LogSender._send_to
 _receive = Replica.receive
-_continue_after = Kernel.continue_after
-_acknowledged = Kernel.acknowledged
+_continue_after = Consensus.continue_after
+_set_match = Consensus._set_match
 _new_identity = Group.new_identity
 _recovered = JournalImage.recovered
 
@@ -240,7 +239,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "undurable_leader": Defect(
         "a leader counts itself before its disk has the entry",
-        lambda: [(Kernel, "acknowledged", _count_undurable)],
+        lambda: [(Consensus, "_set_match", _count_undurable)],
         "slow_disk_of_the_leader",
         ("commit not durable",),
     ),
@@ -358,7 +357,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "no_replay": Defect(
         "a store behind its journal is taken as up to date",
-        lambda: [(Kernel, "continue_after", _apply_nothing_again)],
+        lambda: [(Consensus, "continue_after", _apply_nothing_again)],
         "store_behind_its_journal",
         ("node failed", "R19"),
     ),

@@ -1,4 +1,4 @@
-"""Covers raft/engine/consensus.py and kernel.py: elections, commits and appends, as PySyncObj decides them."""
+"""Covers raft/engine/consensus.py: elections, commits and appends, as PySyncObj decides them."""
 
 import select
 from unittest import mock
@@ -375,10 +375,10 @@ def test_installed_snapshot_moves_commit_and_apply_forward():
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
     node = BareNode(others="bc", log=log)
     node.consensus.raise_commit(9)
-    node.consensus.installed(6)
+    node.consensus.continue_after(6)
     assert (node.consensus.commit_index, node.consensus.applied_index) == (9, 6)
     node.log.reset(20, 1, 1)
-    node.consensus.installed(20)
+    node.consensus.continue_after(20)
     assert (node.consensus.commit_index, node.consensus.applied_index) == (20, 20)
     node.consensus.raise_commit(7)
     assert node.consensus.commit_index == 20

@@ -1,4 +1,4 @@
-"""Covers raft/engine/machine.py, codec.py and apply_feed.py: proposals and applying, through PySyncObj."""
+"""Covers raft/engine/machine.py, codec.py and consensus.py: proposals and applying, through PySyncObj."""
 
 import traceback
 import tracemalloc
@@ -7,7 +7,7 @@ import pytest
 from pysyncobj import FAIL_REASON
 
 from raft.engine import CONFIGURATION, NO_OP, REGULAR
-from raft.engine.apply_feed import APPLY_ENTRIES_MAX, APPLY_SLICE_S
+from raft.engine.consensus import APPLY_ENTRIES_MAX, APPLY_SLICE_S
 from raft.errors import InvariantError
 from raft.journal.log import BASE_COMMAND, Log
 from tests.unit.raft.engine.bare_node import BareNode
@@ -53,7 +53,7 @@ def test_an_entry_is_copied_only_to_join_its_parts():
 def test_a_proposal_is_logged_even_if_the_process_pauses():
     """PySyncObj stops reading its command queue after one heartbeat interval, which a pause can use up."""
     node, times = BareNode().elect_alone(), iter([0.0, 60.0])
-    node.consensus._clock = lambda: next(times, 60.0)
+    node.consensus._hooks = (lambda: next(times, 60.0)), node.consensus._random
     node.consensus.propose([b"x"])
     assert node.log[-1] == (REGULAR + b"x", 3, 1)
 

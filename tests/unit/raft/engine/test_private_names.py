@@ -1,4 +1,4 @@
-"""Shows why the engine uses each private name of PySyncObj: without it, the test that is listed for it fails."""
+"""Shows why `Consensus` uses each private name of PySyncObj: without it, the test that is listed for it fails."""
 
 import pickle
 import random
@@ -7,14 +7,14 @@ import time
 import pytest
 from pysyncobj import SyncObj, journal, poller, syncobj
 
-from raft.engine import consensus, kernel, self_check
-from raft.engine.kernel import Kernel
+from raft.engine import consensus, self_check
+from raft.engine.consensus import Consensus
 from tests.unit.raft.engine import test_consensus as raft_rules
 from tests.unit.raft.engine import test_machine as machine
 
 
 def stock_global(name, value):
-    """Keep the library's own `value` of a global, whatever the engine assigns."""
+    """Keep the library's own `value` of a global, whatever `Consensus` assigns."""
 
     class Module:
         __name__ = syncobj.__name__
@@ -22,26 +22,26 @@ def stock_global(name, value):
         def __setattr__(self, key, replacement):
             setattr(syncobj, key, value if key == name else replacement)
 
-    return [(consensus, "syncobj", Module()), (kernel, "syncobj", Module()), (consensus, "check", lambda module: None)]
+    return [(consensus, "syncobj", Module()), (consensus, "check", lambda module: None)]
 
 
 def stock_method(name):
-    return [(Kernel, name, getattr(SyncObj, name))]
+    return [(Consensus, name, getattr(SyncObj, name))]
 
 
 def without(name):
-    return [(Kernel, name, lambda *_: None)]
+    return [(Consensus, name, lambda *_: None)]
 
 
 def only_sets(attribute):
-    """Let `Kernel.acknowledged` set only one of its two attributes."""
+    """Let `Consensus._set_match` set only one of its two attributes."""
 
-    def acknowledged(self, node, index, now_s):
+    def set_match(self, node, index, now_s):
         self._SyncObj__raftMatchIndex.setdefault(node, 0)
         self._SyncObj__lastResponseTime.setdefault(node, now_s)
         getattr(self, attribute)[node] = index if attribute.endswith("Index") else now_s
 
-    return [(Kernel, "acknowledged", acknowledged)]
+    return [(Consensus, "_set_match", set_match)]
 
 
 def only_sends(self):
@@ -50,6 +50,10 @@ def only_sends(self):
 
 def only_commits(self, index):
     self.raise_commit(index)
+
+
+def only_applies(self, index):
+    self._SyncObj__raftLastApplied = index
 
 
 NEEDS = {
@@ -72,7 +76,7 @@ NEEDS = {
         raft_rules.test_stock_sender_never_runs,
     ),
     "_checkCommandsToApply": (
-        [(Kernel, "propose", lambda self, parts, callback: self._machine.apply(parts, callback=callback))],
+        [(Consensus, "propose", lambda self, parts, callback: self._machine.apply(parts, callback=callback))],
         machine.test_the_library_applies_a_proposal_and_reports_its_result,
     ),
     "_SyncObj__lastResponseTime": (
@@ -84,28 +88,28 @@ NEEDS = {
         raft_rules.test_entries_that_a_member_lost_no_longer_count,
     ),
     "_SyncObj__newAppendEntriesTime": (
-        [(Kernel, "_SyncObj__sendAppendEntries", only_sends)],
+        [(Consensus, "_SyncObj__sendAppendEntries", only_sends)],
         raft_rules.test_heartbeat_follows_one_period_after_the_last,
     ),
-    "_SyncObj__otherNodes": (without("set_voters"), raft_rules.test_leader_of_three_needs_a_follower),
+    "_SyncObj__otherNodes": (without("set_configuration"), raft_rules.test_leader_of_three_needs_a_follower),
     "_SyncObj__raftCommitIndex": (
-        without("raise_commit"),
+        [(Consensus, "continue_after", only_applies)],
         raft_rules.test_installed_snapshot_moves_commit_and_apply_forward,
     ),
     "_SyncObj__raftCurrentTerm": (
-        [(consensus.Consensus, "term", property(lambda self: self._log.getCurrentTerm()))],
+        [(Consensus, "term", property(lambda self: self._log.getCurrentTerm()))],
         raft_rules.test_term_is_at_least_that_of_the_last_entry,
     ),
     "_SyncObj__raftLastApplied": (
-        [(Kernel, "continue_after", only_commits)],
+        [(Consensus, "continue_after", only_commits)],
         raft_rules.test_entries_up_to_the_applied_index_are_not_applied_again,
     ),
-    "_SyncObj__raftElectionDeadline": (without("set_election_deadline"), raft_rules.test_cluster_of_one_elects_itself),
+    "_SyncObj__raftElectionDeadline": (without("_set_election_deadline"), raft_rules.test_cluster_of_one_elects_itself),
     "_SyncObj__transferInProgress": (
-        [(consensus.Consensus, "is_taking_over", False)],
+        [(Consensus, "is_taking_over", False)],
         raft_rules.test_request_to_take_over_begins_a_forced_election,
     ),
-    "_poller": ([(kernel, "NullPoller", poller.SelectPoller)], raft_rules.test_a_tick_polls_no_socket),
+    "_poller": ([(consensus, "NullPoller", poller.SelectPoller)], raft_rules.test_a_tick_polls_no_socket),
 }
 
 

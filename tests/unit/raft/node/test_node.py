@@ -6,7 +6,7 @@ import random
 import pytest
 
 from raft.engine import NO_OP, REGULAR, Role
-from raft.engine.apply_feed import APPLY_SLICE_S
+from raft.engine.consensus import APPLY_SLICE_S
 from raft.errors import NotLeaderError, RecoveryError
 from raft.journal.writer import MemoryWriter
 from raft.membership import Configuration

@@ -1,4 +1,4 @@
-"""Covers raft/engine/adapters.py."""
+"""Covers raft/engine/consensus.py."""
 
 import subprocess
 import sys
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raft.engine.adapters import PeerNode
+from raft.engine.consensus import PeerNode
 from raft.membership import Member
 from tests.unit.raft.replicas import member
 
@@ -28,7 +28,7 @@ def test_another_journal_of_a_node_is_another_peer():
 def test_hash_is_the_same_in_every_process():
     """The order of sets of peers decides the order of messages: it must not change with the process's hash seed."""
     program = (
-        "from raft.engine.adapters import PeerNode; from raft.membership import Member;"
+        "from raft.engine.consensus import PeerNode; from raft.membership import Member;"
         " print(hash(PeerNode(Member('some node', 'f' * 32).key)))"
     )
     hashes = {
