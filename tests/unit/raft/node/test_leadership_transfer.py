@@ -1,10 +1,10 @@
-"""Covers raft/node/leadership_transfer.py and `transfer` in raft/node/node.py: orderly leadership transfer."""
+"""Covers raft/node/leader_role.py and `transfer` in raft/node/node.py: orderly leadership transfer."""
 
 import pytest
 
 from raft.engine import Timing
 from raft.errors import NotLeaderError
-from raft.node.leadership_transfer import LeadershipTransfer
+from raft.node.leader_role import LeadershipTransfer
 from raft.node.proposals import Applied
 from tests.unit.raft.nodes import Nodes, begun, result
 from tests.unit.raft.replicas import Replicas, member, success
