@@ -16,7 +16,7 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from raft.membership import Configuration, Member
 
@@ -49,6 +49,19 @@ ONLY_NODE: Final = "it is the only node of the cluster"
 REMOVED: Final = "it was removed; it must be added again"
 
 
+class Reachability(Protocol):
+    """Reports which other nodes can be reached. `raft.node.node.RaftNode` implements it."""
+
+    def is_up(self, member: Member) -> bool:
+        """Return whether the link to `member` works in both directions."""
+
+    def is_alive(self, member: Member) -> bool:
+        """Return whether `member` was heard from recently, even if the link is to another process with its node ID."""
+
+    def up_members(self) -> list[Member]:
+        """Return the reachable nodes of this cluster, including nodes that are not in the configuration."""
+
+
 @dataclass(slots=True, eq=False)
 class _Change:
     """An operator's pending request to add or remove a node."""
@@ -69,13 +82,7 @@ class Admission:
     """
 
     replica: Replica
-    is_up: Callable[[Member], bool]
-    is_alive: Callable[[Member], bool]
-    """Returns whether a member's process was heard from recently.
-
-    This holds even if another process with the same node ID has since taken over the connection to this node.
-    """
-    up_members: Callable[[], list[Member]]
+    peers: Reachability
     clock: Callable[[], float]
     is_self_removed: bool = False
     """Whether this node's own removal from the cluster has been committed."""
@@ -131,7 +138,7 @@ class Admission:
         rivals = [one for one in self._learners if one.node_id == member.node_id and one != member]
         if known is not None and known.incarnation and known != member:
             rivals.append(known)
-        running = next((one for one in rivals if one == self.replica.me or self.is_alive(one)), None)
+        running = next((one for one in rivals if one == self.replica.me or self.peers.is_alive(one)), None)
         if running is not None:
             if self.clock() - self._refusal_logged_s.get(member.node_id, -math.inf) >= REFUSAL_LOG_INTERVAL_S:
                 self._refusal_logged_s[member.node_id] = self.clock()
@@ -208,14 +215,14 @@ class Admission:
         """
         wanted = {member.node_id for member in configuration.members if not member.incarnation}
         wanted.update(change.node_id for change in self._changes if change.is_addition)
-        for member in self.up_members():
+        for member in self.peers.up_members():
             if member.node_id in wanted and member not in self._learners:
                 self._learners[member] = self.clock()
 
     def _prune_learners(self, configuration: Configuration) -> None:
         now = self.clock()
         for member in list(self._learners):
-            if self.is_up(member):
+            if self.peers.is_up(member):
                 self._learners[member] = now
             if member in configuration.members:
                 # Only now is the configuration committed, so that an operator may stop another member.
@@ -256,7 +263,7 @@ class Admission:
         The lag alone does not show this: after an import or a restore, the log is short and the store is large.
         """
         progress = None if self.replica.sender is None else self.replica.sender.find(learner)
-        if progress is None or progress.is_probing or not self.is_up(learner):
+        if progress is None or progress.is_probing or not self.peers.is_up(learner):
             return False
         last_index = self.replica.consensus.last_index
         return progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
@@ -264,7 +271,7 @@ class Admission:
     def _has_appeared(self, learner: Member) -> bool:
         """Return whether `learner` is reachable or has ever responded. A link outlives its process by two seconds."""
         progress = None if self.replica.sender is None else self.replica.sender.find(learner)
-        return self.is_up(learner) or (progress is not None and progress.confirmed_s >= 0)
+        return self.peers.is_up(learner) or (progress is not None and progress.confirmed_s >= 0)
 
     def _configuration_after(self, configuration: Configuration, change: _Change) -> Configuration | None:
         """Return the configuration that results from `change`, or None if the change must wait."""
@@ -277,5 +284,5 @@ class Admission:
 
     def _has_quorum(self, configuration: Configuration) -> bool:
         """Return whether a quorum of `configuration` is reachable now."""
-        reached = sum(member == self.replica.me or self.is_up(member) for member in configuration.members)
+        reached = sum(member == self.replica.me or self.peers.is_up(member) for member in configuration.members)
         return reached >= configuration.majority

@@ -1,6 +1,6 @@
-"""The Raft logic of one member: its reaction to each message and tick. Pure apart from its callbacks.
+"""The Raft logic of one member: its reaction to each message and tick. Pure apart from its ports.
 
-`raft.node` drives the replica. The replica wraps the engine, and adds the rules that PySyncObj lacks or gets wrong:
+`raft.node` drives the replica. The replica wraps `Consensus`, and adds the rules that PySyncObj lacks or gets wrong:
 - An append response counts only in the term and leadership that it belongs to. Each member's vote counts once.
 - An append or a vote request from an earlier term is answered with the current term, so a deposed leader steps down.
 - An append truncates only the entries that conflict with it. If any of those was committed, the node stops.
@@ -16,11 +16,10 @@
 
 import logging
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
-from raft.engine import CONFIGURATION, Consensus, EnginePorts, RandomSource, Role, Timing
+from raft.engine import CONFIGURATION, Consensus, ConsensusPorts, RandomSource, Role, Timing
 from raft.engine.ports import Clock
 from raft.errors import InvariantError
 from raft.journal.log import Log, LogEntry
@@ -52,33 +51,8 @@ UNAPPLIED_MAX_BYTES: Final = 256 * 1024 * 1024
 _COMMAND: Final = attrgetter("command")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CorePorts:
-    """The callbacks that the replica uses. They are called synchronously from its methods."""
-
-    send: Callable[[Member, Message], None]
-    """Sends a message to a member. The message must wait until the journal has fsynced the state that it reports."""
-    is_up: Callable[[Member], bool]
-    """Returns whether the link to a member works in both directions."""
-    encoded_from: Callable[[int, int], object]
-    """Returns the object that this process encoded into the entry with the given index and term, or None."""
-    applied: Callable[[list[LogEntry]], None]
-    """Called with the entries that a tick has applied. It may propose."""
-    may_apply: Callable[[], bool]
-    """Returns whether the state machine can apply the next entry.
-
-    It is False while the state machine reports that it is full, or while it must first be restored from a snapshot.
-    """
-    role_changed: Callable[[Role, Role], None]
-    """Called with the old and the new role, before the replica acts in the new role."""
-    snapshot_needed: Callable[[Member, int], None]
-    """Called with the leader and an index when this node needs a snapshot that reaches at least that index."""
-    configuration_changed: Callable[[], None]
-    """Called when a different configuration has taken effect."""
-
-
 class Replica:
-    """The Raft logic of one member: it combines the PySyncObj engine, log replication, pre-voting and membership."""
+    """The Raft logic of one member: it combines `Consensus`, log replication, pre-voting and membership."""
 
     def __init__(
         self,
@@ -86,7 +60,7 @@ class Replica:
         me: Member,
         log: Log,
         store: StateMachine,
-        ports: CorePorts,
+        ports: ConsensusPorts,
         applied: Configuration | None,
         clock: Clock,
         random: RandomSource,
@@ -119,14 +93,7 @@ class Replica:
             me=me,
             log=log,
             store=store,
-            ports=EnginePorts(
-                send=ports.send,
-                send_appends=self._send_appends,
-                may_apply=ports.may_apply,
-                encoded_from=ports.encoded_from,
-                applied=self._applied,
-                role_changed=self._role_changed,
-            ),
+            ports=ports,
             clock=clock,
             random=random,
             timing=timing,
@@ -319,7 +286,7 @@ class Replica:
             self.consensus.term_seen(self.me, self.consensus.term + 1)
         self.consensus.set_configuration(self.configuration)
         self._set_sender_members()
-        self._ports.configuration_changed()
+        self._ports.on_configuration_changed()
 
     def _set_sender_members(self) -> None:
         if self.sender is not None:
@@ -463,7 +430,7 @@ class Replica:
         is_covered = has_base or message.base_index <= consensus.applied_index
         if not is_covered:
             self._catch_up = CatchUp()
-            self._ports.snapshot_needed(member, message.base_index)
+            self._ports.on_snapshot_needed(member, message.base_index)
         next_index = max(consensus.applied_index, consensus.commit_index) + 1
         self._ports.send(
             member,
@@ -529,13 +496,14 @@ class Replica:
             if self._may_stand:
                 consensus.elect()
 
-    # ---- callbacks of the engine
+    # ---- events of `Consensus`, which the node must pass on before it handles them itself
 
-    def _applied(self, entries: list[LogEntry]) -> None:
-        self._configurations.applied(entries[-1].index)
-        self._ports.applied(entries)
+    def configuration_applied(self, index: int) -> None:
+        """Forget superseded configurations, after a tick has applied entries up to `index` that include a new one."""
+        self._configurations.applied(index)
 
-    def _send_appends(self) -> None:
+    def send_heartbeats(self) -> None:
+        """Send each follower its missing entries, or else a heartbeat."""
         term = self.consensus.term
         if self.sender is None or self.sender.term != term:
             self.sender = LogSender(
@@ -549,11 +517,10 @@ class Replica:
             self._set_sender_members()
         self.sender.send(is_heartbeat=True)
 
-    def _role_changed(self, old: Role, new: Role) -> None:
+    def role_changed(self, old: Role, new: Role) -> None:
         if old is Role.LEADER:
             self._catch_up.current_s = max(self._catch_up.current_s, min(self._clock(), self.lease_until_s))
             self.sender = None
             self._learners = ()
         if new is Role.LEADER:
             self._included(self.consensus.term)
-        self._ports.role_changed(old, new)

@@ -2,7 +2,7 @@
 
 from .codec import CONFIGURATION, NO_OP, REGULAR
 from .consensus import SUCCESS, Consensus
-from .ports import EnginePorts, RandomSource, ResultCallback, Role, Timing
+from .ports import ConsensusPorts, RandomSource, ResultCallback, Role, Timing
 
 __all__ = [
     "CONFIGURATION",
@@ -10,7 +10,7 @@ __all__ = [
     "REGULAR",
     "SUCCESS",
     "Consensus",
-    "EnginePorts",
+    "ConsensusPorts",
     "RandomSource",
     "ResultCallback",
     "Role",

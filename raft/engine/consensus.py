@@ -32,7 +32,7 @@ from raft.state_machine import CommittedEntry, StateMachine
 from . import codec
 from .codec import CONFIGURATION, NO_OP, REGULAR, CommittedCommand
 from .machine import ReplicatedStore
-from .ports import Clock, EnginePorts, RandomSource, ResultCallback, Role, Timing
+from .ports import Clock, ConsensusPorts, RandomSource, ResultCallback, Role, Timing
 from .self_check import check
 
 LibraryMessage: TypeAlias = dict[str, Any]
@@ -127,7 +127,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         me: Member,
         log: Log,
         store: StateMachine,
-        ports: EnginePorts,
+        ports: ConsensusPorts,
         clock: Clock,
         random: RandomSource,
         timing: Timing,
@@ -265,7 +265,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
                 raise InvariantError(f"cannot apply entry {index} of type 0x{kind.hex()}; allowed: 0x00, 0x01, 0x04")
             applied.append(entry)
         if applied:
-            self._ports.applied(applied)
+            self._ports.on_applied(applied)
 
     # Elections.
 
@@ -379,7 +379,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self.is_leader = self.role is Role.LEADER
         if self.is_leader:
             self.noop_index = self._log[-1].index + 1
-        self._ports.role_changed(_ROLES[old], self.role)
+        self._ports.on_role_changed(_ROLES[old], self.role)
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None) -> Iterable[object]:  # noqa: N802
         """Read the log. Only the apply loop requests a counted range of committed entries, and it gets them lazily."""
@@ -391,7 +391,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Send through `raft.consensus.sender`: the library's sender has no flow control, and pickles large entries."""
         self._SyncObj__newAppendEntriesTime = self._clock() + self.conf.appendEntriesPeriod
-        self._ports.send_appends()
+        self._ports.on_heartbeat_due()
 
     def translate_and_send(self, member: Member, message: LibraryMessage) -> None:
         match message["type"]:

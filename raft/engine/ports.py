@@ -1,4 +1,4 @@
-"""The types that the engine shares with its caller: roles, timeouts and callbacks. Pure."""
+"""The types that `Consensus` shares with its callers: roles, timeouts, and what it needs from its node. Pure."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -60,24 +60,35 @@ class Timing:
             raise ValueError(f"{self}: allowed: lease_s <= quorum_silence_s")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EnginePorts:
-    """The callbacks that the engine uses. They run on the event loop's thread, from inside a call into the engine."""
+class ConsensusPorts(Protocol):
+    """What `Consensus` and `Replica` need from their node. `raft.node.node.RaftNode` implements it.
 
-    send: Callable[[Member, Message], None]
-    """Sends a message to a member. The message must wait until the journal has fsynced the state that it reports."""
+    The methods run on the event loop's thread, from inside a call into either class.
+    """
 
-    send_appends: Callable[[], None]
-    """Sends each follower its missing entries or a heartbeat. Called on election, and at each heartbeat interval."""
+    def is_up(self, member: Member) -> bool:
+        """Return whether the link to `member` works in both directions."""
 
-    may_apply: Callable[[], bool]
-    """Returns whether the state machine can accept the next entry. False while it is full or needs a snapshot."""
+    def send(self, member: Member, message: Message) -> None:
+        """Send `message` as soon as the journal has fsynced the state that the message reports."""
 
-    encoded_from: Callable[[int, int], object]
-    """Returns the object that this process encoded into the entry with the given index and term, or None."""
+    def may_apply(self) -> bool:
+        """Return whether the store can accept the next entry. It cannot while it is full or needs a snapshot."""
 
-    applied: Callable[[list[LogEntry]], None]
-    """Called with the entries that a tick has applied, after the callbacks of their proposals. It may propose."""
+    def encoded_from(self, index: int, term: int) -> object:
+        """Return the object that this process encoded into the entry with this index and term, or None."""
 
-    role_changed: Callable[[Role, Role], None]
-    """Called with the old and the new role, before the engine acts in the new role."""
+    def on_applied(self, entries: list[LogEntry]) -> None:
+        """Called with the entries that a tick has applied, after the callbacks of their proposals. It may propose."""
+
+    def on_heartbeat_due(self) -> None:
+        """Called on the leader when it is elected, and then once per heartbeat interval."""
+
+    def on_role_changed(self, old: Role, new: Role) -> None:
+        """Called before this node acts in its new role."""
+
+    def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
+        """Called when this node must fetch a snapshot from `leader` that reaches at least `base_index`."""
+
+    def on_configuration_changed(self) -> None:
+        """Called when a different cluster configuration has taken effect."""

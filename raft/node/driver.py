@@ -12,20 +12,73 @@ one write is in progress at a time.
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
 from functools import partial
+from typing import Protocol
 
 from raft.consensus.replica import Replica
 from raft.engine import Role
 from raft.journal.log import Log, WriteGroup
 from raft.journal.writer import JournalWriter
-from raft.peers.outbox import SyncedOutbox
+from raft.membership import Member
+from raft.messages import AppendResponse, Message, VoteRequest, VoteResponse
+from raft.peers.links import Carrier
 from raft.peers.peers import Peers
 from raft.snapshot.exchange import SnapshotExchange
 
 from .follow_ups import FollowUps
 from .lease_keeper import LeaseKeeper
 from .wakeup import Scheduler, Wakeup
+
+GATED = (AppendResponse, VoteRequest, VoteResponse)
+"""The message types that must wait for the journal's fsync."""
+
+
+class FsyncGate:
+    """Holds outgoing Raft messages back until the state that they report has been fsynced. Pure.
+
+    Votes, vote requests and append responses are sent only after the journal has fsynced every record produced before
+    them (Raft paper, section 5.1; R8). Later messages to the same member queue behind them, to preserve the order. The
+    other messages promise nothing about this node's disk, so the leader and its followers can write in parallel.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self.waiting: dict[Member, deque[tuple[int, Message]]] = {}
+        """The queued messages of each member that has any, with the log sequence number that each waits for."""
+
+    def hold(self, member: Member, message: Message) -> bool:
+        """Queue `message` and return True if it must wait. Otherwise return False, and the caller sends it."""
+        lsn = self._log.lsn if isinstance(message, GATED) else 0
+        if member not in self.waiting:
+            if lsn <= self._log.synced:
+                return False
+            self.waiting[member] = deque()
+        self.waiting[member].append((lsn, message))
+        return True
+
+    def release(self) -> Iterator[tuple[Member, Message]]:
+        """Remove and yield the messages that may now be sent. Call this after each fsync of the journal."""
+        for member in list(self.waiting):
+            waiting = self.waiting[member]
+            while waiting and waiting[0][0] <= self._log.synced:
+                yield member, waiting.popleft()[1]
+            if not waiting:
+                del self.waiting[member]
+
+    def drop(self, member: Member) -> None:
+        """Discard the messages queued for a member whose link is down. They would be stale when it reconnects."""
+        self.waiting.pop(member, None)
+
+
+class DriverOwner(Protocol):
+    """What `Driver` needs from its node. `raft.node.node.RaftNode` implements it."""
+
+    def send_now(self, member: Member, message: Message) -> None: ...
+    def fail(self, error: BaseException) -> None: ...
+    def on_timer(self) -> None:
+        """Called just before an expired timer causes a tick."""
 
 
 class Driver:
@@ -34,38 +87,30 @@ class Driver:
     def __init__(  # noqa: PLR0913  # keyword-only collaborators
         self,
         *,
+        node: DriverOwner,
         replica: Replica,
         log: Log,
         writer: JournalWriter,
-        outbox: SyncedOutbox,
+        gate: FsyncGate,
         lease: LeaseKeeper,
         peers: Peers | None,
+        carrier: Carrier | None,
         exchange: SnapshotExchange | None,
         loop: Scheduler,
         follow_ups: FollowUps,
-        flush_links: Callable[[], None],
-        timer_fired: Callable[[], None],
-        fail: Callable[[BaseException], None],
     ) -> None:
-        """Create the scheduler for one Raft node's work.
-
-        `timer_fired` is called just before the timer triggers a tick (one run of the Raft logic). `fail` is called with
-        any exception that a step raises.
-        """
+        self._node = node
         self._replica = replica
         self._consensus = replica.consensus
         self._log = log
         self._writer = writer
-        self._outbox = outbox
+        self._gate = gate
         self._lease = lease
         self._peers = peers
+        self._carrier = carrier
         self._exchange = exchange
         self._loop = loop
         self._follow_ups = follow_ups
-        self.flush_links = flush_links
-        """Transmits the messages that the links have buffered."""
-        self._timer_fired = timer_fired
-        self._fail = fail
         self._wakeup = Wakeup(loop, self._on_timer)
         self._timer_role = Role.FOLLOWER
         """The role for whose deadlines the timer was last set."""
@@ -132,6 +177,10 @@ class Driver:
             self._step_is_due = True
             self._loop.call_soon(self._step)
 
+    def flush_links(self) -> None:
+        if self._carrier is not None:
+            self._carrier.flush()
+
     def flush_soon(self) -> None:
         """Make sure that a message that was just buffered is sent by the end of the next loop iteration."""
         if not (self._is_about_to_flush or self._step_is_due):
@@ -160,8 +209,8 @@ class Driver:
         self._is_about_to_flush = False
         if self.is_closed:
             return
-        if self._peers is not None:
-            self.flush_links()
+        if self._carrier is not None:
+            self._carrier.flush()
         group = None if self._is_writing or self._log.synced == self._log.lsn else self._log.take()
         if group is None:
             return
@@ -191,8 +240,9 @@ class Driver:
             if self._written is not None and not self.is_closed:
                 self._log.done(self._written)
                 self._is_writing, self._written = False, None
-                if self._outbox.waiting:
-                    self._outbox.flush()
+                if self._gate.waiting:
+                    for member, message in self._gate.release():
+                        self._node.send_now(member, message)
                 self.write()  # the disk writes the next records while these are applied
             was_due, self._tick_is_due = self._tick_is_due, False
             if not self.is_closed and (was_due or self._consensus.can_advance):
@@ -203,7 +253,7 @@ class Driver:
             if was_due or self._consensus.role is not self._timer_role:  # a commit makes no deadline earlier
                 self.set_timer()
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
-            self._fail(error)
+            self._node.fail(error)
         if self.is_closed:
             return
         if has_backlog or self._tick_is_due:
@@ -223,5 +273,5 @@ class Driver:
             self._peers.tick()
         if self._exchange is not None and self._exchange.next_deadline() <= now:
             self._exchange.tick()
-        self._timer_fired()
+        self._node.on_timer()
         self.tick()

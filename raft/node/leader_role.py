@@ -1,4 +1,4 @@
-"""Does the work that only a leader has: proposals, the lease, membership changes and leadership transfer.
+"""Does a leader's work: starting and ending its service, the lease, membership changes and leadership transfer.
 
 The application's `leading` callback is called when the leader has applied the no-op entry of its term, because only
 then has it applied all earlier commits. When leadership ends, `lost` is the first callback. Every waiting proposal then
@@ -7,50 +7,52 @@ completes as `Unknown`: it may or may not be committed.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from raft.consensus.admission import Admission
 from raft.consensus.replica import Replica
-from raft.errors import NotLeaderError
-from raft.journal.log import Log
 from raft.membership import Member
-from raft.messages import TimeoutNow
+from raft.messages import Message, TimeoutNow
 
 from .driver import Driver
 from .events import NodeEvents
 from .lease_keeper import LeaseKeeper
-from .messenger import Messenger
-from .proposals import Done, Proposals
+from .proposals import Proposals
 
 logger = logging.getLogger(__name__)
+
+
+class LeaderOwner(Protocol):
+    """What `LeaderRole` needs from its node. `raft.node.node.RaftNode` implements it."""
+
+    def is_up(self, member: Member) -> bool: ...
+    def is_full(self, member: Member) -> bool: ...
+    def send_now(self, member: Member, message: Message) -> None: ...
+    def configure_peers(self) -> None: ...
 
 
 class LeaderRole:
     """Does a node's work as Raft leader, from its election until it steps down. One object serves all terms."""
 
-    def __init__(  # noqa: PLR0913  # keyword-only collaborators
+    def __init__(  # keyword-only collaborators
         self,
         *,
+        node: LeaderOwner,
         replica: Replica,
-        log: Log,
         driver: Driver,
-        messenger: Messenger,
         lease: LeaseKeeper,
         admission: Admission,
         proposals: Proposals,
         events: NodeEvents,
-        configure_peers: Callable[[], None],
     ) -> None:
         self._replica = replica
-        self._log = log
+        self._node = node
         self._consensus = replica.consensus
         self._driver = driver
-        self._messenger = messenger
         self._lease = lease
         self._admission = admission
         self._proposals = proposals
         self._events = events
-        self._configure_peers = configure_peers
         self._transfer: LeadershipTransfer | None = None
         self.is_serving = False
         """Whether this node is the leader and ready for proposals, having applied the first entry of its term.
@@ -81,23 +83,6 @@ class LeaderRole:
         if self._transfer is not None:
             self._transfer.finish()
 
-    def propose(self, parts: Sequence[bytes | memoryview], done: Done, encoded_from: object = None) -> int:
-        """Append an entry that consists of `parts`, send it, start the journal write, and return the entry's index.
-
-        `done` is called once with the outcome, after this method has returned. The last argument is the object that was
-        encoded into `parts`, which the state machine receives so that it need not decode the entry.
-
-        May be called from `done` and from `leading`. Raises NotLeaderError, and logs no entry, unless the node is
-        serving.
-        """
-        if not self.is_serving or self.is_stopped:
-            leader = self._consensus.leader
-            raise NotLeaderError(None if self.is_stopped or leader is None else leader.node_id)
-        index = self._log[-1].index + 1
-        self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
-        self._driver.replicate()
-        return index
-
     def response_received(self) -> None:
         """After an append response, renew the lease and continue any leadership transfer or membership change."""
         if not self._consensus.is_leader:
@@ -116,7 +101,7 @@ class LeaderRole:
         """Take the next step in adding or removing cluster members, and update the lease and peer connections."""
         self._admission.advance()
         self._lease.update()  # a leader that is now the only member gets no response that would renew its lease
-        self._configure_peers()
+        self._node.configure_peers()
         if self._admission.is_self_removed:
             self._events.removed()
         self._driver.tick_soon()
@@ -125,9 +110,7 @@ class LeaderRole:
         """Try to transfer leadership, and return whether this node is no longer the leader. See `RaftNode.transfer`."""
         self.is_stopped = True
         if self._replica.sender is not None and self._replica.configuration is not None and not self._driver.is_closed:
-            self._transfer = LeadershipTransfer(
-                self._replica, is_up=self._messenger.is_up, is_full=self._messenger.is_full, node_id=node_id
-            )
+            self._transfer = LeadershipTransfer(self._replica, self._node, node_id)
             self._request_takeover()
             await self._transfer.wait(timeout_s)
             self._transfer = None
@@ -143,29 +126,21 @@ class LeaderRole:
         if self._transfer is not None and successor is not None:
             self._transfer.is_requested = True
             self._lease.revoke()
-            self._messenger.send_now(successor, TimeoutNow(self._consensus.term))
+            self._node.send_now(successor, TimeoutNow(self._consensus.term))
             self._driver.flush_links()
 
 
 class LeadershipTransfer:
     """One attempt to transfer leadership, during which no proposal is accepted (Raft dissertation, section 3.10)."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        *,
-        is_up: Callable[[Member], bool],
-        is_full: Callable[[Member], bool] = lambda _member: False,
-        node_id: str = "",
-    ) -> None:
+    def __init__(self, replica: Replica, node: LeaderOwner, node_id: str = "") -> None:
         """Prepare to choose a successor to this leader. If `node_id` is given, only that node is eligible.
 
         A member whose disk is full is never eligible (O609).
         """
-        self._is_full = is_full
         self._replica = replica
         self._node_id = node_id
-        self._is_up = is_up
+        self._node = node
         self._finished = asyncio.Event()
         self.is_requested = False
         """Whether Raft's `TimeoutNow` has been sent to the successor. It can then be elected at any moment, so this
@@ -203,7 +178,7 @@ class LeadershipTransfer:
         return configuration is not None and any(map(self._may_lead, configuration.members))
 
     def _may_lead(self, member: Member) -> bool:
-        return self._node_id in ("", member.node_id) and self._is_up(member) and not self._is_full(member)
+        return self._node_id in ("", member.node_id) and self._node.is_up(member) and not self._node.is_full(member)
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` for this node's leadership to end. Return at once if no member is eligible."""

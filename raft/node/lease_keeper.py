@@ -2,12 +2,12 @@
 
 import logging
 import math
-from collections.abc import Callable
 from typing import Final
 
 from raft.consensus.replica import Replica
 from raft.engine import Timing
 
+from .events import NodeEvents
 from .wakeup import Scheduler, Wakeup
 
 logger = logging.getLogger(__name__)
@@ -25,19 +25,11 @@ DRAIN_S: Final = 5.0
 class LeaseKeeper:
     """Tracks the leader lease, the time during which no other node can be elected, whenever this node is the leader."""
 
-    def __init__(
-        self, replica: Replica, loop: Scheduler, timing: Timing, held: Callable[[], None], released: Callable[[], None]
-    ) -> None:
-        """Create a tracker for the leader's lease.
-
-        `held` is called when the lease lapses and the leader must stop sending to clients, and `released` when the
-        lease is renewed and it may resume.
-        """
+    def __init__(self, replica: Replica, loop: Scheduler, timing: Timing, events: NodeEvents) -> None:
         self._replica = replica
         self._loop = loop
         self._renewal_threshold_s = RENEWAL_THRESHOLD * timing.lease_s
-        self._held = held
-        self._released = released
+        self._events = events
         self._wakeup = Wakeup(loop, self.update)
         self._is_serving = False
         self._is_revoked = False
@@ -94,10 +86,10 @@ class LeaseKeeper:
             return
         self.is_suspended = not is_confirmed
         if self._is_revoked:
-            self._held()
+            self._events.suspended()
         elif self.is_suspended:
             logger.warning("no majority confirms this leader: not serving clients until quorum is restored")
-            self._held()
+            self._events.suspended()
         else:
             logger.info("a majority confirms this leader again: resuming service to clients")
-            self._released()
+            self._events.resumed()

@@ -1,8 +1,14 @@
 """`RaftNode`, the interface through which the server uses Raft.
 
-The node connects a `Replica` to the journal, the state machine, the network and snapshot transfers. The replica
-makes all Raft decisions. `Driver` schedules the work, `Messenger` sends messages, and `LeaderRole` does a leader's
-work.
+The node connects a `Replica`, which makes all Raft decisions, to the journal, the store, the network and snapshot
+transfers. `Driver` schedules the work, and `LeaderRole` does a leader's work. These components call back into the node
+through small protocols, which document the `on_` methods. An entry takes this path on the leader:
+
+1. `RaftNode.propose` appends it to the log in memory, through `Consensus.propose`.
+2. `Driver.replicate` sends it to the followers, and submits it to the journal writer.
+3. `Driver._step` runs after the fsync and after the followers' responses, and ticks once a quorum has the entry.
+4. In `Consensus.tick`, PySyncObj commits the entry, and applies it to the store through `ReplicatedStore.apply`.
+5. `Proposals._settle` passes the store's result to the proposer's callback.
 
 After the first failure, the node reports the error to `fatal`, and applies, proposes and writes nothing more.
 """
@@ -13,8 +19,9 @@ from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
 
 from raft.consensus.admission import Admission, MembershipCallback
-from raft.consensus.replica import CorePorts, Replica
+from raft.consensus.replica import Replica
 from raft.engine import CONFIGURATION, RandomSource, Role, Timing
+from raft.errors import NotLeaderError
 from raft.journal.alignment import align_journal
 from raft.journal.log import Log, LogEntry
 from raft.journal.trailing import TrailingBounds, TrailingEntries
@@ -22,18 +29,17 @@ from raft.journal.writer import JournalWriter
 from raft.membership import Configuration, Member, decode_optional_configuration
 from raft.messages import AppendResponse, Message, SnapshotMessage
 from raft.peers.frame import NodeInfo
-from raft.peers.peers import Network, PeerPorts, Peers
+from raft.peers.peers import Network, Peers
 from raft.snapshot.exchange import SnapshotExchange, SnapshotPorts
 from raft.space import SpaceLevel
 from raft.state_machine import PreparedSnapshot, StateMachine
 
-from .driver import Driver
+from .driver import Driver, FsyncGate
 from .events import NodeEvents
 from .follow_ups import FollowUps
 from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
-from .messenger import Messenger
-from .proposals import Proposals
+from .proposals import Done, Proposals
 from .statistics import NodeStatistics, peer_statistics
 from .wakeup import Scheduler
 
@@ -81,38 +87,14 @@ class RaftNode:
         # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot.
         self._missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
         self._trailing = TrailingEntries(log, self.last_applied)
-        self._peers: Peers | None = None
-        if network is not None:
-            ports = PeerPorts(
-                connected=self._connected,
-                disconnected=lambda one: self._messenger.outbox.drop(one),  # noqa: PLW0108  built below
-                message=self._received,
-                fragment_received=self._fragment_received,
-                changed=events.link_changed,
-                excluded=lambda term: self._replica.excluded(term),  # noqa: PLW0108  built below
-            )
-            self._peers = Peers(member, network, ports, self._loop.time)
-        self._messenger: Messenger = Messenger(
-            peers=self._peers,
-            log=log,
-            clock=self._loop.time,
-            timing=self._timing,
-            queued=lambda: self._driver.flush_soon(),  # noqa: PLW0108  built below
-        )
+        self._peers = None if network is None else Peers(member, network, self, self._loop.time)
+        self._gate = FsyncGate(log)
+        self._keepalive_sent_s = float("-inf")
         self._replica = Replica(
             me=member,
             log=log,
             store=state_machine,
-            ports=CorePorts(
-                send=self._messenger.send,
-                is_up=self._messenger.is_up if self._peers is None else self._peers.is_up,
-                encoded_from=self._proposals.encoded_from,
-                applied=self._applied,
-                may_apply=lambda: not (self._missing_up_to or state_machine.is_full() or self._driver.is_closed),
-                role_changed=self._role_changed,
-                snapshot_needed=self._snapshot_needed,
-                configuration_changed=self._configuration_changed,
-            ),
+            ports=self,
             # A store that needs a snapshot may hold an outdated configuration.
             applied=None if self._missing_up_to else decode_optional_configuration(state_machine.configuration()),
             clock=self._loop.time,
@@ -123,55 +105,36 @@ class RaftNode:
             # There is no member to fetch a snapshot from, so missing entries raise RecoveryError.
             align_journal(log, *state_machine.last_applied(), can_fetch=False)
         self._consensus = self._replica.consensus
-        self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events.suspended, events.resumed)
+        self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events)
         self.check_lease = self._lease.is_confirmed
         """Returns `is_confirmed` in a single call, for callers that check the lease several times for each entry."""
-        self._exchange: SnapshotExchange | None = None
-        if snapshots is not None:
-            self._exchange = SnapshotExchange(
-                snapshots,
-                send=self._messenger.send_now,
-                clock=self._loop.time,
-                install=self._install,
-                is_full=self.is_full,
-            )
-        self._admission = Admission(
-            replica=self._replica,
-            is_up=self._messenger.is_up,
-            is_alive=self._messenger.is_alive,
-            up_members=self._messenger.up_members,
-            clock=self._loop.time,
-        )
-        self._driver: Driver = Driver(
+        self._exchange = None if snapshots is None else SnapshotExchange(snapshots, self, self._loop.time)
+        self._admission = Admission(self._replica, self, self._loop.time)
+        self._driver = Driver(
+            node=self,
             replica=self._replica,
             log=log,
             writer=writer,
-            outbox=self._messenger.outbox,
+            gate=self._gate,
             lease=self._lease,
             peers=self._peers,
+            carrier=None if network is None else network.carrier,
             exchange=self._exchange,
             loop=self._loop,
             follow_ups=self.follow_ups,
-            flush_links=(lambda: None) if network is None else network.flush,
-            timer_fired=lambda: self._leader_role.advance_admission_if_busy(),  # noqa: PLW0108  built below
-            fail=self.fail,
         )
-        self._leader_role: LeaderRole = LeaderRole(
+        self._leader_role = LeaderRole(
+            node=self,
             replica=self._replica,
-            log=log,
             driver=self._driver,
-            messenger=self._messenger,
             lease=self._lease,
             admission=self._admission,
             proposals=self._proposals,
             events=events,
-            configure_peers=self._configure_peers,
         )
-        self.propose = self._leader_role.propose
-        """Appends an entry to the log and replicates it. See `LeaderRole.propose`."""
         self.receive = self._driver.receive
         """Handles packets from other Raft nodes. Responses that need no fsync are sent before it returns."""
-        self._configure_peers()
+        self.configure_peers()
 
     # ---- state
 
@@ -215,7 +178,7 @@ class RaftNode:
 
     def peer_infos(self) -> dict[Member, NodeInfo]:
         """Return the status, such as free disk space, that each reachable node last announced."""
-        return self._messenger.peer_infos()
+        return {} if self._peers is None else self._peers.peer_infos()
 
     def feature_levels(self) -> dict[Member, int]:
         """Return the feature level of every other member and reachable node. It is 0 for an unreachable member."""
@@ -223,7 +186,17 @@ class RaftNode:
 
     def is_full(self, member: Member) -> bool:
         """Return whether another node reports that its disk is full (O603)."""
-        return self._messenger.is_full(member)
+        info = self.peer_infos().get(member)
+        return info is not None and info.space is SpaceLevel.FULL
+
+    def is_up(self, member: Member) -> bool:
+        return self._peers is not None and self._peers.is_up(member)
+
+    def is_alive(self, member: Member) -> bool:
+        return self._peers is not None and self._peers.is_alive(member)
+
+    def up_members(self) -> list[Member]:
+        return [] if self._peers is None else self._peers.up_members()
 
     def statistics(self) -> NodeStatistics:
         return NodeStatistics(
@@ -244,7 +217,7 @@ class RaftNode:
             journal_bytes_in_memory=self._log.bytes_in_memory,
             ticks=self._driver.ticks,
             writes=self._driver.writes,
-            peers=peer_statistics(self._replica.sender, self._messenger.is_up),
+            peers=peer_statistics(self._replica.sender, self.is_up),
         )
 
     # ---- commands
@@ -262,8 +235,25 @@ class RaftNode:
         """Form a new cluster: log its first configuration, and start the node. Requires `is_new`."""
         assert self.is_new
         self._replica.form(configuration)
-        self._configure_peers()
+        self.configure_peers()
         self.start()
+
+    def propose(self, parts: Sequence[bytes | memoryview], done: Done, encoded_from: object = None) -> int:
+        """Append an entry that consists of `parts`, send it, start the journal write, and return the entry's index.
+
+        `done` is called once with the outcome, after this method has returned. The last argument is the object that was
+        encoded into `parts`, which the state machine receives so that it need not decode the entry.
+
+        May be called from `done` and from `NodeEvents.leading`. Raises NotLeaderError, and logs no entry, unless the
+        node is serving.
+        """
+        if not self._leader_role.is_serving or self._leader_role.is_stopped:
+            leader = self._consensus.leader
+            raise NotLeaderError(None if self._leader_role.is_stopped or leader is None else leader.node_id)
+        index = self._log[-1].index + 1
+        self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
+        self._driver.replicate()
+        return index
 
     def trim(self, durable_index: int) -> None:
         """Trim the journal up to `durable_index`, the store's last durable entry, and resume applying if it paused.
@@ -326,7 +316,7 @@ class RaftNode:
         """
         if self._peers is not None:
             self._peers.set_hello_targets(node_ids, peers_digest)
-            self._configure_peers()
+            self.configure_peers()
 
     def link_restarted(self) -> None:
         """Restart the sessions with the other nodes, because the connection was lost or replaced.
@@ -372,9 +362,15 @@ class RaftNode:
         if self._exchange is not None:
             self._exchange.close()
 
-    # ---- callbacks of the replica
+    # ---- calls from `Consensus`, `Replica` and `Driver`
 
-    def _applied(self, entries: list[LogEntry]) -> None:
+    def may_apply(self) -> bool:
+        return not (self._missing_up_to or self._state_machine.is_full() or self._driver.is_closed)
+
+    def encoded_from(self, index: int, term: int) -> object:
+        return self._proposals.encoded_from(index, term)
+
+    def on_applied(self, entries: list[LogEntry]) -> None:
         index = entries[-1].index
         size, has_configuration = 0, False
         for command, _, _ in entries:
@@ -382,27 +378,35 @@ class RaftNode:
             has_configuration |= command[:1] == CONFIGURATION
         self._trailing.applied(index, len(entries), size)
         if has_configuration:
+            self._replica.configuration_applied(index)
             self._leader_role.advance_admission()
         if self._consensus.is_leader and not self._leader_role.is_serving:
             self._leader_role.begin_if_ready(index)
 
-    def _role_changed(self, old: Role, new: Role) -> None:
+    def on_heartbeat_due(self) -> None:
+        self._replica.send_heartbeats()
+
+    def on_timer(self) -> None:
+        self._leader_role.advance_admission_if_busy()
+
+    def on_role_changed(self, old: Role, new: Role) -> None:
+        self._replica.role_changed(old, new)
         engine_logger.info("role changed from=%s to=%s term=%d", old.name, new.name, self._consensus.term)
         if old is Role.LEADER:
             self._leader_role.end()
-        self._configure_peers()
+        self.configure_peers()
 
-    def _snapshot_needed(self, leader: Member, base_index: int) -> None:
+    def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
         if self._exchange is not None:
             self._exchange.fetch_snapshot(leader, max(base_index, self._missing_up_to))
 
-    def _configuration_changed(self) -> None:
+    def on_configuration_changed(self) -> None:
         logger.info("configuration members=%s", ", ".join(self.configuration.node_ids if self.configuration else ()))
-        self._configure_peers()
+        self.configure_peers()
 
     # ---- snapshots
 
-    def _install(self, prepared: PreparedSnapshot) -> None:
+    def install_snapshot(self, prepared: PreparedSnapshot) -> None:
         """Replace the state machine's data with a snapshot fetched from another node.
 
         The snapshot is discarded if this node has already applied its last entry.
@@ -426,26 +430,59 @@ class RaftNode:
 
     # ---- links to the other nodes
 
-    def _configure_peers(self) -> None:
+    def configure_peers(self) -> None:
+        """Pass the current members, learners and role to `Peers`, so that it contacts the right nodes."""
         if self._peers is not None:
             self._peers.configure(self.configuration, is_new=self.is_new, newcomers=self._admission.targets())
             self._peers.set_followers(self.term if self._consensus.is_leader else 0, self._replica.followers)
 
-    def _connected(self, member: Member) -> None:
+    def send(self, member: Member, message: Message) -> None:
+        if not self._gate.hold(member, message):
+            self.send_now(member, message)
+        elif isinstance(message, AppendResponse):
+            # The response is waiting for the disk. Without a keepalive, the leader's lease would depend on this disk.
+            self._send_keepalive(member, message.term, message.next_index, message.round)
+
+    def _send_keepalive(self, leader: Member, term: int, next_index: int, round_number: int) -> None:
+        """Show the leader that this follower is alive, with a response that neither accepts nor rejects entries.
+
+        It is sent at most twice per heartbeat interval.
+        """
+        now = self._loop.time()
+        if now - self._keepalive_sent_s >= self._timing.heartbeat_s / 2:
+            self._keepalive_sent_s = now
+            self.send_now(leader, AppendResponse(term, next_index, round_number, is_success=False, is_rejection=False))
+
+    def send_now(self, member: Member, message: Message) -> None:
+        """Send `message` to `member` at once, without first waiting for the Raft log to be fsynced."""
+        if self._peers is not None:
+            self._peers.send(member, message)
+            self._driver.flush_soon()
+
+    def on_connected(self, member: Member) -> None:
         self._replica.connected(member)
         self._leader_role.advance_admission_if_busy()
         self._driver.step_soon()
 
-    def _fragment_received(self, member: Member) -> None:
+    def on_disconnected(self, member: Member) -> None:
+        self._gate.drop(member)
+
+    def on_link_changed(self) -> None:
+        self._events.link_changed()
+
+    def on_excluded(self, term: int) -> None:
+        self._replica.excluded(term)
+
+    def on_fragment(self, member: Member) -> None:
         """Send the leader a keepalive when part of a large message from it has arrived.
 
         On a slow network, a large message delays all others, so this follower would seem unresponsive. The keepalive
         prevents the leader from stepping down, but does not renew its lease.
         """
         if not self._driver.is_closed and self._replica.fragment_received(member):
-            self._messenger.send_keepalive(member, self._consensus.term, 0, 0)
+            self._send_keepalive(member, self._consensus.term, 0, 0)
 
-    def _received(self, member: Member, message: Message) -> None:
+    def on_message(self, member: Member, message: Message) -> None:
         if self._driver.is_closed:
             return
         try:

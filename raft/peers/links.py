@@ -91,13 +91,16 @@ class Carrier(Protocol):
     def send(self, node_id: str, parts: Sequence[bytes | memoryview]) -> None:
         """Send the concatenation of `parts` to the given node, without blocking."""
 
+    def flush(self) -> None:
+        """Transmit the frames that `send` has buffered."""
+
     @property
     def max_bytes(self) -> int:
         """The current maximum size of a message, in bytes."""
 
 
 class LinkEvents(Protocol):
-    """Callbacks through which `Links` reports events. They may call `send`, `set_targets` and `set_info`."""
+    """The events that `Links` reports to `Peers`. The handlers may call `send`, `set_targets` and `set_info`."""
 
     def on_up(self, member: Member, info: NodeInfo) -> None:
         """Called when the link to `member` has been confirmed in both directions."""

@@ -2,14 +2,14 @@
 
 Nodes of clusters that were formed separately never mix, even if their cluster IDs are equal. A node of such a cluster
 is ignored: it counts as unreachable, and its messages are dropped. So is a node whose feature level is too low to apply
-the log. The module performs I/O only through its callbacks.
+the log. The module performs I/O only through its carrier.
 """
 
 import logging
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Protocol
 
 from raft.membership import Configuration, Member
 from raft.messages import Message
@@ -39,8 +39,6 @@ class Network:
 
     It must increase with every call and across restarts, as Unix time in nanoseconds does.
     """
-    flush: Callable[[], None]
-    """Makes the transport send its buffered frames."""
     settings_digest: Callable[[], int] = lambda: 0
     """Returns a hash of the settings that should be equal on all cluster members.
 
@@ -55,24 +53,25 @@ class Network:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PeerPorts:
-    """Callbacks through which `Peers` reports link events and messages to the Raft node."""
+class PeerEvents(Protocol):
+    """The link events and messages that `Peers` reports. `raft.node.node.RaftNode` implements it."""
 
-    connected: Callable[[Member], None]
-    """Called when the link to a member comes up, and when frames on that link have been lost."""
-    disconnected: Callable[[Member], None]
-    """Called when the link to a member goes down, because of a timeout, a restart or a reconnect."""
-    message: Callable[[Member, Message], None]
-    changed: Callable[[], None]
-    """Called when any link comes up or goes down, or a node's `NodeInfo` changes."""
-    fragment_received: Callable[[Member], None] = lambda _member: None
-    """Called for each fragment of an incomplete message.
+    def on_connected(self, member: Member) -> None:
+        """Called when the link to `member` comes up, and when frames on that link have been lost."""
 
-    The fragment shows that the sender is alive, although its later messages are delayed by the large one.
-    """
-    excluded: Callable[[int], None] = lambda _term: None
-    """Called with a leader's term when that leader reports that this node is not a cluster member."""
+    def on_disconnected(self, member: Member) -> None:
+        """Called when the link to `member` goes down, because of a timeout, a restart or a reconnect."""
+
+    def on_link_changed(self) -> None:
+        """Called when any link comes up or goes down, or a node's `NodeInfo` changes."""
+
+    def on_message(self, member: Member, message: Message) -> None: ...
+
+    def on_fragment(self, member: Member) -> None:
+        """Called for each fragment of an incomplete message, which shows that its sender is alive."""
+
+    def on_excluded(self, term: int) -> None:
+        """Called when the leader of `term` reports that this node is not a cluster member."""
 
 
 class Peers:
@@ -82,11 +81,11 @@ class Peers:
         self,
         me: Member,
         network: Network,
-        ports: PeerPorts,
+        events: PeerEvents,
         clock: Callable[[], float],
     ) -> None:
         self._me = me
-        self._ports = ports
+        self._events = events
         self._clock = clock
         self._configuration: Configuration | None = None
         self._peers: tuple[str, ...] = ()
@@ -216,41 +215,41 @@ class Peers:
         if self._down_since.pop(member, 0.0) == math.inf:
             logger.info('node "%s" can be reached again', member.node_id)
         self._update_info(member, info)
-        self._ports.connected(member)
-        self._ports.changed()
+        self._events.on_connected(member)
+        self._events.on_link_changed()
 
     def on_down(self, member: Member, reason: str) -> None:
         """Report a node as disconnected after its link timed out, or either node restarted or reconnected."""
         logger.debug("link is down node=%s reason=%s", member.key, reason)
-        self._ports.disconnected(member)
-        self._ports.changed()
+        self._events.on_disconnected(member)
+        self._events.on_link_changed()
 
     def on_info(self, member: Member, info: NodeInfo) -> None:
         """Record the changed status (`NodeInfo`) that another node has announced, and notify the Raft node."""
         self._update_info(member, info)
-        self._ports.changed()
+        self._events.on_link_changed()
 
     def on_gap(self, member: Member) -> None:
         """Recover from frames that were lost on the way from `member`, by reporting it to the Raft node as reconnected.
 
         Frames sent to it may have been lost too.
         """
-        self._ports.connected(member)
+        self._events.on_connected(member)
 
     def on_fragment(self, member: Member) -> None:
         """Report that part of a large message has arrived, unless its sender is ignored."""
         if member not in self._ignored:
-            self._ports.fragment_received(member)
+            self._events.on_fragment(member)
 
     def on_message(self, member: Member, message: Message) -> None:
         """Pass a received message to the Raft node, unless its sender is ignored."""
         if member not in self._ignored:
-            self._ports.message(member, message)
+            self._events.on_message(member, message)
 
     def _update_info(self, member: Member, info: NodeInfo) -> None:
         self._check_ignored(member, info)
         if info.excluded_in_term and member not in self._ignored:
-            self._ports.excluded(info.excluded_in_term)
+            self._events.on_excluded(info.excluded_in_term)
 
     def _check_ignored(self, member: Member, info: NodeInfo) -> None:
         own = b"" if self._configuration is None else self._configuration.genesis

@@ -3,9 +3,8 @@
 import logging
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from raft.membership import Member
 from raft.messages import Message, SnapshotGone, SnapshotMessage, SnapshotRequest
@@ -24,48 +23,51 @@ UNUSABLE_RETRY_MAX_S: Final = 30.0
 MEMBER_IS_FULL: Final = "the disk of the requesting node is too full for it"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotPorts:
-    """The state machine's functions for creating and installing snapshots.
+class SnapshotPorts(Protocol):
+    """Creates and installs snapshots of the store. `server.cluster.snapshots.Snapshots` implements it.
 
-    Blocking work runs in a thread, and its completion callback runs on the event loop.
+    Blocking work runs in a thread, and `done` receives its result or its error on the event loop.
     """
 
-    create: Callable[[Callable[[OpenSnapshot | BaseException], None]], None]
-    """Starts creating a snapshot of the durable state, and passes the snapshot or the error to the callback."""
-    open_sink: Callable[[int], Sink]
-    """Opens the destination for an incoming snapshot of the given size in bytes. Raises OSError."""
-    prepare: Callable[[Path, bytes, Callable[[PreparedSnapshot | BaseException], None]], None]
-    """Starts verifying and loading a fetched snapshot, given its directory and key, and calls back with the result."""
-    install: Callable[[PreparedSnapshot], None]
-    """Replaces the state machine's state with a prepared snapshot, synchronously."""
-    is_small: Callable[[], bool] = lambda: False
-    """Returns whether a snapshot created now might be small enough for a member whose disk is nearly full."""
+    def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
+        """Start creating a snapshot of the durable state."""
+
+    def open_sink(self, size: int) -> Sink:
+        """Open the destination for an incoming snapshot of `size` bytes. Raises OSError."""
+
+    def prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:
+        """Start verifying and loading the fetched snapshot in `directory`, which `key` decrypts."""
+
+    def install(self, prepared: PreparedSnapshot) -> None:
+        """Replace the store's state with the snapshot, synchronously."""
+
+    def is_small(self) -> bool:
+        """Return whether a snapshot created now might be small enough for a member whose disk is nearly full."""
+
+
+class ExchangeOwner(Protocol):
+    """What `SnapshotExchange` needs from its node. `raft.node.node.RaftNode` implements it."""
+
+    def send_now(self, member: Member, message: Message) -> None: ...
+    def is_full(self, member: Member) -> bool: ...
+    def install_snapshot(self, prepared: PreparedSnapshot) -> None: ...
 
 
 class SnapshotExchange:
     """Combines a node's two roles in snapshot transfer: serving snapshots, and fetching and installing them."""
 
-    def __init__(
-        self,
-        ports: SnapshotPorts,
-        *,
-        send: Callable[[Member, Message], None],
-        clock: Callable[[], float],
-        install: Callable[[PreparedSnapshot], None],
-        is_full: Callable[[Member], bool],
-    ) -> None:
-        self._send = send
-        self._is_full = is_full
+    def __init__(self, ports: SnapshotPorts, node: ExchangeOwner, clock: Callable[[], float]) -> None:
         self.ports = ports
-        self._install = install
+        self._node = node
         self._clock = clock
         self._is_preparing = False
         self._not_before = 0.0
         self._pause_s = UNUSABLE_RETRY_S
         self._is_closed = False
-        self.server = SnapshotServer(create=ports.create, send=send, clock=clock)
-        self._puller = SnapshotPuller(open_sink=ports.open_sink, send=send, clock=clock, complete=self._complete)
+        self.server = SnapshotServer(create=ports.create, send=node.send_now, clock=clock)
+        self._puller = SnapshotPuller(
+            open_sink=ports.open_sink, send=node.send_now, clock=clock, complete=self._complete
+        )
 
     @property
     def status(self) -> str:
@@ -86,10 +88,10 @@ class SnapshotExchange:
         """Pass a snapshot request to the component that serves snapshots, or a response to the one that fetches."""
         if not isinstance(message, SnapshotRequest):
             self._puller.handle(member, message)
-        elif not message.snapshot_id and self._is_full(member) and not self.ports.is_small():
+        elif not message.snapshot_id and self._node.is_full(member) and not self.ports.is_small():
             # A small snapshot is still served: after a delete, it is the only way to replace the member's large
             # store (O608).
-            self._send(member, SnapshotGone(b"", MEMBER_IS_FULL))
+            self._node.send_now(member, SnapshotGone(b"", MEMBER_IS_FULL))
         else:
             self.server.handle(member, message)
 
@@ -123,4 +125,4 @@ class SnapshotExchange:
             result.discard()
         else:
             self._pause_s = UNUSABLE_RETRY_S
-            self._install(result)
+            self._node.install_snapshot(result)

@@ -83,7 +83,6 @@ class ClusterNode:
             secret=secret.encode() if secret else None,
             carrier=self._connection,
             new_session=self._new_session,
-            flush=self._connection.flush,
             settings_digest=lambda: self._limits_digest,
             feature_level=FEATURE_LEVEL,
             accepts_level=self.level.accepts,
@@ -91,7 +90,7 @@ class ClusterNode:
 
     @property
     def snapshots(self) -> SnapshotPorts:
-        return self._snapshots.ports()
+        return self._snapshots
 
     @property
     def connection(self) -> NatsConnection:

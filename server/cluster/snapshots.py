@@ -9,10 +9,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from raft.snapshot.exchange import SnapshotPorts
-from raft.snapshot.files import SnapshotFiles
+from raft.snapshot.files import FileSink, SnapshotFiles
 from raft.snapshot.server import OpenSnapshot
-from raft.state_machine import SnapshotStore
+from raft.state_machine import PreparedSnapshot, SnapshotStore
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import check_free_space, read_volume
 
@@ -40,20 +39,20 @@ class Snapshots:
         self._loop = loop
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
 
-    def ports(self) -> SnapshotPorts:
-        return SnapshotPorts(
-            create=self._create,
-            open_sink=self._files.open_sink,
-            prepare=lambda directory, key, done: self._run(lambda: self._store.prepare(directory, key), done),
-            install=self._store.install,
-            is_small=self._is_small,
-        )
+    def open_sink(self, size: int) -> FileSink:
+        return self._files.open_sink(size)
+
+    def prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:
+        self._run(lambda: self._store.prepare(directory, key), done)
+
+    def install(self, prepared: PreparedSnapshot) -> None:
+        self._store.install(prepared)
 
     def close(self) -> None:
         """Wait for snapshot work in progress, which still uses the store."""
         self._thread.shutdown()
 
-    def _is_small(self) -> bool:
+    def is_small(self) -> bool:
         """Return whether a snapshot might fit on a member whose disk is nearly full.
 
         It might if it is smaller than the reserve, the disk space that a node tries to keep free. Members do not report
@@ -64,7 +63,7 @@ class Snapshots:
         except OSError:
             return False
 
-    def _create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
+    def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
         size = self._copy_bytes()
 
         def copy(directory: Path) -> tuple[int, int]:

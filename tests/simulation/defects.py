@@ -16,7 +16,7 @@ from raft.engine.consensus import OWN_JOURNAL, Consensus, PeerNode
 from raft.journal.log import BASE_COMMAND, Log
 from raft.membership import Configuration, Configurations, Member
 from raft.messages import AppendEntries, AppendResponse, Message, SnapshotOffer, TermNotice
-from raft.peers import outbox
+from raft.node import driver
 from raft.peers.drops import DropReason
 from raft.peers.frame import Header
 from raft.peers.peers import Peers
@@ -233,7 +233,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "ungated": Defect(
         "votes and answers leave before the disk has what they say",
-        lambda: [(outbox, "GATED", ())],
+        lambda: [(driver, "GATED", ())],
         "slow_disk_of_the_leader",
         ("R8",),
     ),

@@ -8,7 +8,6 @@ from raft.journal.log import Log
 from raft.membership import Configuration, Member
 from raft.node import NodeEvents, RaftNode
 from raft.peers.peers import Network
-from raft.snapshot.exchange import SnapshotPorts
 from tests.unit.raft.replicas import GENESIS, Store, founded, member
 from tests.unit.raft.snapshot.fakes import MemorySink, MemorySnapshot
 
@@ -113,6 +112,9 @@ class Wire:
         self.nodes, self.name = nodes, name
         self.is_dead = False
 
+    def flush(self):
+        """Do nothing, because no frame is buffered."""
+
     def send(self, node_id, parts):
         if self.is_dead:
             return
@@ -151,12 +153,10 @@ class Snapshots:
         self.sinks, self.installed, self.made, self.discarded = [], [], 0, []
         self.can_create = True
 
-    def ports(self):
-        return SnapshotPorts(
-            create=self._create, open_sink=self._open_sink, prepare=self._prepare, install=self._install
-        )
+    def is_small(self):
+        return False
 
-    def _create(self, done):
+    def create(self, done):
         self.made += 1
         if not self.can_create:
             self.loop.call_soon(lambda: done(OSError("no space left")))
@@ -173,17 +173,17 @@ class Snapshots:
         snapshot = MemorySnapshot(content, number=self.made, index=store.at[0], term=store.at[1])
         self.loop.call_soon(lambda: done(snapshot))
 
-    def _open_sink(self, _size):
+    def open_sink(self, _size):
         self.sinks.append(MemorySink(Path(f"copy{len(self.sinks)}")))
         return self.sinks[-1]
 
-    def _prepare(self, directory, key, done):
+    def prepare(self, directory, key, done):
         assert key == b"key"
         sink = next(sink for sink in self.sinks if sink.directory == directory)
         prepared = Prepared(bytes(sink.content))
         self.loop.call_soon(lambda: done(prepared))
 
-    def _install(self, prepared):
+    def install(self, prepared):
         self.installed.append(prepared.index)
         self.store.at = (prepared.index, prepared.term)
         self.store.config = prepared.configuration
@@ -224,9 +224,8 @@ class Machine:
                 secret=None,
                 carrier=self.wire,
                 new_session=new_session,
-                flush=lambda: None,
             ),
-            snapshots=self.snapshots.ports() if has_snapshots else None,
+            snapshots=self.snapshots if has_snapshots else None,
             loop=nodes.loop,
             random=random.Random(nodes.chance.random()),
             **options,

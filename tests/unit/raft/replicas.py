@@ -1,4 +1,4 @@
-"""Real replicas with real logs and outboxes, connected by a message queue and driven by a manual clock.
+"""Real replicas with real logs and fsync gates, connected by a message queue and driven by a manual clock.
 
 The test drives every step: messages wait in `queue` until it delivers them, and a peer with a slow disk fsyncs only on
 request.
@@ -7,12 +7,12 @@ request.
 import random
 from collections import deque
 
-from raft.consensus.replica import CorePorts, Replica
+from raft.consensus.replica import Replica
 from raft.engine import CONFIGURATION, NO_OP, REGULAR, Role, Timing
 from raft.journal.log import Log, LogEntry
 from raft.membership import Configuration, Member, decode_configuration
 from raft.messages import AppendEntries, AppendResponse
-from raft.peers.outbox import SyncedOutbox
+from raft.node.driver import FsyncGate
 
 GENESIS = b"one cluster only"
 DELIVERIES_MAX = 20_000
@@ -95,25 +95,14 @@ class Peer:
     def __init__(self, cluster, me, log, store, *, seed=1):
         self.cluster, self.me, self.log, self.store = cluster, me, log, store
         self.is_disk_slow = False
-        self.may_apply = True
+        self.is_applying = True
         self.roles, self.needed, self.changes = [], [], 0
-        self.outbox = SyncedOutbox(
-            send=lambda to, message: cluster.queue.append((me, to, message)), synced=lambda: log.synced
-        )
+        self.gate = FsyncGate(log)
         self.replica = Replica(
             me=me,
             log=log,
             store=store,
-            ports=CorePorts(
-                send=lambda to, message: self.outbox.put(to, message, log.lsn),
-                is_up=lambda to: cluster.is_up(me, to),
-                encoded_from=lambda index, term: None,
-                applied=lambda entries: None,
-                may_apply=lambda: self.may_apply,
-                role_changed=lambda old, new: self.roles.append((old, new)),
-                snapshot_needed=lambda leader, index: self.needed.append((leader, index)),
-                configuration_changed=self._changed,
-            ),
+            ports=self,
             applied=decode_configuration(store.config) if store.config else None,
             clock=lambda: cluster.now,
             random=random.Random(seed),
@@ -121,7 +110,40 @@ class Peer:
         )
         self.consensus = self.replica.consensus
 
-    def _changed(self):
+    def is_up(self, to):
+        return self.cluster.is_up(self.me, to)
+
+    def is_full(self, _member):
+        return False
+
+    def send(self, to, message):
+        if not self.gate.hold(to, message):
+            self.cluster.queue.append((self.me, to, message))
+
+    def _release(self):
+        self.cluster.queue.extend((self.me, to, message) for to, message in self.gate.release())
+
+    def may_apply(self):
+        return self.is_applying
+
+    def encoded_from(self, _index, _term):
+        return None
+
+    def on_applied(self, entries):
+        if any(entry.command[:1] == CONFIGURATION for entry in entries):
+            self.replica.configuration_applied(entries[-1].index)
+
+    def on_heartbeat_due(self):
+        self.replica.send_heartbeats()
+
+    def on_role_changed(self, old, new):
+        self.replica.role_changed(old, new)
+        self.roles.append((old, new))
+
+    def on_snapshot_needed(self, leader, index):
+        self.needed.append((leader, index))
+
+    def on_configuration_changed(self):
         self.changes += 1
 
     @property
@@ -149,7 +171,7 @@ class Peer:
         group = self.log.take()
         if group is not None:
             self.log.done(group)
-        self.outbox.flush()
+        self._release()
         if self.is_leader:
             self.replica.tick()
 
@@ -159,7 +181,7 @@ class Peer:
             if self.is_leader or self.consensus.has_committed_unapplied:
                 self.replica.tick()
             if self.is_disk_slow or not self.log.is_dirty:
-                self.outbox.flush()
+                self._release()
                 return
             self.sync()
         raise AssertionError("work without end")

@@ -182,7 +182,7 @@ class TestUndone:
         for last in (12, 30):
             replicas = Replicas("abc", logs={"c": entries(10, last, 1)}, stores={"c": Store(3, 1, "abc")})
             c = replicas["c"]
-            c.may_apply = False
+            c.is_applying = False
             c.receive("a", append(1, old[3:], after=(3, 1), number=1))
             assert (c.names, c.log[:]) == ("abc", entries(10, last, 1))
             assert c.take()[0][1].is_rejection

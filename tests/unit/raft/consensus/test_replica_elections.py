@@ -313,7 +313,7 @@ class TestStanding:
         """It could not apply what it would commit; it still votes for others, by its log."""
         replicas = Replicas("abc")
         c = replicas["c"]
-        c.may_apply = False
+        c.is_applying = False
         timed_out(replicas, "c")
         assert c.take() == []
         c.receive("b", vote_request(1))
@@ -324,7 +324,7 @@ class TestStanding:
         replicas = Replicas("abc")
         replicas.elect("a")
         replicas.move(0.5)
-        replicas["c"].may_apply = False
+        replicas["c"].is_applying = False
         replicas["c"].receive("a", TimeoutNow(1))
         assert (replicas["c"].consensus.role, replicas["c"].consensus.term) == (Role.FOLLOWER, 1)
 

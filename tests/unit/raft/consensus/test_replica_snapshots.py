@@ -158,10 +158,10 @@ class TestInstalled:
         """
         journal = [*entries(10, 12, 2)]
         c = follower(journal, (3, 2))
-        c.may_apply = False
+        c.is_applying = False
         c.receive("a", append(2, after=(12, 2), commit=12))
         assert c.store.at == (3, 2)
-        c.may_apply = True
+        c.is_applying = True
         self.installed(c, 11, 2)
         assert c.log[:] == journal
         assert c.store.at == (12, 2)

@@ -1,9 +1,9 @@
-"""One PySyncObj engine with a recording store, recorded ports and a manual clock."""
+"""One `Consensus` with a recording store, recorded ports and a manual clock."""
 
 import random
 from dataclasses import dataclass, field
 
-from raft.engine import Consensus, EnginePorts, Timing
+from raft.engine import Consensus, Timing
 from raft.journal.log import Log
 from raft.membership import Configuration
 from raft.messages import VoteResponse
@@ -23,20 +23,12 @@ class BareNode:
         self.store = Store(self.applied_index)
         self.applied = []
         """The entries that each tick has applied."""
-        self.sent, self.roles, self.appends_due, self.may_apply = [], [], 0, True
-        ports = EnginePorts(
-            send=lambda to, message: self.sent.append((to.node_id, message)),
-            send_appends=self.send_appends,
-            may_apply=lambda: self.may_apply,
-            encoded_from=lambda index, term: None,
-            applied=self.applied.append,
-            role_changed=lambda old, new: self.roles.append((old, new)),
-        )
+        self.sent, self.roles, self.appends_due, self.is_applying = [], [], 0, True
         self.consensus = Consensus(
             me=member(self.name),
             log=self.log,
             store=self.store,
-            ports=ports,
+            ports=self,
             clock=lambda: self.now,
             random=random.Random(self.seed),
             timing=Timing(),
@@ -46,7 +38,22 @@ class BareNode:
     def configure(self, names):
         self.consensus.set_configuration(Configuration.of(GENESIS, map(member, names)))
 
-    def send_appends(self):
+    def send(self, to, message):
+        self.sent.append((to.node_id, message))
+
+    def may_apply(self):
+        return self.is_applying
+
+    def encoded_from(self, _index, _term):
+        return None
+
+    def on_applied(self, entries):
+        self.applied.append(entries)
+
+    def on_role_changed(self, old, new):
+        self.roles.append((old, new))
+
+    def on_heartbeat_due(self):
         self.appends_due += 1
 
     @property

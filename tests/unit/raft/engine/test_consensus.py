@@ -202,7 +202,7 @@ def test_entries_of_earlier_terms_are_not_rescanned():
             return super().__getitem__(position)
 
     node = leader_of("abc", Counted([(REGULAR, index, 1) for index in range(1, 10_001)], term=1))
-    node.may_apply = False
+    node.is_applying = False
     node.sync()
     node.matches("b", 10_000)
     node.consensus.tick()

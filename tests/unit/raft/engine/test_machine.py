@@ -107,12 +107,12 @@ def test_no_entry_is_started_after_the_time_slice(share, taken):
 def test_applying_pauses_while_the_store_is_full():
     """Commits continue meanwhile."""
     node = with_committed(9)
-    node.store.on_applied = lambda: setattr(node, "may_apply", len(node.store.applied) != 3)
+    node.store.on_applied = lambda: setattr(node, "is_applying", len(node.store.applied) != 3)
     for _ in range(2):
         node.consensus.tick()
     assert (node.consensus.commit_index, node.consensus.applied_index) == (11, 5)
     assert not node.consensus.has_committed_unapplied
-    node.may_apply = True
+    node.is_applying = True
     node.consensus.tick()
     assert node.consensus.applied_index == 11
 

@@ -45,7 +45,7 @@ def only_sets(attribute):
 
 
 def only_sends(self):
-    self._ports.send_appends()
+    self._ports.on_heartbeat_due()
 
 
 def only_commits(self, index):

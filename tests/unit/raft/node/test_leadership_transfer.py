@@ -21,7 +21,7 @@ class TestChoice:
         replicas.move(0.5)
         a.propose("x")
         replicas.queue.clear()
-        attempt = LeadershipTransfer(a.replica, is_up=lambda one: replicas.is_up(member("a"), one))
+        attempt = LeadershipTransfer(a.replica, a)
         return replicas, a, attempt
 
     def answer(self, a, *names):
@@ -52,14 +52,15 @@ class TestChoice:
 
     def test_only_the_named_member_is_asked(self):
         """Others may have everything before it."""
-        _, a, _ = self.hand_over()
-        attempt = LeadershipTransfer(a.replica, is_up=lambda one: one != member("a"), node_id="c")
+        replicas, a, _ = self.hand_over()
+        attempt = LeadershipTransfer(a.replica, a, node_id="c")
         self.answer(a, "b")
         assert attempt.successor() is None
         self.answer(a, "c")
         assert attempt.successor() == member("c")
         assert attempt.has_eligible_member
-        assert not LeadershipTransfer(a.replica, is_up=lambda one: one != member("c"), node_id="c").has_eligible_member
+        replicas.cut("c")
+        assert not LeadershipTransfer(a.replica, a, node_id="c").has_eligible_member
 
     def test_learner_is_not_asked(self):
         """It may not stand."""

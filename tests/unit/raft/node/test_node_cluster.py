@@ -551,9 +551,7 @@ class TestRestart:
         nodes.move(5)
         assert nodes.leader(among="abc") is leader
         assert (leader.node.term, leader.names) == (1, "abc")
-        assert leader.node._admission.up_members() == [
-            machine.me for machine in nodes.followers(leader) if machine is not other
-        ]
+        assert leader.node.up_members() == [machine.me for machine in nodes.followers(leader) if machine is not other]
 
     def test_connection_made_anew_loses_nothing(self, three):
         """After the carrier reconnects, the links are re-established and the messages in flight are resent."""

@@ -8,7 +8,7 @@ from raft.membership import Configuration, Member
 from raft.messages import TermNotice
 from raft.peers.frame import NodeInfo
 from raft.peers.links import SILENCE_S
-from raft.peers.peers import UNREACHABLE_S, Network, PeerPorts, Peers
+from raft.peers.peers import UNREACHABLE_S, Network, Peers
 from tests.unit.raft.nodes import WIRE_MAX_BYTES
 from tests.unit.raft.replicas import GENESIS, configuration, member
 
@@ -32,17 +32,11 @@ class Side:
                 secret=None,
                 carrier=self,
                 new_session=lambda: next(SESSIONS),
-                flush=lambda: None,
                 settings_digest=lambda: self.settings_digest,
                 feature_level=level,
                 accepts_level=lambda announced: announced >= self.level_min,
             ),
-            PeerPorts(
-                connected=lambda other: self.told.append(("connected", other.node_id)),
-                disconnected=lambda other: self.told.append(("disconnected", other.node_id)),
-                message=lambda other, message: self.told.append((other.node_id, message)),
-                changed=self._changed,
-            ),
+            self,
             lambda: self.now,
         )
         if names is not None:
@@ -51,7 +45,16 @@ class Side:
     def configure(self, known, *, is_new=False, newcomers=()):
         self.peers.configure(known, is_new=is_new, newcomers=newcomers)
 
-    def _changed(self):
+    def on_connected(self, other):
+        self.told.append(("connected", other.node_id))
+
+    def on_disconnected(self, other):
+        self.told.append(("disconnected", other.node_id))
+
+    def on_message(self, other, message):
+        self.told.append((other.node_id, message))
+
+    def on_link_changed(self):
         self.changes += 1
 
     def send(self, node_id, parts):

@@ -58,14 +58,14 @@ async def test_copy_of_one_store_becomes_another_ones(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     ours, theirs = opened(tmp_path, "a"), opened(tmp_path, "b")
     sending, receiving = Snapshots(ours.store, tmp_path / "a", loop), Snapshots(theirs.store, tmp_path / "b", loop)
-    snapshot = await ended(sending.ports().create)
+    snapshot = await ended(sending.create)
     assert (snapshot.index, snapshot.term) == ours.store.last_applied()
-    sink = receiving.ports().open_sink(1)
+    sink = receiving.open_sink(1)
     sink.write(0, snapshot.read(0, snapshot.size))
     directory = sink.finish()
     assert directory.is_relative_to(tmp_path / "b" / SNAPSHOT_DIRECTORY)
-    prepared: PreparedSnapshot = await ended(partial(receiving.ports().prepare, directory, snapshot.key))
-    receiving.ports().install(prepared)
+    prepared: PreparedSnapshot = await ended(partial(receiving.prepare, directory, snapshot.key))
+    receiving.install(prepared)
     assert theirs.store.last_applied() == (snapshot.index, snapshot.term)
     snapshot.close()
     for one in (sending, receiving):
@@ -81,12 +81,12 @@ async def test_what_is_no_copy_is_told(tmp_path: Path) -> None:
     """An error of the thread is a result as well; the next one works."""
     data = opened(tmp_path, "a")
     snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
-    sink = snapshots.ports().open_sink(1)
+    sink = snapshots.open_sink(1)
     sink.write(0, b"no database at all" * 1000)
     directory = sink.finish()
     with pytest.raises(StoreError):
-        await ended(partial(snapshots.ports().prepare, directory, b""))
-    (await ended(snapshots.ports().create)).close()
+        await ended(partial(snapshots.prepare, directory, b""))
+    (await ended(snapshots.create)).close()
     snapshots.close()
     data.close()
 
@@ -97,7 +97,7 @@ async def test_start_removes_what_an_earlier_process_left(tmp_path: Path) -> Non
     data = opened(tmp_path, "a")
     loop = asyncio.get_running_loop()
     first = Snapshots(data.store, tmp_path / "a", loop)
-    first.ports().open_sink(1).write(0, b"x")
+    first.open_sink(1).write(0, b"x")
     first.close()
     again = Snapshots(data.store, tmp_path / "a", loop)
     assert [path for path in (tmp_path / "a" / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
@@ -111,9 +111,9 @@ async def test_copy_that_would_fill_the_disk_is_not_begun(tmp_path: Path) -> Non
     data, size = opened(tmp_path, "a"), read_volume(tmp_path).total_bytes
     snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop(), lambda: size)
     with pytest.raises(OSError, match="bytes are needed"):
-        await ended(snapshots.ports().create)
+        await ended(snapshots.create)
     with pytest.raises(OSError, match="bytes are needed"):
-        snapshots.ports().open_sink(size)
+        snapshots.open_sink(size)
     assert list((tmp_path / "a" / SNAPSHOT_DIRECTORY).glob("*/*")) == []
     snapshots.close()
     data.close()
@@ -127,6 +127,6 @@ async def test_copy_leaves_the_whole_reserve(tmp_path: Path, monkeypatch: pytest
     size = volume.free_bytes - volume.reserve_bytes + 1
     snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop(), lambda: size)
     with pytest.raises(OSError, match="bytes are needed"):
-        await ended(snapshots.ports().create)
+        await ended(snapshots.create)
     snapshots.close()
     data.close()

@@ -1,4 +1,4 @@
-"""Covers raft/peers/outbox.py."""
+"""Covers `FsyncGate` in raft/node/driver.py."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from raft.peers.outbox import SyncedOutbox
+from raft.node.driver import FsyncGate
 from tests.unit.raft.replicas import append, member, success
 
 B, C = member("b"), member("c")
@@ -32,15 +32,23 @@ OTHERS = [
 
 
 class Disk:
-    """A box on a disk that syncs when told to."""
+    """A gate in front of a log that is fsynced on request."""
 
     def __init__(self):
-        self.sent, self.synced = [], 0
-        self.box = SyncedOutbox(send=lambda to, message: self.sent.append((to, message)), synced=lambda: self.synced)
+        self.sent, self.lsn, self.synced = [], 0, 0
+        self.gate = FsyncGate(self)
+
+    def put(self, to, message, lsn):
+        """Return whether the message was sent at once."""
+        self.lsn = lsn
+        if self.gate.hold(to, message):
+            return False
+        self.sent.append((to, message))
+        return True
 
     def sync(self, lsn):
         self.synced = lsn
-        self.box.flush()
+        self.sent += self.gate.release()
 
 
 def name_of(message):
@@ -51,7 +59,7 @@ def name_of(message):
 def test_what_asserts_the_disk_waits_for_it(message):
     """Raft paper, section 5.1: votes, vote requests and replies to appends are sent only after the fsync."""
     disk = Disk()
-    assert not disk.box.put(B, message, 3)
+    assert not disk.put(B, message, 3)
     disk.sync(2)
     assert disk.sent == []
     disk.sync(3)
@@ -65,7 +73,7 @@ def test_what_is_synced_already_leaves_at_once(message):
     """Nothing waits for records made after it."""
     disk = Disk()
     disk.synced = 3
-    assert disk.box.put(B, message, 3)
+    assert disk.put(B, message, 3)
     assert disk.sent == [(B, message)]
 
 
@@ -73,7 +81,7 @@ def test_what_is_synced_already_leaves_at_once(message):
 def test_what_asserts_nothing_leaves_at_once(message):
     """The leader and its followers write to their disks in parallel."""
     disk = Disk()
-    assert disk.box.put(B, message, 99)
+    assert disk.put(B, message, 99)
     assert disk.sent == [(B, message)]
 
 
@@ -82,9 +90,9 @@ def test_what_follows_to_the_same_member_waits_behind():
     disk = Disk()
     first, second, third, last = success(1, 5, 1), append(1), success(1, 6, 2), PreVoteResponse(1)
     for message, lsn in ((first, 3), (second, 3), (third, 5), (last, 5)):
-        assert not disk.box.put(B, message, lsn)
-    assert disk.box.put(C, append(2), 5)
-    assert not disk.box.put(C, success(1, 9, 1), 4)
+        assert not disk.put(B, message, lsn)
+    assert disk.put(C, append(2), 5)
+    assert not disk.put(C, success(1, 9, 1), 4)
     disk.sent.clear()
     disk.sync(3)
     assert disk.sent == [(B, first), (B, second)]
@@ -92,34 +100,30 @@ def test_what_follows_to_the_same_member_waits_behind():
     assert disk.sent[2:] == [(C, success(1, 9, 1))]
     disk.sync(5)
     assert disk.sent[3:] == [(B, third), (B, last)]
-    assert disk.box.put(B, append(3), 5)
+    assert disk.put(B, append(3), 5)
 
 
 def test_dropped_member_gets_nothing_of_before():
     """Messages queued for a link that went down are stale and discarded. Other links are unaffected."""
     disk = Disk()
-    disk.box.put(B, VoteResponse(1), 3)
-    disk.box.put(C, VoteResponse(1), 3)
-    disk.box.drop(B)
-    disk.box.drop(B)
+    disk.put(B, VoteResponse(1), 3)
+    disk.put(C, VoteResponse(1), 3)
+    disk.gate.drop(B)
+    disk.gate.drop(B)
     disk.sync(3)
     assert disk.sent == [(C, VoteResponse(1))]
 
 
 def test_message_put_while_flushing_keeps_its_place():
     """A send that puts another message, as a loop of a test network does, neither loses nor overtakes any."""
-    sent, synced = [], [0]
-
-    def send(to, message):
+    disk, sent = Disk(), []
+    for message in (success(1, 5, 1), success(1, 6, 2)):
+        disk.put(B, message, 1)
+    disk.synced = 1
+    for _, message in disk.gate.release():
         sent.append(message)
         if message == success(1, 5, 1):
-            box.put(B, TermNotice(9), 0)
-
-    box = SyncedOutbox(send=send, synced=lambda: synced[0])
-    for message in (success(1, 5, 1), success(1, 6, 2)):
-        box.put(B, message, 1)
-    synced[0] = 1
-    box.flush()
+            assert not disk.put(B, TermNotice(9), 1)
     assert sent == [success(1, 5, 1), success(1, 6, 2), TermNotice(9)]
 
 
