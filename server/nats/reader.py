@@ -1,7 +1,8 @@
 """Parses the data from a NATS server into messages and control lines, one socket read at a time. Pure.
 
 The messages of one read are grouped by subscription and returned together, so that the only work per message is to
-slice out its payload.
+slice out its payload. The broker has its own loop for the connection that receives client requests
+(server/broker/ingest/parser.py), and shares `split_message_line` and `parse_size`.
 """
 
 from dataclasses import dataclass, field
@@ -17,6 +18,9 @@ It allows for an INFO with many cluster URLs; NATS's own limit is 4 KiB.
 
 LINE_CACHE_MAX: Final = 1024
 """Maximum number of parsed MSG line prefixes in the cache. The cache is cleared when it is full."""
+
+SID_DIGITS_MAX: Final = 20
+"""Maximum number of digits in a NATS subscription ID, which is a 64-bit number."""
 
 _NO_RESPONDERS: Final = b"NATS/1.0 503"
 
@@ -71,10 +75,10 @@ def header_value(headers: bytes, name: bytes) -> bytes | None:
 class _Line:
     """A parsed MSG or HMSG line, without its last field, the size."""
 
+    subject: bytes
     sid: int
     reply: bytes
     header_bytes: int
-    subject: bytes
 
 
 class Reader:
@@ -108,13 +112,14 @@ class Reader:
             if line_end < 0:
                 self._keep_line(data[pos:])
                 break
-            prefix, _, digits = data[pos:line_end].rpartition(b" ")
-            line = self._line_cache.get(prefix) or self._parse(data[pos:line_end])
+            text = data[pos:line_end]
+            prefix, _, digits = text.rpartition(b" ")
+            line = self._line_cache.get(prefix) or self._parse(text)
             start = line_end + 2
             if line is None:
                 pos = start
                 continue
-            stop = start + _number(digits)
+            stop = start + parse_size(digits, text)
             if stop + 2 > end:
                 self._keep_message(line, memoryview(data)[pos:], start - pos, stop - pos)
                 break
@@ -167,27 +172,36 @@ class Reader:
         self._missing_bytes = 1
 
     def _parse(self, text: bytes) -> _Line | None:
-        """Parse `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`. Other lines go to `control`."""
+        """Parse a MSG or HMSG line. For any other line, add it to `control` and return None."""
         if not text.startswith((b"MSG ", b"HMSG ")):
             self.control.append(text)
             return None
-        tokens = text.split(b" ")
-        has_headers = tokens[0] == b"HMSG"
-        fixed = 5 if has_headers else 4
-        if len(tokens) not in (fixed, fixed + 1):
-            raise ProtocolError("malformed message line", line=text)
-        header_bytes = _number(tokens[-2]) if has_headers else 0
-        if header_bytes > _number(tokens[-1]):
-            raise ProtocolError("header longer than message", line=text)
-        line = _Line(_number(tokens[2]), tokens[3] if len(tokens) > fixed else b"", header_bytes, tokens[1])
-        if not line.reply and not has_headers:  # other lines rarely repeat
+        line = _Line(*split_message_line(text))
+        if not line.reply and not line.header_bytes:  # other lines rarely repeat
             if len(self._line_cache) >= LINE_CACHE_MAX:
                 self._line_cache.clear()
             self._line_cache[text.rpartition(b" ")[0]] = line
         return line
 
 
-def _number(digits: bytes) -> int:
-    if not digits.isdigit() or len(digits) > 20:
-        raise ProtocolError("a size or subscription ID in a NATS MSG line is not a number", line=digits)
+def split_message_line(text: bytes) -> tuple[bytes, int, bytes, int]:
+    """Return the subject, subscription ID, reply subject and header size in the first line of a NATS message.
+
+    The line is `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`. Raises ProtocolError.
+    """
+    tokens = text.split(b" ")
+    has_headers = tokens[0] == b"HMSG"
+    fixed = 5 if has_headers else 4
+    if len(tokens) not in (fixed, fixed + 1) or not tokens[2].isdigit() or len(tokens[2]) > SID_DIGITS_MAX:
+        raise ProtocolError("malformed message line", line=text)
+    header_bytes = parse_size(tokens[-2], text) if has_headers else 0
+    if has_headers and header_bytes > parse_size(tokens[-1], text):
+        raise ProtocolError("header longer than message", line=text)
+    return tokens[1], int(tokens[2]), tokens[3] if len(tokens) > fixed else b"", header_bytes
+
+
+def parse_size(digits: bytes, line: bytes) -> int:
+    """Parse a size field of the MSG or HMSG line `line`. Raises ProtocolError if it is not a number."""
+    if not digits.isdigit() or len(digits) > 10:
+        raise ProtocolError("message size is not a number", line=line)
     return int(digits)

@@ -193,7 +193,7 @@ def check_scan(chance: Random) -> None:
     general = Harness(first_seq, max_payload)
     general.parser.observe(Observer(), is_traced=True)
     # Whether an overlong control line is noticed depends on where a read ends.
-    expected, _ = general.feed(reads if len(data) > parser_module.CONTROL_LINE_MAX_BYTES else [data])
+    expected, _ = general.feed(reads if len(data) > parser_module.LINE_MAX_BYTES else [data])
     budget = chance.choice([1, 26, parser_module.WORK_BUDGET])
     details = []
     for module in implementations(scan):

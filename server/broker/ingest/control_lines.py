@@ -1,4 +1,4 @@
-"""Parses and classifies the MSG and HMSG control lines of the NATS protocol, and caches decisions about them. Pure.
+"""Classifies the MSG and HMSG control lines of the NATS protocol, and caches decisions about them. Pure.
 
 Whether a publish is accepted depends on its channel and on its client, but normally not on the combination. The two
 decisions are therefore cached separately, and the cache grows with the sum of channels and clients instead of their
@@ -14,13 +14,9 @@ from typing import Final, NamedTuple
 
 from server.broker.ingest.ack_windows import NO_WINDOW, AckWindow
 from server.broker.ingest.open_batch import LiveChannel
-from server.errors import ProtocolError
 from server.nats.lines import pub_head_or_log
+from server.nats.reader import split_message_line
 from store.entries.message import varint
-
-CONTROL_LINE_MAX_BYTES: Final = 64 * 1024
-"""Maximum length of a control line, in bytes. The longest valid line is an INFO with many cluster URLs; NATS limits
-other lines to 4 KiB."""
 
 IGNORED_MAX: Final = 16384
 """Maximum number of cached subjects whose publishes are ignored. Clients choose them freely, whereas all other cached
@@ -28,9 +24,6 @@ decisions belong to an existing channel, client or subscription. The cache is cl
 
 REPLY_HEADS_MAX: Final = 4096
 """The number of reply subjects whose PubAck head is cached. A miss only repeats the check of the subject."""
-
-SID_DIGITS_MAX: Final = 20
-"""Maximum number of digits in a NATS subscription ID, which is a 64-bit number."""
 
 KIND_OTHER: Final = 0
 KIND_PUBLISH: Final = 1
@@ -200,19 +193,10 @@ class LineParser:
         self._clear_cache()
 
     def parse_line(self, text: bytes) -> Line:
-        """Parse `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`. Raises ProtocolError."""
-        tokens = text.split(b" ")
-        has_headers = tokens[0] == b"HMSG"
-        fixed = 5 if has_headers else 4
-        if len(tokens) not in (fixed, fixed + 1) or not tokens[2].isdigit() or len(tokens[2]) > SID_DIGITS_MAX:
-            raise ProtocolError("malformed message line", line=text[:128])
-        reply = tokens[3] if len(tokens) == fixed + 1 else b""
-        header_bytes = parse_size(tokens[-2], text) if has_headers else 0
-        sid = int(tokens[2])
-        line = Line(KIND_OTHER, tokens[1], sid, reply, header_bytes)
-        if has_headers and header_bytes > parse_size(tokens[-1], text):
-            raise ProtocolError("header longer than message", line=text[:128])
-        line.key = key = b"MSG %b %b" % (line.subject, tokens[2])
+        """Parse a MSG or HMSG line, and decide which kind of message it begins. Raises ProtocolError."""
+        subject, sid, reply, header_bytes = split_message_line(text)
+        line = Line(KIND_OTHER, subject, sid, reply, header_bytes)
+        line.key = key = b"MSG %b %d" % (subject, sid)
         if sid in self._publish_sids:
             line.kind = KIND_IGNORED if key in self._routes.ignored else KIND_PUBLISH
         elif sid in self._ack_sids and line.subject in self._windows:
@@ -230,10 +214,3 @@ def _publisher(client_id: str, conn_id: bytes) -> bytes:
     """Encode the PubMsg field that identifies a client: its connection ID or, without one, its client ID (B91)."""
     tag, value = (b"\x32", conn_id) if conn_id else (b"\x0a", client_id.encode())
     return tag + varint(len(value)) + value if value else b""
-
-
-def parse_size(digits: bytes, line: bytes) -> int:
-    """Parse a size field of the control line `line`. Raises ProtocolError if it is not a number."""
-    if not digits.isdigit() or len(digits) > 10:
-        raise ProtocolError("message size is not a number", line=line[:128])
-    return int(digits)

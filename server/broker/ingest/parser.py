@@ -12,18 +12,16 @@ from google.protobuf.message import DecodeError
 
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import (
-    CONTROL_LINE_MAX_BYTES,
     KIND_ACK,
     KIND_OTHER,
     KIND_PUBLISH,
     Line,
     LineParser,
-    parse_size,
 )
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
 from server.errors import ProtocolError, RequestError
 from server.nats.lines import frame, pub_head_or_log
-from server.nats.reader import Message
+from server.nats.reader import LINE_MAX_BYTES, Message, parse_size
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
 from store.compiled import IS_COMPILED
@@ -238,7 +236,7 @@ class IngestParser(LineParser):
         end = len(data)
         line_end = data.find(CRLF, pos)
         if line_end < 0:
-            if end - pos > CONTROL_LINE_MAX_BYTES:
+            if end - pos > LINE_MAX_BYTES:
                 raise ProtocolError("control line is not terminated", line=data[pos : pos + 64])
             self._rest = data[pos:]
             return end
