@@ -20,7 +20,14 @@ ALLOWED_VERSION: Final = "0.11.5"
 LOOP_FUNCTIONS: Final = ("Queue", "open_connection", "sleep", "wait_for")
 """Names in asyncio to which the library passes `loop=`, although they do not accept it since Python 3.10."""
 
-OVERRIDDEN_METHODS: Final = ("_connect_command", "_process_info", "_read_loop", "_select_next_server")
+OVERRIDDEN_METHODS: Final = (
+    "_connect_command",
+    "_flusher",
+    "_ping_interval",
+    "_process_info",
+    "_read_loop",
+    "_select_next_server",
+)
 """Methods of the library's Client that `dial.py` overrides. If one were renamed, the override would have no effect."""
 
 READ_ATTRIBUTES: Final = ("_bare_io_writer", "_io_reader", "_io_writer", "_server_info", "options")

@@ -70,8 +70,6 @@ DEFAULT_MAX_PAYLOAD: Final = 1024 * 1024
 REPEAT_INTERVAL_NS: Final = 10_000_000_000
 """Minimum interval between log lines about the same kind of error, in nanoseconds."""
 
-PING: Final = b"PING\r\n"
-PONG: Final = b"PONG\r\n"
 
 logger = logging.getLogger(__name__)
 
@@ -337,7 +335,7 @@ class NatsConnection:
         """
         match control.verb(line):
             case control.Verb.PING:
-                self.write((PONG,))
+                self.write((control.PONG,))
             case control.Verb.PONG:
                 waiter = self._pongs.popleft() if self._pongs else None
                 if waiter is not None and not waiter.done():
@@ -474,7 +472,7 @@ class NatsConnection:
     def _ping(self, waiter: asyncio.Future[None] | None) -> None:
         assert self._transport is not None
         self._pongs.append(waiter)
-        self._transport.write(PING)
+        self._transport.write(control.PING)
 
     def _tick(self) -> None:
         """Run once per ping interval: drop the connection if it is stale, and otherwise send a ping."""

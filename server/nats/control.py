@@ -17,6 +17,9 @@ from .address import Login
 if TYPE_CHECKING:
     from .credentials import UserKey
 
+PING: Final = b"PING\r\n"
+PONG: Final = b"PONG\r\n"
+
 HARMLESS_ERRORS: Final = (
     "permissions violation",
     "invalid subject",

@@ -2,7 +2,7 @@
 
 Each attempt uses a new library client with reconnecting turned off, because the library gives up permanently on most
 server errors and would replay its buffered writes (B236). After the handshake the caller's protocol takes over the
-transport, and the library's read loop, flusher and pings stay idle.
+transport, and the library's read loop, flusher and pings do not run.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from server.errors import ConfigError, NatsUnavailableError, OptionError
 
 from . import compat, tls
 from .address import Address, Login
-from .control import STEP_TIMEOUT_S, connect_line
+from .control import PING, STEP_TIMEOUT_S, connect_line
 from .credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile, UserKey
 
 NO_SERVERS: Final = "nats: no servers available for connection"
@@ -38,9 +38,6 @@ The underlying error is often just a connection reset.
 
 NOT_TLS_REASON: Final = "WRONG_VERSION_NUMBER"
 """OpenSSL's error reason when the peer answers a TLS handshake in plain text."""
-
-NEVER_S: Final = 365 * 86400
-"""Ping interval in seconds for the NATS client library, so long that it never pings. This server sends its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,8 +129,11 @@ class DialResult:
         await _close(self._client)
 
 
-async def dial(address: Address, name: str, security: Security) -> DialResult:
+async def dial(address: Address, name: str, security: Security, early_subs: bytes = b"") -> DialResult:
     """Connect to `address` with the connection name `name`. Raises DialError, whose message has no credentials.
+
+    `early_subs` holds the lobby's SUB lines, which are sent together with CONNECT to save a round trip. The caller's
+    protocol then receives a PONG that confirms them, and the connection does not receive its own messages.
 
     Raises SelfCheckError if the installed library is not the supported version.
     """
@@ -149,6 +149,7 @@ async def dial(address: Address, name: str, security: Security) -> DialResult:
         key=key,
         must_be_secure=address.is_secure or security.tls_required,
         tls_first=security.tls_first,
+        early_subs=early_subs,
     )
     try:
         await client.connect(
@@ -157,7 +158,7 @@ async def dial(address: Address, name: str, security: Security) -> DialResult:
             error_cb=_reraise,
             allow_reconnect=False,
             connect_timeout=STEP_TIMEOUT_S,
-            ping_interval=NEVER_S,
+            no_echo=bool(early_subs),
             tls=context,
             tls_hostname=security.server_name or address.tls_name or address.host,
         )
@@ -169,7 +170,7 @@ async def dial(address: Address, name: str, security: Security) -> DialResult:
         await _close(client)
         if security.tls_first and error.reason == NOT_TLS_REASON:
             # With handshake_first set to "auto", the NATS server falls back to sending INFO after 50 ms.
-            return await dial(address, name, replace(security, tls_first=False))
+            return await dial(address, name, replace(security, tls_first=False), early_subs)
         raise DialError(_error_message(error, client), is_refused=False) from error
     except socket.gaierror as error:
         await _close(client)
@@ -178,7 +179,7 @@ async def dial(address: Address, name: str, security: Security) -> DialResult:
         await _close(client)
         if not was_loaded and tls.is_loaded(context):
             # On a busy machine, loading the system's CAs can outlast the NATS server's handshake timeout (2 s).
-            return await dial(address, name, replace(security, tls_context=lambda: context))
+            return await dial(address, name, replace(security, tls_context=lambda: context), early_subs)
         raise DialError(_error_message(error, client), is_refused=isinstance(error, ConnectionRefusedError)) from error
 
 
@@ -188,12 +189,15 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
     _io_reader: Any
     _io_writer: Any
 
-    def __init__(self, *, login: Login, key: UserKey | None, must_be_secure: bool, tls_first: bool) -> None:
+    def __init__(
+        self, *, login: Login, key: UserKey | None, must_be_secure: bool, tls_first: bool, early_subs: bytes
+    ) -> None:
         super().__init__()
         self._login = login
         self._key = key
         self._must_be_secure = must_be_secure
         self._tls_first = tls_first
+        self._early_subs = early_subs
 
     async def _select_next_server(self) -> None:
         """Open the TCP connection, and start TLS at once if the NATS server expects the handshake first."""
@@ -231,10 +235,14 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
         # The library sends credentials only if INFO requires them. A NATS server with a default user never does, and
         # would treat this connection as that user.
         _, _, options = super()._connect_command().partition(b" ")
-        return connect_line(self._login, self._key, self._server_info, json.loads(options))
+        line = connect_line(self._login, self._key, self._server_info, json.loads(options))
+        # The library requires a PONG before any message. Its own PING follows, and confirms the subscriptions.
+        return line + PING + self._early_subs if self._early_subs else line
 
     async def _read_loop(self) -> None:
-        """Do nothing, because the protocol that takes over the transport receives the data."""
+        """Do nothing, because the protocol that takes over the transport reads, writes and pings."""
+
+    _flusher = _ping_interval = _read_loop
 
 
 async def _close(client: _Client) -> None:

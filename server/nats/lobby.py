@@ -8,9 +8,9 @@ only the first copy of a request is served. For publishes they do not overlap, s
 order.
 
 nats-server can neither inherit a listening socket nor delay other clients, so it accepts them from the moment it
-accepts this server. For that reason the lobby does its own handshake: it sends CONNECT and SUB without waiting for
-INFO, two round trips ahead of a client. The lobby is never essential. If it fails, it stays closed and the main
-connection reports the cause.
+accepts this server. The lobby therefore sends SUB together with CONNECT. If neither depends on INFO, it does not even
+wait for that, and is two round trips ahead of a client. The lobby is never essential. If it fails, it stays closed and
+the main connection reports the cause.
 """
 
 import asyncio
@@ -25,14 +25,13 @@ from server.clock import monotonic_ns
 from server.errors import ServerError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
-from . import control
 from .address import Address, Login
-from .control import STEP_TIMEOUT_S, connect_line
+from .control import PING, PONG, STEP_TIMEOUT_S, connect_line
 from .lines import frame, pub_head, sub_line
 from .reader import Reader, Received
 
 if TYPE_CHECKING:
-    from .dial import Security
+    from .dial import DialResult, Security
 
 logger = logging.getLogger(__name__)
 
@@ -87,15 +86,18 @@ class Lobby(asyncio.Protocol):
         self._subjects = {_CONNECTS_SID: subjects.connect}
         if holds_publishes:
             self._subjects[_PUBLISHES_SID] = subjects.publish
-        self._options = {"name": f"_NSS-{cluster_id}-lobby", "lang": "python3", "verbose": False, "echo": False}
+        self._name = f"_NSS-{cluster_id}-lobby"
         self._security = security
-        self._pipelined = self._greeting(connect_line(login or Login(), None, {"headers": True}, self._options))
+        self._sub_lines = b"".join(sub_line(subject, sid) for sid, subject in self._subjects.items())
+        options = {"name": self._name, "lang": "python3", "verbose": False, "echo": False}
+        self._pipelined = connect_line(login or Login(), None, {"headers": True}, options) + self._sub_lines + PING
         self._inbox = f"_INBOX.{secrets.token_hex(11)}"
         self._reader = Reader()
         self._transport: asyncio.Transport | None = None
-        self._lines: asyncio.Queue[bytes] = asyncio.Queue()
-        """INFO and PONG lines that have not been consumed yet. An empty line means that the connection was lost."""
-        self._has_info = False
+        self._dial_result: DialResult | None = None
+        """The result of `dial`, which is kept because it owns the socket."""
+        self._pongs: asyncio.Queue[bool] = asyncio.Queue()
+        """Holds True for each PONG that has not been awaited yet, and False once the connection is lost."""
         self._reply: asyncio.Future[bytes | None] | None = None
         self._held: deque[tuple[int, Request]] = deque(maxlen=HELD_MAX)
         self._publishes: list[tuple[int, Publish]] = []
@@ -128,8 +130,8 @@ class Lobby(asyncio.Protocol):
                     connection = self._connect_pipelined(address)
                     await asyncio.get_running_loop().create_connection(lambda: self, sock=connection)
                 else:
-                    await self._handshake(address, self._security)
-                await self._wait_for_line(b"PONG")
+                    await self._dial(address, self._security)
+                await self._wait_for_pong()
         except (OSError, UnicodeError, ServerError) as error:
             logger.debug("Cannot buffer connect requests during startup: %r", error)
             self.abort()
@@ -187,7 +189,6 @@ class Lobby(asyncio.Protocol):
         self._served_by_main.clear()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the new connection's transport (asyncio callback). A later upgrade to TLS does not call this again."""
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
@@ -207,15 +208,14 @@ class Lobby(asyncio.Protocol):
         lines, self._reader.control = self._reader.control, []
         for line in lines:
             if line == b"PING":
-                self._write(b"PONG\r\n")
-            elif line == b"PONG" or (line.startswith(b"INFO") and not self._has_info):
-                self._has_info = True
-                self._lines.put_nowait(line)
+                self._write(PONG)
+            elif line == b"PONG":
+                self._pongs.put_nowait(True)
 
     def connection_lost(self, _error: Exception | None) -> None:
         """Handle a disconnect (asyncio callback) by waking the task that awaits a reply from the NATS server."""
         self.abort()
-        self._lines.put_nowait(b"")
+        self._pongs.put_nowait(False)
 
     def _connect_pipelined(self, address: Address) -> socket.socket:
         """Connect and subscribe without yielding to the event loop. This is fast, since the NATS server is local."""
@@ -228,25 +228,13 @@ class Lobby(asyncio.Protocol):
             raise
         return connection
 
-    async def _handshake(self, address: Address, security: "Security") -> None:
-        """Connect to NATS with the standard handshake: wait for its INFO, start TLS if required, then authenticate."""
-        loop, name = asyncio.get_running_loop(), security.server_name or address.host
-        transport, _ = await loop.create_connection(
-            lambda: self,
-            address.host,
-            address.port,
-            ssl=security.tls_context() if security.tls_first else None,
-            server_hostname=name if security.tls_first else None,
-        )
-        info = control.info(await self._wait_for_line(b"INFO"))
-        if not security.tls_first and (info.get("tls_required") or address.is_secure or security.tls_required):
-            self._transport = await loop.start_tls(transport, self, security.tls_context(), server_hostname=name)
-        key = None if security.key_file is None else security.key_file.read()
-        self._write(self._greeting(connect_line(address.login or security.login, key, info, self._options)))
+    async def _dial(self, address: Address, security: "Security") -> None:
+        """Connect and subscribe with the handshake of all other connections, which supports TLS and NKeys."""
+        from .dial import dial  # noqa: PLC0415  imports pydantic and the NATS library, which the early start avoids
 
-    def _greeting(self, connect: bytes) -> bytes:
-        lines = (sub_line(subject, sid) for sid, subject in self._subjects.items())
-        return b"".join((connect, *lines, b"PING\r\n"))
+        self._dial_result = await dial(address, self._name, security, self._sub_lines)
+        self._transport = self._dial_result.transport
+        self.data_received(await self._dial_result.take_over(self))
 
     async def _unsubscribe(self, sid: int) -> None:
         """Unsubscribe, and wait until the messages in flight have arrived or the connection is closed."""
@@ -254,16 +242,13 @@ class Lobby(asyncio.Protocol):
             self._write(b"UNSUB %d\r\nPING\r\n" % sid)
             try:
                 async with asyncio.timeout(STEP_TIMEOUT_S):
-                    await self._wait_for_line(b"PONG")
+                    await self._wait_for_pong()
             except OSError:
                 self.abort()
 
-    async def _wait_for_line(self, verb: bytes) -> bytes:
-        """Return the next NATS protocol line that begins with `verb`. Raises ConnectionResetError on a disconnect."""
-        while line := await self._lines.get():
-            if line.startswith(verb):
-                return line
-        raise ConnectionResetError("the NATS server closed the connection")
+    async def _wait_for_pong(self) -> None:
+        if not await self._pongs.get():
+            raise ConnectionResetError("the NATS server closed the connection")
 
     def _hold_publishes(self, received: Received) -> None:
         requests = (request for request in zip(received.payloads, received.replies, strict=False) if request[1])

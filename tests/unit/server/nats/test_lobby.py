@@ -11,7 +11,7 @@ import pytest_asyncio
 from server.config.client_tls import ClientTls
 from server.nats import lobby as lobby_module
 from server.nats.address import Login, parse
-from server.nats.dial import build_security
+from server.nats.dial import Security, build_security
 from server.nats.lobby import HELD_MAX, HELD_MAX_NS, PUBLISHES_MAX_BYTES, Lobby, Request
 from server.nats.tls import own_server
 from tests.support.certificates import write_weak_certificate
@@ -24,11 +24,11 @@ pytestmark = pytest.mark.asyncio
 SUBJECT = "_STAN.discover.c"
 
 
-@pytest_asyncio.fixture
-async def opened() -> AsyncIterator[tuple[Lobby, RawNats]]:
+@pytest_asyncio.fixture(params=[None, Security()], ids=["pipelined", "dialled"])
+async def opened(request: pytest.FixtureRequest) -> AsyncIterator[tuple[Lobby, RawNats]]:
     """An open lobby, and a client of the same NATS server."""
     with NatsProcess() as process:
-        lobby = Lobby("c")
+        lobby = Lobby("c", security=request.param)
         await lobby.open(parse(process.url))
         async with await RawNats.connect(process.url) as client:
             yield lobby, client
@@ -111,10 +111,12 @@ async def test_another_server_is_found(opened):
 
 
 @pytest.mark.parametrize(("password", "is_open"), [("right", True), ("wrong", False)])
-async def test_credentials(password, is_open):
+@pytest.mark.parametrize("is_dialled", [False, True])
+async def test_credentials(password, is_open, is_dialled):
     """A refusal is left for the main connection to report."""
     with NatsProcess(options=("--user", "u", "--pass", "right")) as process:
-        lobby = Lobby("c", login=Login("u", password))
+        login = Login("u", password)
+        lobby = Lobby("c", login=login, security=Security(login) if is_dialled else None)
         await lobby.open(parse(process.url))
         assert lobby.is_open == is_open
         await lobby.close()
