@@ -9,15 +9,15 @@ each wider entry that matches its name, with the wildcards in that name treated 
 passes the limits of `*.*` on to `foo.a.b`.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from typing import Final
 
 from pydantic import field_validator
 
 from server.errors import OptionError
 from server.protocol import names
-from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD
+from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD, Sublist
 
 from .checks import Frozen, is_utf8
 from .units import format_duration, quote
@@ -122,14 +122,14 @@ class LimitRules:
     def __init__(self, everywhere: EffectiveLimits, entries: Mapping[str, ChannelLimits]) -> None:
         self.global_limits = everywhere
         """The global limits, which apply to channels that match no entry."""
-        self._literals = {name: limits for name, limits in entries.items() if is_literal(name)}
-        wild = sorted((name.split(".") for name in entries if not is_literal(name)), key=_rank)
-        self._wild = [entries[".".join(tokens)] for tokens in wild]  # from wide to narrow
-        self._indexes = {".".join(tokens): index for index, tokens in enumerate(wild)}
-        self._tree = _PatternTree()
-        for index, tokens in enumerate(wild):
-            self._tree.add(tokens, index)
-        self._wider = [{one for one in self._tree.matching(tokens) if one < index} for index, tokens in enumerate(wild)]
+        self._entries = dict(entries)
+        self._patterns = Sublist(sorted((name for name in entries if not is_literal(name)), key=_rank))
+        self._ranks = {pattern: rank for rank, pattern in enumerate(self._patterns.entries)}
+        self._parents = {
+            pattern: {wider for wider in self._matching(pattern) if self._ranks[wider] < rank}
+            for pattern, rank in self._ranks.items()
+        }
+        """For each wildcard pattern, the wider patterns that it inherits from."""
 
     def limits_of(self, channel_name: str) -> EffectiveLimits:
         """Return the effective limits of a channel.
@@ -137,84 +137,41 @@ class LimitRules:
         The cost grows with the number of matching entries, not of all entries. Callers should still cache the result
         per channel.
         """
-        return self._inherited(channel_name, set(self._tree.matching(channel_name.split("."))))
+        _, limits = self._inherited(self._matching(channel_name))
+        is_listed = channel_name in self._entries and is_literal(channel_name)
+        return _narrowed(limits, self._entries[channel_name]) if is_listed else limits
 
     def limits_of_entry(self, name: str) -> EffectiveLimits:
         """Return the limits of the configured channel or pattern `name`, including inherited values (O323).
 
         Raises KeyError if there is no such entry.
         """
-        if name in self._literals:
-            return self.limits_of(name)
-        index = self._indexes[name]
-        return self._inherited(name, self._wider[index] | {index})
+        _, limits = self.inherited_by_entry(name)
+        return _narrowed(limits, self._entries[name])
 
     def inherited_by_entry(self, name: str) -> tuple[int, EffectiveLimits]:
         """Return how many wider patterns the channel or pattern `name` inherits from, and the inherited limits (O213).
 
         Raises KeyError for a pattern that is not an entry.
         """
-        if name in self._literals:
-            applicable = self._applicable(set(self._tree.matching(name.split("."))))
-        else:
-            applicable = self._applicable(self._wider[self._indexes[name]])
-        return len(applicable), self._narrowed_by(applicable)
+        return self._inherited(self._matching(name) if is_literal(name) else self._parents[name])
 
     def entries(self) -> list[str]:
-        """Return the channel names and patterns that have their own limits, from the most general to the most specific.
+        """Return the names of all entries, from wide to narrow. Literal tokens are in alphabetical order."""
+        return sorted(self._entries, key=_rank)
 
-        Tokens are compared from the left: `>` sorts first, then `*`, then literals in alphabetical order.
-        """
-        return sorted([*self._indexes, *self._literals], key=lambda name: _rank(name.split(".")))
+    def _matching(self, name: str) -> set[str]:
+        """Return the patterns that match `name`, treating each wildcard in `name` as a single token."""
+        return set(self._patterns.entries_of(name.replace(TAIL_WILDCARD, SINGLE_WILDCARD)))
 
-    def _inherited(self, name: str, matching: set[int]) -> EffectiveLimits:
-        """Return the limits of the channel or pattern `name`, given the indexes of the patterns that match it."""
-        limits = self._narrowed_by(self._applicable(matching))
-        return _narrowed(limits, self._literals[name]) if name in self._literals else limits
-
-    def _applicable(self, matching: set[int]) -> set[int]:
-        """Return the indexes of the patterns whose limits apply: those in `matching`, and those they inherit from."""
+    def _inherited(self, patterns: set[str]) -> tuple[int, EffectiveLimits]:
+        """Apply `patterns` and those they inherit from to the global limits. Return their number and the result."""
         # One level of inheritance is enough: any wider ancestor matches the channel itself or is also a direct parent.
-        return matching.union(*[self._wider[index] for index in matching])
-
-    def _narrowed_by(self, indexes: set[int]) -> EffectiveLimits:
+        applicable = patterns.union(*[self._parents[pattern] for pattern in patterns])
         limits = self.global_limits
-        for index in sorted(indexes):
-            limits = _narrowed(limits, self._wild[index])
-        return limits
-
-
-@dataclass(slots=True)
-class _PatternTree:
-    """A trie of the wildcard patterns in `store_limits.channels`, keyed by token.
-
-    `entry` is the index of the pattern that ends at this node.
-    """
-
-    children: "dict[str, _PatternTree]" = field(default_factory=dict)
-    entry: int | None = None
-
-    def add(self, tokens: Sequence[str], entry: int) -> None:
-        node = self
-        for token in tokens:
-            node = node.children.setdefault(token, _PatternTree())
-        node.entry = entry
-
-    def matching(self, tokens: Sequence[str], start: int = 0) -> Iterator[int]:
-        """Yield the indexes of the patterns in this subtree that match `tokens[start:]`, possibly more than once.
-
-        Wildcards in `tokens` are treated as ordinary tokens.
-        """
-        if start == len(tokens):
-            if self.entry is not None:
-                yield self.entry
-            return
-        rest = self.children.get(TAIL_WILDCARD)
-        if rest is not None and rest.entry is not None:
-            yield rest.entry
-        for token in (SINGLE_WILDCARD, tokens[start]):
-            if token in self.children:
-                yield from self.children[token].matching(tokens, start + 1)
+        for pattern in sorted(applicable, key=self._ranks.__getitem__):
+            limits = _narrowed(limits, self._entries[pattern])
+        return len(applicable), limits
 
 
 def is_pattern(name: str) -> bool:
@@ -235,9 +192,9 @@ def is_literal(name: str) -> bool:
     return SINGLE_WILDCARD not in name and TAIL_WILDCARD not in name
 
 
-def _rank(tokens: Sequence[str]) -> list[tuple[int, str]]:
+def _rank(name: str) -> list[tuple[int, str]]:
     """Return the sort key that orders channel names and patterns from the most general to the most specific."""
-    return [(_WIDTHS.get(token, _LITERAL_WIDTH), token) for token in tokens]
+    return [(_WIDTHS.get(token, _LITERAL_WIDTH), token) for token in name.split(".")]
 
 
 def _narrowed(wider: EffectiveLimits, entry: ChannelLimits) -> EffectiveLimits:

@@ -6,8 +6,9 @@ from pydantic import Field, field_validator, model_validator
 
 from server.errors import OptionError
 from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_jetstream_name
+from server.protocol.sublist import Sublist
 
-from .channel_limits import PATTERN_ALLOWED, ChannelLimits, EffectiveLimits, LimitRules, is_literal, is_pattern
+from .channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from .checks import Frozen, check_subject
 from .nats_urls import complete
 from .option_table import default
@@ -84,7 +85,7 @@ class JetStreamOptions(Frozen):
         return tuple(found)
 
     def _check_streams(self) -> None:
-        rules = LimitRules(EffectiveLimits(0, 0, 0, 0, 0), dict.fromkeys(self.mirror, ChannelLimits(max_msgs=1)))
+        mirrored = Sublist(self.mirror)
         sources = self.sources()
         channels: set[str] = set()
         owners: dict[str, str] = {}
@@ -98,7 +99,7 @@ class JetStreamOptions(Frozen):
                 reason = f"channel {quote(channel)} is listed twice"
             elif stream in owners:
                 reason = f"channel {quote(owners[stream])} has the same stream, and channels cannot share one"
-            elif not (rules.limits_of(channel).max_msgs or channel in sources):
+            elif not (mirrored.entry_of(channel) or channel in sources):
                 reason = f"channel {quote(channel)} is not mirrored: add it to mirror"
             else:
                 channels.add(channel)
