@@ -32,6 +32,19 @@ def test_import_contracts_hold() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def test_the_python_client_has_no_import_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client is a distribution of its own, which the contracts do not cover. Imports for type checking count."""
+    monkeypatch.syspath_prepend(ROOT / "clients" / "python")
+    graph = grimp.build_graph("stan", cache_dir=None)
+    assert "stan.aio.endings" in graph.modules
+    assert [
+        (module, imported)
+        for module in graph.modules
+        for imported in graph.find_modules_directly_imported_by(module)
+        if graph.chain_exists(imported, module)
+    ] == []
+
+
 def test_only_the_shell_checks_the_lease() -> None:
     """B401: features rely on the shell's lease check, and only the replies for applied entries bypass it."""
     users = {

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from nats.errors import NoRespondersError, OutboundBufferLimitError
 
 from stan.aio.errors import NoServerError, RequestTimeoutError
 from stan.pb.protocol_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
-
-if TYPE_CHECKING:
-    from stan.aio.client import Client
 
 RETRY_S = 0.1
 """Seconds between attempts while no server accepts a request."""
@@ -26,10 +23,18 @@ FAILOVER_ERRORS = (OUTCOME_UNKNOWN, "node is not the leader")
 NO_SUCH_SUBSCRIPTION = "stan: invalid subscription"
 
 
+class Requester(Protocol):
+    """The part of `stan.aio.client.Client` through which `Endings` sends its requests."""
+
+    close_subscription_subject: str
+
+    async def ask(self, subject: str, request: UnsubscribeRequest) -> bytes: ...
+
+
 class Endings:
     """The unsubscribe and subscription close requests of one session that the server has not answered yet."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Requester) -> None:
         self._client = client
         self._channels: dict[asyncio.Task[str], str] = {}
         """The channel of each running request."""

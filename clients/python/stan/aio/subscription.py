@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Generic, Protocol, TypeVar
 
 from stan.aio.callbacks import caller, is_cancelled, logger
 from stan.aio.errors import StanError
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
     from nats.aio.subscription import Subscription as NatsSubscription
 
-    from stan.aio.client import Client
+    from stan.aio.endings import Endings
+    from stan.aio.lane import Lane
 
 TIME_SLICE_S = 0.01
 """Seconds of message handling after which a subscription yields to the event loop, so that acks are flushed."""
@@ -27,6 +28,25 @@ OnMessage = Callable[["Msg"], Awaitable[object]]
 OnError = Callable[[Exception], Awaitable[object]]
 
 _Value = TypeVar("_Value")
+
+
+class Session(Protocol):
+    """The part of `stan.aio.client.Client` that its subscriptions use."""
+
+    client_id: str
+    cancels_callbacks: bool
+    unsubscribe_subject: str
+    close_subscription_subject: str
+    subscriptions: dict[str, Subscription]
+
+    @property
+    def lane(self) -> Lane: ...
+
+    @property
+    def endings(self) -> Endings: ...
+
+    @property
+    def request_timeout_s(self) -> float: ...
 
 
 class Assignable(Generic[_Value]):
@@ -100,7 +120,7 @@ class Subscription:
 
     def __init__(
         self,
-        client: Client,
+        client: Session,
         subject: str,
         queue: str | None,
         durable_name: str | None,
