@@ -30,7 +30,7 @@ class Receiver(Protocol):
 
 
 class Owner(Protocol):
-    """The callbacks through which a `Wire` reports the state of its transport."""
+    """Receives the changes in the state of a transport. It is `NatsConnection` in connection.py."""
 
     def writing_paused(self) -> None:
         """Called when the write buffer rises above its high-water mark."""

@@ -52,13 +52,7 @@ class Listeners:
         """The NATS server's log lines as (level, text), buffered until `report` because logging may not be set up."""
 
     def start_child(self, config: ChildConfig, program: Path) -> None:
-        self.child = Supervisor(
-            config,
-            program=program,
-            on_line=self._relay,
-            on_exit=lambda text: logger.error("NATS server: %s", text),
-            on_fatal=self._fail,
-        )
+        self.child = Supervisor(config, program, self)
         self._begin(
             self.child.start(self._abandoned, lambda port: self._open_lobby(Address(config.connect_host, port)))
         )
@@ -130,12 +124,15 @@ class Listeners:
         if self.monitoring is not None and not self.monitoring.is_listening:
             self.monitoring.listen()
 
-    def _relay(self, level: str, text: str) -> None:
+    def child_logged(self, level: str, text: str) -> None:
         if self._buffered_lines is None:
             output.log_child_line(level, text)
         else:
             self._buffered_lines.append((level, text))
 
-    def _fail(self, error: ChildError) -> None:
+    def child_exited(self, text: str) -> None:
+        logger.error("NATS server: %s", text)
+
+    def child_failed(self, error: ChildError) -> None:
         assert self._on_fatal is not None, "the supervisor stops restarting the NATS server only long after `attach`"
         self._on_fatal(error)

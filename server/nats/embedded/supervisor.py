@@ -1,8 +1,8 @@
 """Supervises the nats-server child process: starts it, relays its output, restarts it and stops it (O110-O120).
 
 Unlike in the original Go server (O118), a NATS server failure does not stop this server. Clients and this server's own
-connections survive a NATS restart, so the child is restarted on the same port, with exponential backoff. `on_fatal` is
-called only after `QUICK_FAILURES_MAX` consecutive restarts have failed.
+connections survive a NATS restart, so the child is restarted on the same port, with exponential backoff. The supervisor
+gives up only after `QUICK_FAILURES_MAX` consecutive restarts have failed.
 
 Start the supervisor from the main thread, because on Linux the parent-death signal is tied to the thread that forked
 (O119).
@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from server.clock import monotonic_ns
 from server.config.nats_urls import PORT_RANDOM
@@ -142,30 +142,28 @@ class _Child:
         return f"exit status {status}"
 
 
+class Owner(Protocol):
+    """Receives the output and the failures of nats-server. It is `Listeners` in server/node/listeners.py."""
+
+    def child_logged(self, level: str, text: str) -> None:
+        """Handle a line of the child's output (O117), or a progress line during a slow start or stop."""
+
+    def child_exited(self, text: str) -> None:
+        """Report an unexpected exit of the child, or a failed restart."""
+
+    def child_failed(self, error: ChildError) -> None:
+        """Handle the supervisor's final decision not to restart the child. `Supervisor.stop` must still be called."""
+
+
 class Supervisor:
-    """Runs nats-server with `config` and restarts it when it exits. All methods must run on the event loop's thread.
+    """Runs nats-server with `config` and restarts it when it exits. All methods must run on the event loop's thread."""
 
-    `on_line(level, text)` receives the child's output (O117), and progress lines during a slow start or stop.
-    `on_exit(text)` is called for each unexpected exit and each failed restart. `on_fatal(error)` is called once if the
-    supervisor gives up restarting, and `stop` must still be called after that.
-    """
-
-    def __init__(
-        self,
-        config: ChildConfig,
-        *,
-        program: Path,
-        on_line: Callable[[str, str], None],
-        on_exit: Callable[[str], None],
-        on_fatal: Callable[[ChildError], None],
-    ) -> None:
+    def __init__(self, config: ChildConfig, program: Path, owner: Owner) -> None:
         self._config = config
         self._started = config
         """The configuration with which the running child was started."""
         self._program = program
-        self._on_line = on_line
-        self._on_exit = on_exit
-        self._on_fatal = on_fatal
+        self._owner = owner
         self._on_listening: Callable[[int], Awaitable[None]] | None = None
         self._announcing = asyncio.Lock()
         self._backoff = Backoff()
@@ -282,21 +280,23 @@ class Supervisor:
             path.unlink(missing_ok=True)
 
     async def _watch(self) -> None:
-        """Restart the child whenever it exits. An unexpected exception in this task is reported to `on_fatal`."""
+        """Restart the child whenever it exits. An unexpected exception in this task is reported to the owner."""
         try:
             while True:
                 ran_ns = await self._until_exit()
                 delay_ns = self._backoff.next_delay_ns(ran_ns)
                 if delay_ns is None:
-                    self._on_fatal(ChildError(f"nats-server on {self._config.address} keeps exiting, giving up"))
+                    self._owner.child_failed(
+                        ChildError(f"nats-server on {self._config.address} keeps exiting, giving up")
+                    )
                     return
                 await asyncio.sleep(delay_ns / 1e9)
                 try:
                     await self._launch()
                 except ChildStartError as error:
-                    self._on_exit(f"nats-server failed to restart: {error}")
+                    self._owner.child_exited(f"nats-server failed to restart: {error}")
         except Exception as error:  # top level of the task
-            self._on_fatal(ChildError(f"supervising nats-server failed: {type(error).__name__}: {error}"))
+            self._owner.child_failed(ChildError(f"supervising nats-server failed: {type(error).__name__}: {error}"))
             raise
 
     async def _until_exit(self) -> int:
@@ -309,7 +309,7 @@ class Supervisor:
             return 0
         await child.exited()
         self._record_exit(child)
-        self._on_exit(f"nats-server exited unexpectedly: {self._last_exit}")
+        self._owner.child_exited(f"nats-server exited unexpectedly: {self._last_exit}")
         return monotonic_ns() - child.started_ns
 
     async def _launch(self) -> None:
@@ -389,7 +389,7 @@ class Supervisor:
         if text.startswith(MONITOR_LINE):
             return  # this port is internal, and the public monitoring port is logged instead (O204)
         text = replace_positions_with_keys(without_secrets(level, text), self._keys)
-        self._on_line(level, text)
+        self._owner.child_logged(level, text)
         if text.startswith(RELOADED):
             self._finish_reload("")
         elif text.startswith(RELOAD_FAILED):
@@ -430,7 +430,9 @@ class Supervisor:
                 return
             if check % IDLE_CHECKS == 0 and idle_checks == 0:
                 waited_s = idle_max_s * check / IDLE_CHECKS
-                self._on_line("INF", f"nats-server {status} after {waited_s:.0f} s, but is still busy: waiting")
+                self._owner.child_logged(
+                    "INF", f"nats-server {status} after {waited_s:.0f} s, but is still busy: waiting"
+                )
 
     def _record_exit(self, child: _Child) -> None:
         self._last_exit = child.exit_text()

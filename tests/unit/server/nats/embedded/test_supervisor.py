@@ -53,13 +53,16 @@ class Watched:
         self.exits: list[str] = []
         self.fatal: list[ChildError] = []
         self._changes = Changes()
-        self.supervisor = Supervisor(
-            config,
-            program=program or find(),
-            on_line=lambda level, text: self._record(self.lines, (level, text)),
-            on_exit=lambda text: self._record(self.exits, text),
-            on_fatal=lambda error: self._record(self.fatal, error),
-        )
+        self.supervisor = Supervisor(config, program or find(), self)
+
+    def child_logged(self, level: str, text: str) -> None:
+        self._record(self.lines, (level, text))
+
+    def child_exited(self, text: str) -> None:
+        self._record(self.exits, text)
+
+    def child_failed(self, error: ChildError) -> None:
+        self._record(self.fatal, error)
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Return when `condition` is true; raises TimeoutError."""
@@ -330,13 +333,13 @@ async def test_child_has_its_own_session(watched: Watched) -> None:
 
 
 PARENT = """
-import asyncio, sys
+import asyncio, sys, types
 from pathlib import Path
 from server.nats.embedded.command import ChildConfig
 from server.nats.embedded.supervisor import Supervisor
 async def main():
     child = Supervisor(ChildConfig(host="127.0.0.1", port=-1), program=Path(sys.argv[1]),
-        on_line=lambda *_: None, on_exit=print, on_fatal=print)
+        owner=types.SimpleNamespace(child_logged=lambda *_: None, child_exited=print, child_failed=print))
     await child.start()
     print(child.port, child.statistics().pid, flush=True)
     await asyncio.Event().wait()
