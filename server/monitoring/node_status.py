@@ -43,8 +43,8 @@ class ServerState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerSummary:
-    """Identity, state and start time of the server. Times are wall-clock nanoseconds since the Unix epoch."""
+class NodeStatus:
+    """A node's identity, role and health at one moment. Gathering it needs no I/O, so `/healthz` is cheap."""
 
     server_id: str
     state: ServerState
@@ -52,14 +52,8 @@ class ServerSummary:
     """The Raft role: `Leader`, `Follower` or `Candidate`. Empty unless the server is clustered (O319)."""
     node_id: str
     """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
-    now_ns: int
     started_ns: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Health:
-    """The inputs of the health checks in `server.monitoring.endpoints.health`."""
-
+    """The wall-clock time at which the server started."""
     is_failed: bool
     """True if the server has had a fatal error or is shutting down."""
     is_recovered: bool
@@ -102,50 +96,50 @@ class SnapshotSpace:
     room_bytes: int
 
 
-def is_degraded(health: Health) -> bool:
+def is_degraded(node: NodeStatus) -> bool:
     """Return whether the node is ready to serve but reports low disk space."""
-    return bool(health.space_shortage) and not ready(health, needs_leader=False)
+    return bool(node.space_shortage) and not ready(node, needs_leader=False)
 
 
-def live(health: Health) -> str:
+def live(node: NodeStatus) -> str:
     """Return the reason why the process should be restarted, or an empty string if it is live."""
-    return "the server has failed, or is shutting down" if health.is_failed else ""
+    return "the server has failed, or is shutting down" if node.is_failed else ""
 
 
-def ready(health: Health, *, needs_leader: bool) -> str:
+def ready(node: NodeStatus, *, needs_leader: bool) -> str:
     """Return the reason why clients should not be routed to this node, or an empty string if it is ready."""
-    if reason := live(health):
+    if reason := live(node):
         return reason
-    if not (health.is_recovered or health.is_standby):
+    if not (node.is_recovered or node.is_standby):
         return "the state is not recovered yet"
-    if reason := _dependency_error(health) or _replication_error(health):
+    if reason := _dependency_error(node) or _replication_error(node):
         return reason
-    if not (health.is_clustered or health.is_standby or health.is_serving):
+    if not (node.is_clustered or node.is_standby or node.is_serving):
         return "the server is not serving clients yet"
-    return NO_LEADER if needs_leader and not health.is_leader_known else ""
+    return NO_LEADER if needs_leader and not node.is_leader_known else ""
 
 
-def _dependency_error(health: Health) -> str:
+def _dependency_error(node: NodeStatus) -> str:
     """Return the current problem with the store or the NATS server, or an empty string."""
-    if health.store_error:
-        return health.store_error
-    if not health.is_nats_connected:
+    if node.store_error:
+        return node.store_error
+    if not node.is_nats_connected:
         return "not connected to the NATS server"
-    if health.nats_refusal:
-        return f"the NATS server rejected an operation that this server requires: {health.nats_refusal}"
+    if node.nats_refusal:
+        return f"the NATS server rejected an operation that this server requires: {node.nats_refusal}"
     return ""
 
 
-def _replication_error(health: Health) -> str:
+def _replication_error(node: NodeStatus) -> str:
     """Return the reason why the cluster cannot rely on this node for a quorum, with its cause, or an empty string."""
-    if not health.is_member:
+    if not node.is_member:
         reason = NOT_A_MEMBER
-    elif health.lag_entries > LAG_MAX_ENTRIES:
-        return f"{health.lag_entries} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})"
-    elif health.is_in_sync:
+    elif node.lag_entries > LAG_MAX_ENTRIES:
+        return f"{node.lag_entries} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})"
+    elif node.is_in_sync:
         return ""
-    elif not health.is_leader_known:
+    elif not node.is_leader_known:
         return NO_LEADER
     else:
         reason = NOT_IN_SYNC
-    return "; ".join(filter(None, (health.space_shortage, reason, health.snapshot_status)))
+    return "; ".join(filter(None, (node.space_shortage, reason, node.snapshot_status)))

@@ -4,7 +4,7 @@ This module, and aiohttp with it, is imported only if a monitoring port is confi
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from server.clock import monotonic_ns
 from server.config.model import Options
@@ -14,11 +14,13 @@ from server.runtime import descriptors
 
 from .console.statistics import HISTORY_INTERVAL_S, History, Overview
 from .endpoints.streaming import StreamingEndpoints
+from .http.limits import HttpLimits
 from .http.listener import MonitoringPort
 from .http.server import MonitoringServer
 from .metrics.process import read_process
 from .metrics.prometheus import metrics
 from .metrics.varz import fetch_varz
+from .node_status import NodeStatus
 from .periodic import Periodic, run_in_slices
 from .response import EndpointResponse
 from .routes import normalize_base_path
@@ -39,37 +41,40 @@ class Monitoring:
         self._child = child
         self._history = History(source, monotonic_ns)
         self._sampler = Periodic("sampling of rates", self._sample)
-        self._server = MonitoringServer(
-            respond=StreamingEndpoints(
-                source, _descriptors, status=status.document, history=self._history.document
-            ).respond,
-            metrics=self._metrics,
-            health=source.health,
-            event=Overview(source, status, monotonic_ns).chunks,
-            has_child=child is not None,
-            child_port=lambda: 0 if child is None else child.http_port,
-            child_host=LOOPBACK,
-            base_path=options.http_base_path,
-        )
+        self._streaming = StreamingEndpoints(source, _descriptors, status=status, history=self._history)
+        self._overview = Overview(source, status, monotonic_ns)
+        self._server: MonitoringServer | None = None
 
     def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:
-        self._server.start(port, accepting)
+        self._server = MonitoringServer(
+            self, port, accepting, child=self._child, base_path=self._options.http_base_path, limits=HttpLimits()
+        )
         self._sampler.start(0)
 
     async def stop(self) -> None:
         """Close the port and its connections. This takes at most about a second."""
         await self._sampler.stop()
-        await self._server.stop()
+        if self._server is not None:
+            await self._server.stop()
 
-    async def _sample(self) -> float:
-        await run_in_slices(self._history.sample())
-        return HISTORY_INTERVAL_S
+    def respond(self, path: str, query: str) -> EndpointResponse | None:
+        return self._streaming.respond(path, query)
 
-    async def _metrics(self, query: str) -> EndpointResponse:
+    async def metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None
         if self._child is not None:
             varz = await fetch_varz(LOOPBACK, self._child.http_port, normalize_base_path(self._options.http_base_path))
         return metrics(self._source, query, read_process(), varz)
+
+    def status(self) -> NodeStatus:
+        return self._source.status()
+
+    def next_event(self) -> Iterator[str]:
+        return self._overview.chunks()
+
+    async def _sample(self) -> float:
+        await run_in_slices(self._history.sample())
+        return HISTORY_INTERVAL_S
 
 
 def _descriptors() -> tuple[int, int]:

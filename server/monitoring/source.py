@@ -5,7 +5,7 @@ All methods run on the event loop's thread without yielding, so the values from 
 records into a list, because the dictionaries can change in between (O311).
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, Protocol
@@ -23,7 +23,7 @@ from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.storage.streams.usage import StreamSize
 from store.machine.state import State
 
-from .node_status import Health, ServerSummary, SnapshotSpace
+from .node_status import NodeStatus, SnapshotSpace
 
 ROLES: Final = {Role.LEADER: "Leader", Role.FOLLOWER: "Follower", Role.CANDIDATE: "Candidate"}
 """Display names of the Raft roles (O319)."""
@@ -88,7 +88,6 @@ class Internals:
     storage: StorageStatistics | None
     child: ChildStatistics | None
     """Statistics of the embedded NATS server; None with an external one."""
-    is_nats_connected: bool
     nats_reconnects: int
     silent_subscriptions: int
     """Number of times since startup that delivery to a subscription was found stuck, which indicates a bug.
@@ -107,26 +106,27 @@ class Internals:
 
     Until then, channel counts can be lower than those that the node reported before it restarted.
     """
-    jetstream: Callable[[], Sequence[MirrorOrSource]] = tuple
-    """Lists the JetStream mirrors and sources, of which there are none unless this node is the leader."""
-    moves: Callable[[], Iterable[RunningMove]] = tuple
-    """Lists the unfinished channel moves, of which there are none unless this node is the leader."""
-    refusals: Callable[[], Sequence[tuple[RefusedWrite, RecentCount]]] = tuple
-    """Lists the causes for which this leader has refused to store messages, with their counts."""
     reachable: Collection[str] = ()
     """The IDs of the other cluster nodes that this node can reach."""
-    snapshot_space: Callable[[], SnapshotSpace | None] = lambda: None
-    """Measures whether this node could create a snapshot. The result is None if that is unknown or irrelevant."""
 
 
 class MonitoringSource(Protocol):
-    """The interface through which monitoring reads the node. No method blocks, waits or changes anything."""
+    """The interface through which monitoring reads the node. No method blocks, waits or changes anything.
+
+    `NodeMonitoringSource` in `server/node/monitoring_source.py` implements it.
+    """
 
     def options(self) -> Options:
         """Return the options now in effect, including changes from a configuration reload."""
 
-    def server(self) -> ServerSummary:
-        """Return the identity, state and start time of the server."""
+    def now_ns(self) -> int:
+        """Return the wall-clock time."""
+
+    def status(self) -> NodeStatus: ...
+
+    def traffic(self) -> Traffic: ...
+
+    def internals(self) -> Internals: ...
 
     def state(self) -> State | None:
         """Return the replicated data (channels, clients and subscriptions), or None until it is loaded at startup.
@@ -134,23 +134,20 @@ class MonitoringSource(Protocol):
         Installing a snapshot replaces the object.
         """
 
-    def dispatchers(self) -> Dispatchers:
-        """Return the objects that deliver messages to subscriptions and queue groups (dispatchers), not a copy.
+    def snapshot_space(self) -> SnapshotSpace | None:
+        """Return a snapshot's estimated size and the disk space for it, or None if that is unknown or irrelevant."""
 
-        The mapping is empty unless this node is the leader.
-        """
+    # The remaining results are empty unless this node is the leader. The mappings are not copies.
+
+    def dispatchers(self) -> Dispatchers: ...
 
     def given_up(self) -> Mapping[int, GivenUp]:
-        """Return the counts of dead-lettered and dropped messages, by subscription ID or queue group ID, not a copy.
+        """Return the counts of dead-lettered and dropped messages, by subscription ID or queue group ID."""
 
-        The mapping is empty unless this node is the leader.
-        """
+    def mirrors_and_sources(self) -> Sequence[MirrorOrSource]: ...
 
-    def traffic(self) -> Traffic:
-        """Return the counters of received and sent messages."""
+    def moves(self) -> Iterable[RunningMove]:
+        """Return the unfinished channel moves."""
 
-    def internals(self) -> Internals:
-        """Return the statistics of Raft, delivery, storage, NATS and the event loop."""
-
-    def health(self) -> Health:
-        """Return the inputs of the health checks."""
+    def refusals(self) -> Sequence[tuple[RefusedWrite, RecentCount]]:
+        """Return the causes for which this leader has refused to store messages, with their counts."""

@@ -21,7 +21,7 @@ from server.config.model import Options
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.moves.service import Moves, RunningMove
-from server.monitoring.node_status import Health, ServerState, ServerSummary, SnapshotSpace
+from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
 from server.monitoring.source import NO_DISPATCHERS, ROLES, Dispatchers, Internals, StorageStatistics, Traffic
 from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
@@ -74,36 +74,19 @@ class NodeMonitoringSource:
         if self._timer is not None:
             self._timer.cancel()
 
-    def server(self) -> ServerSummary:
-        is_clustered = self.options().cluster is not None
-        role = ""
-        if is_clustered and self.raft is not None:
-            role = ROLES[self.raft.role]
-        return ServerSummary(
-            server_id=self.server_id,
-            state=self._state(is_clustered=is_clustered),
-            role=role,
-            node_id=self.data.node_id if is_clustered and self.data is not None else "",
-            now_ns=now_ns(),
-            started_ns=self.started_ns,
-        )
+    def now_ns(self) -> int:
+        return now_ns()
 
     def state(self) -> State | None:
-        """Return the replicated state, or None until the store has been recovered."""
         return None if self.data is None else self.data.store.state
 
     def dispatchers(self) -> Dispatchers:
-        """Return the dispatchers, each of which delivers messages to one subscription or queue group.
-
-        There are none unless this node is the leader.
-        """
         return NO_DISPATCHERS if self._leadership is None else self._leadership.components.delivery.dispatchers
 
     def given_up(self) -> Mapping[int, GivenUp]:
         return {} if self._leadership is None else self._leadership.components.delivery.context.given_up
 
     def traffic(self) -> Traffic:
-        """Return the counts of messages and bytes received and sent since startup."""
         return Traffic() if self.router is None else self.router.traffic()
 
     def internals(self) -> Internals:
@@ -114,7 +97,6 @@ class NodeMonitoringSource:
             delivery=None if leadership is None else _delivery(leadership),
             storage=self._storage(),
             child=None if child is None else child.statistics(),
-            is_nats_connected=self._is_connected(),
             nats_reconnects=0 if self.router is None else max(self.router.connects - 1, 0),
             silent_subscriptions=0 if self.router is None else self.router.silent_subscriptions,
             last_loop_lag_ns=self._lag_ns,
@@ -122,18 +104,19 @@ class NodeMonitoringSource:
             loop_load=self.load.share,
             level=self.level,
             is_caught_up=self._has_caught_up(),
-            jetstream=self._jetstream,
-            moves=self._moves,
-            refusals=self._refusals,
             reachable=() if self.raft is None else {member.node_id for member in self.raft.peer_infos()},
-            snapshot_space=self._snapshot_space,
         )
 
-    def health(self) -> Health:
+    def status(self) -> NodeStatus:
         raft = None if self.raft is None else self.raft.statistics()
         is_leading = self._leadership is not None and self._leadership.is_serving
         is_clustered = self.options().cluster is not None
-        return Health(
+        return NodeStatus(
+            server_id=self.server_id,
+            state=self._state(is_clustered=is_clustered),
+            role=ROLES[raft.role] if is_clustered and raft is not None else "",
+            node_id=self.data.node_id if is_clustered and self.data is not None else "",
+            started_ns=self.started_ns,
             is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,
             is_recovered=self.data is not None,
             is_serving=is_leading and raft is not None and not raft.is_suspended,
@@ -155,19 +138,15 @@ class NodeMonitoringSource:
             is_backlog_full=self._leadership is not None and self._leadership.components.publish_gate.is_full,
         )
 
-    @property
-    def _leadership(self) -> Leadership | None:
-        return None if self.router is None else self.router.leadership
-
-    def _jetstream(self) -> list[MirrorOrSource]:
+    def mirrors_and_sources(self) -> list[MirrorOrSource]:
         extensions = () if self._leadership is None else self._leadership.components.extensions
         return [copy for one in extensions if isinstance(one, Mirrors) for copy in one.mirrors_and_sources()]
 
-    def _moves(self) -> Iterator[RunningMove]:
+    def moves(self) -> Iterator[RunningMove]:
         extensions = () if self._leadership is None else self._leadership.components.extensions
         return (move for one in extensions if isinstance(one, Moves) for move in one.running())
 
-    def _refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
+    def refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
         if self._leadership is None:
             return []
         components = self._leadership.components
@@ -176,7 +155,7 @@ class NodeMonitoringSource:
             *components.refusal_log.publishes.items(),
         ]
 
-    def _snapshot_space(self) -> SnapshotSpace | None:
+    def snapshot_space(self) -> SnapshotSpace | None:
         data, now_s = self.data, self.loop.time()
         if data is None or data.directory is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
@@ -188,6 +167,10 @@ class NodeMonitoringSource:
                     room_bytes = max(volume.free_bytes - volume.reserve_bytes, 0)
                     self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
         return self._measured
+
+    @property
+    def _leadership(self) -> Leadership | None:
+        return None if self.router is None else self.router.leadership
 
     def _is_standby(self) -> bool:
         return self.ft_group is not None and self.data is None

@@ -163,7 +163,7 @@ class Process(Server):
     def unready(self) -> str:
         """The reason why the readiness probe fails, or an empty string."""
         with self.loop.running():
-            return ready(self._source.health(), needs_leader=False)
+            return ready(self._source.status(), needs_leader=False)
 
     def note(self, text: str) -> None:
         """Add a line to the trace."""

@@ -1,12 +1,13 @@
 """A fake node for the monitoring code, with statistics that the test chooses."""
 
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 
 from server.broker.recent_counts import GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
-from server.monitoring.node_status import Health, ServerState, ServerSummary
+from server.monitoring.node_status import NodeStatus, ServerState
 from server.monitoring.source import Dispatchers, Internals, Traffic
 from store.machine.state import State
 
@@ -16,23 +17,22 @@ NOW_NS = 1_932_452_430_500_000_000
 STARTED_NS = NOW_NS - 90_010_500_000_000
 """1d1h0m10s before, and half a second."""
 
-STANDALONE = ServerSummary(
+STANDALONE = NodeStatus(
     server_id="k3Jd81Lw0ZQpVx7RtYb2Nc",
     state=ServerState.STANDALONE,
     role="",
     node_id="",
-    now_ns=NOW_NS,
     started_ns=STARTED_NS,
+    is_failed=False,
+    is_recovered=True,
+    is_serving=True,
+    is_clustered=False,
+    is_leader_known=True,
+    lag_entries=0,
+    is_nats_connected=True,
 )
 
-CLUSTERED = ServerSummary(
-    server_id="k3Jd81Lw0ZQpVx7RtYb2Nc",
-    state=ServerState.CLUSTERED,
-    role="Leader",
-    node_id="b",
-    now_ns=NOW_NS,
-    started_ns=STARTED_NS,
-)
+CLUSTERED = replace(STANDALONE, state=ServerState.CLUSTERED, role="Leader", node_id="b")
 
 GROUPED = Options(
     cluster_id="orders",
@@ -60,22 +60,11 @@ NO_INTERNALS = Internals(
     delivery=None,
     storage=None,
     child=None,
-    is_nats_connected=True,
     nats_reconnects=0,
     silent_subscriptions=0,
     last_loop_lag_ns=0,
     longest_iteration_s=0.0,
     loop_load=0.0,
-)
-
-HEALTHY = Health(
-    is_failed=False,
-    is_recovered=True,
-    is_serving=True,
-    is_clustered=False,
-    is_leader_known=True,
-    lag_entries=0,
-    is_nats_connected=True,
 )
 
 
@@ -86,19 +75,20 @@ class MonitoringSource:
     known: State | None
     """None until the state has been recovered."""
     current: Options = field(default_factory=Options)
-    process: ServerSummary = STANDALONE
+    process: NodeStatus = STANDALONE
     counters: Traffic = TRAFFIC
     rest: Internals = NO_INTERNALS
-    probed: Health = HEALTHY
     served: Dispatchers = field(default_factory=dict)
     abandoned: GivenUpCounts = field(default_factory=GivenUpCounts)
+    links: Sequence[object] = ()
+    running_moves: Sequence[object] = ()
 
     def options(self) -> Options:
         """The options that are currently in effect."""
         return self.current
 
-    def server(self) -> ServerSummary:
-        """Information about the process."""
+    def status(self) -> NodeStatus:
+        """The identity, role and health of the node."""
         return self.process
 
     def state(self) -> State | None:
@@ -121,6 +111,17 @@ class MonitoringSource:
         """The remaining internal statistics."""
         return self.rest
 
-    def health(self) -> Health:
-        """The state that health checks report."""
-        return self.probed
+    def now_ns(self) -> int:
+        return NOW_NS
+
+    def snapshot_space(self) -> None:
+        return None
+
+    def mirrors_and_sources(self) -> Sequence[object]:
+        return self.links
+
+    def moves(self) -> Sequence[object]:
+        return self.running_moves
+
+    def refusals(self) -> Sequence[object]:
+        return ()

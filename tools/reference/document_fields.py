@@ -24,7 +24,7 @@ from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
 from server.protocol.copy_status import CopyStatus
 from store.machine.state import State
-from tests.support.monitoring_source import CLUSTERED, GROUPED, HEALTHY, MonitoringSource
+from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
 from tests.unit.server.monitoring.page_harness import busy
 
@@ -86,8 +86,8 @@ def pages_of(source: MonitoringSource) -> StreamingEndpoints:
     return StreamingEndpoints(
         source,
         lambda: (41, 1024) if source.known is not None and source.known.channels else (0, 0),
-        status=StatusView(source, int).document,
-        history=History(source, int).document,
+        status=StatusView(source, int),
+        history=History(source, int),
     )
 
 
@@ -154,8 +154,12 @@ def _below(value: object, name: str) -> Iterable[object]:
 
 
 def _health() -> Iterator[Document]:
-    for facts in (HEALTHY, replace(HEALTHY, is_failed=True), replace(HEALTHY, space_shortage="disk space is low")):
-        yield json.loads("".join(health.respond("", partial(replace, facts)).body))
+    for facts in (
+        STANDALONE,
+        replace(STANDALONE, is_failed=True),
+        replace(STANDALONE, space_shortage="disk space is low"),
+    ):
+        yield json.loads("".join(health.respond("", facts).body))
 
 
 def _events() -> Iterator[Document]:
@@ -178,16 +182,13 @@ def _statuses() -> Iterator[Document]:
         CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble=""),
         CopyStatus(channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="not connected"),
     ]
-    node.source.rest = replace(
-        node.source.rest,
-        storage=replace(STORAGE, disk_free_bytes=1),
-        jetstream=lambda: [Mock(copy_status=one.model_copy) for one in copies],
-        moves=lambda: [RunningMove("c", "eu", "us", "copying", "")],
-    )
+    node.source.rest = replace(node.source.rest, storage=replace(STORAGE, disk_free_bytes=1))
+    node.source.links = [Mock(copy_status=one.model_copy) for one in copies]
+    node.source.running_moves = [RunningMove("c", "eu", "us", "copying", "")]
     yield _document(node.source, "statusz")
     follower = replace(LEADER, role=Role.FOLLOWER, peers=(), leader_id="a")
     node.source.rest = replace(node.source.rest, raft=follower, storage=None)
-    node.source.probed = replace(HEALTHY, is_serving=False)
+    node.source.process = replace(CLUSTERED, is_serving=False)
     yield _document(node.source, "statusz")
 
 

@@ -18,9 +18,9 @@ from server.monitoring.http import events
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.prometheus import SUBSCRIPTIONS
-from server.monitoring.node_status import LAG_MAX_ENTRIES, Health
+from server.monitoring.node_status import LAG_MAX_ENTRIES, NodeStatus
 from server.monitoring.response import EndpointResponse
-from tests.support.monitoring_source import HEALTHY, MonitoringSource
+from tests.support.monitoring_source import STANDALONE, MonitoringSource
 
 from .document_fields import DOCUMENTS, Described, busy_source, fields_of, pages_of
 from .markdown import FaultError, check_described, code, codes, head, table
@@ -210,7 +210,7 @@ def _statuses(path: str) -> str:
 def _ask(path: str, asked: str, source: Callable[[], MonitoringSource] = busy_source) -> EndpointResponse:
     """Return the server's response to a request."""
     if path == routes.HEALTH:
-        return health.respond(asked, source().health)
+        return health.respond(asked, source().status())
     if path == routes.EVENTS:
         return events.HEAD
     answer = Console().respond("") if path == routes.CONSOLE else pages_of(source()).respond(path, asked)
@@ -236,9 +236,9 @@ class Request:
         return f"{code(target)}{f', {self.note}' if self.note else ''}"
 
 
-def _source(probed: Health) -> Callable[[], MonitoringSource]:
+def _source(status: NodeStatus) -> Callable[[], MonitoringSource]:
     """Return a factory for a node that has no recovered state and reports the given health."""
-    return partial(MonitoringSource, None, probed=probed)
+    return partial(MonitoringSource, None, process=status)
 
 
 _REQUESTS: Final = (
@@ -247,14 +247,14 @@ _REQUESTS: Final = (
     Request("/streaming/serverz", "callback=f("),
     Request("/streaming/clientsz", "client=nobody"),
     Request("/streaming/channelsz", "channel=none"),
-    Request("/streaming/channelsz", "channel=none", "during recovery", _source(HEALTHY)),
-    Request("/streaming/clientsz", "client=nobody", "during recovery", _source(HEALTHY)),
+    Request("/streaming/channelsz", "channel=none", "during recovery", _source(STANDALONE)),
+    Request("/streaming/clientsz", "client=nobody", "during recovery", _source(STANDALONE)),
     Request("/streaming/channelsz", "&" * query.PAIRS_MAX, "too many parameters"),
     Request("/streaming/unknown"),
     Request("/streaming/isFTActive"),
     Request("/healthz", "kind=live"),
-    Request("/healthz", "kind=live", "after a fatal error", _source(replace(HEALTHY, is_failed=True))),
-    Request("/healthz", "kind=ready", "during recovery", _source(replace(HEALTHY, is_recovered=False))),
+    Request("/healthz", "kind=live", "after a fatal error", _source(replace(STANDALONE, is_failed=True))),
+    Request("/healthz", "kind=ready", "during recovery", _source(replace(STANDALONE, is_recovered=False))),
     Request("/healthz", "kind=other"),
 )
 

@@ -72,8 +72,8 @@ class Overview:
 
     def _document(self, sums: Totals) -> dict[str, object]:
         source, options = self._source, self._source.options()
-        server, internals, state = source.server(), source.internals(), source.state() or State()
-        now, health = read_counters(source, internals, sums.ever_stored, self._monotonic_ns()), source.health()
+        server, internals, state = source.status(), source.internals(), source.state() or State()
+        now = read_counters(source, internals, sums.ever_stored, self._monotonic_ns())
         before, self._last = self._last, now
         if before is not None and now.at_ns - before.at_ns > STALE_NS:
             before = None
@@ -83,10 +83,10 @@ class Overview:
             "server_id": server.server_id,
             "version": VERSION,
             "state": server.state,
-            "role": server.role if health.is_member else NON_MEMBER,
+            "role": server.role if server.is_member else NON_MEMBER,
             "node_id": server.node_id,
-            "uptime": uptime(server.now_ns - server.started_ns),
-            "problem": ready(health, needs_leader=True) or health.space_shortage,
+            "uptime": uptime(source.now_ns() - server.started_ns),
+            "problem": ready(server, needs_leader=True) or server.space_shortage,
             "clients": len(state.clients),
             "subscriptions": len(state.subscriptions) + sums.offline_groups,
             "channels": len(state.channels),
@@ -125,7 +125,7 @@ class History:
             self._samples.append((now.at_ns, {name: found[name] for name in SERIES}))
 
     def document(self) -> dict[str, object]:
-        now_ns = self._source.server().now_ns
+        now_ns = self._source.now_ns()
         offset_ns = now_ns - self._monotonic_ns()
         return {
             "now": round(now_ns / SECOND_NS, 3),

@@ -21,11 +21,10 @@ def cluster(options: Options) -> list[Field]:
 
 def identity(source: MonitoringSource, zone: tzinfo | None) -> list[Field]:
     """Return the fields that identify the cluster and the server, and the current time."""
-    server = source.server()
     return [
         *cluster(source.options()),
-        ("server_id", string(server.server_id)),
-        ("now", string(rfc3339(server.now_ns, zone))),
+        ("server_id", string(source.status().server_id)),
+        ("now", string(rfc3339(source.now_ns(), zone))),
     ]
 
 

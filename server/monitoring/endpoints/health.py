@@ -5,11 +5,10 @@ Without `kind`, the endpoint checks readiness. With `leader=1`, a node is also n
 """
 
 import json
-from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
-from server.monitoring.node_status import Health, live, ready
+from server.monitoring.node_status import NodeStatus, live, ready
 from server.monitoring.response import EndpointResponse
 from server.monitoring.routes import KIND, parameters
 
@@ -25,7 +24,7 @@ class ProbeKind(StrEnum):
     WRITABLE = "writable"
 
 
-def respond(query: str, health: Callable[[], Health]) -> EndpointResponse:
+def respond(query: str, status: NodeStatus) -> EndpointResponse:
     """Return the `/healthz` response for the undecoded query string."""
     params = parameters(query)
     kind = params.get(KIND, ProbeKind.READY)
@@ -33,7 +32,6 @@ def respond(query: str, health: Callable[[], Health]) -> EndpointResponse:
         shown = kind[:VALUE_SHOWN_MAX]
         text = f"invalid value {shown!r} for parameter kind: must be one of {', '.join(ProbeKind)}\n"
         return EndpointResponse(400, "text/plain; charset=utf-8", [text], (("X-Content-Type-Options", "nosniff"),))
-    status = health()
     reason = live(status) if kind == ProbeKind.LIVE else ready(status, needs_leader=params.get("leader") == "1")
     if kind == ProbeKind.WRITABLE:
         reason = reason or status.space_shortage

@@ -64,7 +64,7 @@ def server_fragments(
 
 
 def _process(source: MonitoringSource, zone: tzinfo | None) -> Iterator[Field]:
-    server = source.server()
+    server, now_ns = source.status(), source.now_ns()
     if server.state is ServerState.FT_STANDBY:
         yield "cluster_id", string("")
     else:
@@ -77,6 +77,6 @@ def _process(source: MonitoringSource, zone: tzinfo | None) -> Iterator[Field]:
         yield "role", string(server.role)
     if server.node_id:
         yield "node_id", string(server.node_id)
-    yield "now", string(rfc3339(server.now_ns, zone))
+    yield "now", string(rfc3339(now_ns, zone))
     yield "start_time", string(rfc3339(server.started_ns, zone))
-    yield "uptime", string(uptime(server.now_ns - server.started_ns))
+    yield "uptime", string(uptime(now_ns - server.started_ns))

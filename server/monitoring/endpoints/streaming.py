@@ -4,16 +4,18 @@ Requests are validated here, before the response starts. The body is then genera
 """
 
 import json
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import tzinfo
 from enum import StrEnum
 from http import HTTPStatus
 from typing import Final, assert_never
 
+from server.monitoring.console.statistics import History
 from server.monitoring.node_status import ServerState
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
 from server.monitoring.source import MonitoringSource
+from server.monitoring.status.view import StatusView
 from store.machine.state import State
 
 from .channelsz import channel_fragments, channel_list_fragments
@@ -97,10 +99,8 @@ class StreamingEndpoints:
     """Returns the number of open file descriptors of this process and their limit; 0 if unknown (O317)."""
     zone: tzinfo | None = None
     """Time zone of the timestamps in responses; None selects the local zone."""
-    status: Callable[[], Generator[Fragment, None, dict[str, object]]] = field(kw_only=True)
-    """Gathers the document of `statusz` in slices."""
-    history: Callable[[], dict[str, object]] = field(kw_only=True)
-    """Returns the document of `historyz`."""
+    status: StatusView = field(kw_only=True)
+    history: History = field(kw_only=True)
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
         """Return the response for a decoded path and an undecoded query, or None for a path outside `/streaming`."""
@@ -110,7 +110,7 @@ class StreamingEndpoints:
             return None
         name = path.removeprefix(f"{ROOT}/")
         if name == "isFTActive":
-            is_active = self.source.server().state is ServerState.FT_ACTIVE
+            is_active = self.source.status().state is ServerState.FT_ACTIVE
             return EndpointResponse(
                 HTTPStatus.OK if is_active else HTTPStatus.NO_CONTENT, "text/plain; charset=utf-8", []
             )
@@ -155,9 +155,9 @@ class StreamingEndpoints:
 
     def _console_fragments(self, endpoint: JsonEndpoint) -> Fragments:
         if endpoint is JsonEndpoint.STATUS:
-            document = yield from self.status()
+            document = yield from self.status.document()
         else:
-            document = self.history()
+            document = self.history.document()
         yield Fragment(json.dumps(document, separators=(",", ":")), CHUNK_US)
 
     def _is_recovered(self) -> bool:

@@ -5,12 +5,14 @@ reach the child. The child's status, headers and body are relayed as they arrive
 """
 
 import os
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Iterator
+from typing import Final, Protocol
 
 import aiohttp
 from aiohttp import hdrs, web
 from yarl import URL
+
+from server.nats.embedded.command import LOOPBACK
 
 from .chunked import send_text
 from .limits import CHUNK_BYTES, SERVER_NAME, HttpLimits
@@ -30,12 +32,19 @@ _EXCLUDED_HEADERS: Final = frozenset(
 """Response headers that are not relayed: hop-by-hop headers (RFC 9110, 7.6.1) and `Server`."""
 
 
-class ChildProxy:
-    """Forwards requests to the embedded NATS server. `port()` returns its current port, or 0 if it is not running."""
+class Child(Protocol):
+    """The embedded NATS server. `Supervisor` in `server/nats/embedded/supervisor.py` implements this."""
 
-    def __init__(self, *, host: str, port: Callable[[], int], limits: HttpLimits) -> None:
-        self._host = host
-        self._port = port
+    @property
+    def http_port(self) -> int:
+        """The current monitoring port of the NATS server, or 0 if it is not running."""
+
+
+class ChildProxy:
+    """Forwards requests to the monitoring port of the embedded NATS server."""
+
+    def __init__(self, child: Child, limits: HttpLimits) -> None:
+        self._child = child
         self._session = aiohttp.ClientSession(
             # Use a new connection per request: the child may restart in between, and loopback connections are cheap.
             connector=aiohttp.TCPConnector(limit=limits.child_connections_max, force_close=True),
@@ -53,10 +62,10 @@ class ChildProxy:
 
         Raises TimeoutError or ConnectionError if the child or the client fails while the body is being sent.
         """
-        port = self._port()
+        port = self._child.http_port
         if port == 0:
             return await send_text(request, 502, "502 the NATS server is not running at the moment")
-        url = URL.build(scheme="http", host=self._host, port=port, path=path, query_string=query, encoded=True)
+        url = URL.build(scheme="http", host=LOOPBACK, port=port, path=path, query_string=query, encoded=True)
         response: web.StreamResponse | None = None
         try:
             async with self._session.request(request.method, url, allow_redirects=False) as upstream:

@@ -12,7 +12,7 @@ from raft.node.statistics import NodeStatistics
 from server.broker.delivery.router import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
-from server.monitoring.node_status import Health, ready
+from server.monitoring.node_status import NodeStatus, ready
 from server.monitoring.source import Internals, StorageStatistics, Traffic
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 
@@ -108,21 +108,21 @@ STALE: Final = Metric(
     "1 for each channel of which this cluster group keeps an outdated copy that it does not serve.",
     ("channel",),
 )
-HEALTH: Final[tuple[MetricReader[Health], ...]] = (
+HEALTH: Final[tuple[MetricReader[NodeStatus], ...]] = (
     _gauge(
         "stan_ready",
         "1 if the node passes the readiness check of /healthz.",
-        lambda health: not ready(health, needs_leader=False),
+        lambda node: not ready(node, needs_leader=False),
     ),
     _gauge(
         "stan_serving",
         "1 if this node is serving clients as the leader, confirmed by a quorum.",
-        lambda health: health.is_serving,
+        lambda node: node.is_serving,
     ),
     _gauge(
         "stan_leader_known",
         "1 if this node is in contact with a leader, or is a leader confirmed by a quorum.",
-        lambda health: health.is_leader_known,
+        lambda node: node.is_leader_known,
     ),
 )
 STORED: Final[tuple[MetricReader[StateTotals], ...]] = (
@@ -340,14 +340,16 @@ DISK_FREE: Final = Metric(
     MetricType.GAUGE, "stan_disk_free_bytes", "Free space on the data directory's file system.", unit="bytes"
 )
 
-NODE: Final[tuple[MetricReader[Internals], ...]] = (
+WATCHDOG: Final[tuple[MetricReader[Internals], ...]] = (
     _counter(
         "stan_watchdog_silent_subscriptions_total",
         "Subscriptions and queue groups that the watchdog found idle despite deliverable messages, and resumed.",
         lambda node: node.silent_subscriptions,
         "subscriptions",
     ),
-    _gauge("stan_nats_connected", "1 if connected to the NATS server.", lambda node: node.is_nats_connected),
+)
+NATS_CONNECTED: Final = Metric(MetricType.GAUGE, "stan_nats_connected", "1 if connected to the NATS server.")
+NODE: Final[tuple[MetricReader[Internals], ...]] = (
     _counter(
         "stan_nats_reconnects_total",
         "Reconnections to the NATS server.",
@@ -415,7 +417,7 @@ def node_metrics() -> Iterator[Metric]:
     yield from (UNOWNED, STALE)
     yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
     yield from (*_metrics(STORAGE), JOURNAL_SYNCS, DISK_FREE, DISK_STREAMS)
-    yield from (*_metrics(NODE), *_metrics(CHILD))
+    yield from (*_metrics(WATCHDOG), NATS_CONNECTED, *_metrics(NODE), *_metrics(CHILD))
     yield from (PROCESS_START, *_metrics(PROCESS))
 
 

@@ -12,7 +12,7 @@ from server.config.units import SECOND_NS
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.json_text import rfc3339
 from server.monitoring.metrics import channels
-from server.monitoring.node_status import ServerState, ServerSummary
+from server.monitoring.node_status import NodeStatus, ServerState
 from server.monitoring.response import EndpointResponse, Fragment, Fragments, into_chunks
 from server.monitoring.routes import parameters
 from server.monitoring.source import ROLES, Internals, MonitoringSource, StorageStatistics
@@ -57,9 +57,9 @@ def metrics(
 def _fragments(
     source: MonitoringSource, process: ProcessStatistics, varz: Mapping[str, object] | None, *, has_subscriptions: bool
 ) -> Fragments:
-    server, internals = source.server(), source.internals()
+    server, internals = source.status(), source.internals()
     yield Fragment(_node(source, server, internals, process), _NODE_US)
-    yield from channels.jetstream_fragments(internals.jetstream())
+    yield from channels.jetstream_fragments(source.mirrors_and_sources())
     if varz is not None:
         yield Fragment(varz_lines(varz), _NODE_US / 3)
     state = source.state()
@@ -80,7 +80,7 @@ def _fragments(
         yield Fragment(text, _NODE_US / 3)
 
 
-def _node(source: MonitoringSource, server: ServerSummary, internals: Internals, process: ProcessStatistics) -> str:
+def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, process: ProcessStatistics) -> str:
     """Format the node-level metrics, which do not depend on the replicated state."""
     options, traffic = source.options(), source.traffic()
     cluster_id = options.cluster_id
@@ -91,8 +91,10 @@ def _node(source: MonitoringSource, server: ServerSummary, internals: Internals,
         _single(definitions.NSS_ACTIVE, server.state is ServerState.FT_ACTIVE, server.server_id),
         format_metrics(definitions.NSS_TRAFFIC, traffic, server.server_id),
         _single(definitions.BUILD_INFO, 1, VERSION, COMMIT, RUNTIME.removeprefix("python"), cluster_id, server.node_id),
-        format_metrics(definitions.HEALTH, source.health()),
+        format_metrics(definitions.HEALTH, server),
         format_metrics(definitions.TRAFFIC, traffic),
+        format_metrics(definitions.WATCHDOG, internals),
+        _single(definitions.NATS_CONNECTED, server.is_nats_connected),
         format_metrics(definitions.NODE, internals),
         _single(definitions.PROCESS_START, server.started_ns / SECOND_NS),
         format_metrics([reader for reader in definitions.PROCESS if reader.read(process)], process),

@@ -6,8 +6,15 @@ may be added if it has a default, but not renamed or removed.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Annotated, Final
+
+from pydantic import BeforeValidator
 
 from server.monitoring.node_status import SnapshotSpace
+from server.protocol.copy_status import CopyStatus
+
+_COPY_KEYS: Final = {name: name for name in ("channel", "stream", "direction", "lag", "lost")} | {"trouble": "error"}
+"""The fields of `CopyStatus` that a report carries, and the JSON key of each."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -52,7 +59,7 @@ class Loss:
     """Messages that a consumer, a mirror or a source has recently failed to process, or that could not be stored."""
 
     kind: str
-    """`lost`, `dead_letters` or `dropped` for a consumer, `copy_lost` for a `Copy`, or `RefusedWrite.kind`."""
+    """A consumer's `lost`, `dead_letters` or `dropped`, a mirror's or source's `copy_lost`, or `RefusedWrite.kind`."""
     channel: str
     consumer: str
     """The description of the consumer, such as `queue group "workers"`. Empty for a refusal."""
@@ -61,16 +68,16 @@ class Loss:
     """The reason for a refusal."""
 
 
-@dataclass(frozen=True)
-class Copy:
-    """A JetStream mirror or source. `CopyStatus` describes the fields."""
+def copy_document(copy: CopyStatus) -> dict[str, object]:
+    """Return the JSON object for a mirror or source in a report or in `/streaming/statusz`."""
+    return {key: getattr(copy, name) for name, key in _COPY_KEYS.items()}
 
-    channel: str
-    stream: str
-    direction: str
-    lag: int | None
-    lost: int
-    error: str
+
+def _copy_fields(document: object) -> object:
+    """Convert a result of `copy_document` to the fields of `CopyStatus`, whose validation rejects anything else."""
+    if not isinstance(document, dict):
+        return document
+    return {name: document[key] for name, key in _COPY_KEYS.items() if key in document} | {"last_sequence": 0}
 
 
 @dataclass(frozen=True)
@@ -105,7 +112,8 @@ class LeaderFacts:
     stale: Sequence[str] = ()
     future: Sequence[FutureTimestamp] = ()
     losses: Sequence[Loss] = ()
-    copies: Sequence[Copy] = ()
+    copies: Sequence[Annotated[CopyStatus, BeforeValidator(_copy_fields)]] = ()
+    """The mirrors and sources. In a received report, only the fields in `_COPY_KEYS` are meaningful."""
     moves: Sequence[Move] = ()
     copy_count: int = 0
     move_count: int = 0

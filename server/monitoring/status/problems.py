@@ -237,12 +237,12 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
     yield from _of_losses(leader.losses)
     for copy in leader.copies:
         name = copy_name(copy.direction, copy.stream)
-        if copy.error in STARTING:
+        if copy.trouble in STARTING:
             advice = "If this persists, see `stan-admin jetstream status` and the log"
-            yield _at_channel(copy.channel, name, "unchecked", UNKNOWN, copy.error, advice)
-        elif copy.error:
+            yield _at_channel(copy.channel, name, "unchecked", UNKNOWN, copy.trouble, advice)
+        elif copy.trouble:
             advice = "See `stan-admin jetstream status` and the log"
-            yield _at_channel(copy.channel, name, "copy_stopped", ERROR, f"copying has stopped: {copy.error}", advice)
+            yield _at_channel(copy.channel, name, "copy_stopped", ERROR, f"copying has stopped: {copy.trouble}", advice)
     for move in leader.moves:
         if move.error:
             text = f'its move from "{move.donor}" to "{move.recipient}" has stalled: {move.error}'

@@ -12,7 +12,9 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
-from .facts import LeaderFacts, Report
+from server.protocol.copy_status import CopyStatus
+
+from .facts import LeaderFacts, Report, copy_document
 
 CURRENT_NS: Final = 10_000_000_000
 """The age at which a report no longer counts, in nanoseconds."""
@@ -33,7 +35,7 @@ class Reports:
     def encode(self, report: Report, max_bytes: int) -> bytes | None:
         """Return the message for `report`, with its lists shortened to fit `max_bytes`, or None if it cannot fit."""
         while True:
-            body = json.dumps(report, default=vars, separators=(",", ":")).encode()
+            body = json.dumps(report, default=_document, separators=(",", ":")).encode()
             if _MAC_BYTES + len(body) <= max_bytes:
                 return self._mac(body) + body
             if report.leader is None or (halved := _halved(report.leader)) == report.leader:
@@ -62,6 +64,10 @@ class Reports:
 
     def _mac(self, body: bytes) -> bytes:
         return hmac.digest(self._key, body, "sha256")
+
+
+def _document(facts: object) -> dict[str, object]:
+    return copy_document(facts) if isinstance(facts, CopyStatus) else vars(facts)
 
 
 @cache

@@ -15,9 +15,10 @@ from server.extensions.jetstream.status import STARTING, MirrorOrSource
 from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
+from server.protocol.copy_status import CopyStatus
 from store.machine.state import Channel, Group, State, Subscription
 
-from .facts import Copy, FutureTimestamp, LeaderFacts, Loss, Move
+from .facts import FutureTimestamp, LeaderFacts, Loss, Move
 from .problems import SAME_KIND_MAX, copy_name
 
 Item = TypeVar("Item")
@@ -85,19 +86,21 @@ class Survey:
                 consumers: list[Subscription | Group] = list(records.values())
                 yield from _visit(consumers, lambda one: self._examine(state, one, is_first=is_first), CONSUMER_US)
             self._applied = applied
-        copies = _Worst[Copy](ROWS_MAX, lambda one: (bool(one.error), one.error not in STARTING, one.lag or 0))
+        copies = _Worst[CopyStatus](
+            ROWS_MAX, lambda copy: (bool(copy.trouble), copy.trouble not in STARTING, copy.lag or 0)
+        )
         stopped = 0
 
         def add_copy(link: MirrorOrSource) -> None:
             nonlocal stopped
             copy = self._examine_copy(link, is_first=is_first)
             copies.add(copy)
-            stopped += bool(copy.error)
+            stopped += bool(copy.trouble)
 
-        yield from _visit(internals.jetstream(), add_copy, COPY_US)
+        yield from _visit(self._source.mirrors_and_sources(), add_copy, COPY_US)
         losses = yield from self._recent_losses(state, is_first=is_first)
         future = yield from self._future_timestamps(state)
-        moves = sorted((Move(*one) for one in internals.moves()), key=lambda one: not one.error)
+        moves = sorted((Move(*one) for one in self._source.moves()), key=lambda one: not one.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(one.error) for one in moves)
         of_channels = len(unowned) + len(stale) + future.count
@@ -119,7 +122,7 @@ class Survey:
         def add(channel: Channel) -> None:
             nonlocal now_ns
             if channel.last_timestamp_ns - now_ns > AHEAD_MAX_NS:
-                now_ns = self._source.server().now_ns  # the survey may have paused since the last reading
+                now_ns = self._source.now_ns()  # the survey may have paused since the last reading
             if (ahead_ns := channel.last_timestamp_ns - now_ns) > AHEAD_MAX_NS:
                 found.add(FutureTimestamp(channel.name, ahead_ns // SECOND_NS))
 
@@ -140,14 +143,14 @@ class Survey:
             self._lost[key] = loss, RecentCount(total if is_first else 0)
         self._raise_total(key, total)
 
-    def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> Copy:
+    def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> CopyStatus:
         status = link.copy_status()
         if status.lost:
             if status.channel not in self._lost:
                 loss = Loss("copy_lost", status.channel, copy_name(status.direction, status.stream), 0)
                 self._lost[status.channel] = loss, RecentCount(status.lost if is_first else 0)
             self._raise_total(status.channel, status.lost)
-        return Copy(status.channel, status.stream, status.direction, status.lag, status.lost, status.trouble)
+        return status
 
     def _raise_total(self, key: int | str, total: int) -> None:
         counter = self._lost[key][1]
@@ -185,7 +188,7 @@ class Survey:
         return list(found.values())
 
     def _add_refusals(self, found: dict[str, _Worst[Loss]], now_ns: int) -> None:
-        for refusal, counter in self._source.internals().refusals():
+        for refusal, counter in self._source.refusals():
             if count := counter.recent(now_ns):
                 found[refusal.kind].add(Loss(refusal.kind, refusal.channel, "", count, refusal.reason))
 

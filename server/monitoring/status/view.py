@@ -6,13 +6,13 @@ from typing import Final
 
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
-from server.monitoring.node_status import Health, ready
+from server.monitoring.node_status import NodeStatus, ready
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import ROLES, Internals, MonitoringSource
 from server.storage.streams.usage import describe_streams
 from server.version import VERSION
 
-from .facts import Facts, LeaderFacts, Member, NodeFacts, Report
+from .facts import Facts, LeaderFacts, Member, NodeFacts, Report, copy_document
 from .problems import find_problems
 from .reports import Reports
 from .survey import Survey
@@ -34,7 +34,7 @@ class StatusView:
 
     def survey(self) -> Fragments:
         """Renew the findings about consumers, mirrors and moves, if this node serves clients."""
-        if (survey := self._current_survey(self._source.internals(), self._source.health())) is not None:
+        if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
             yield from survey.run()
 
     def has_findings(self) -> bool:
@@ -43,14 +43,14 @@ class StatusView:
 
     def report(self) -> Report:
         """Return what this node has to tell the others. The leader's findings are those of its last survey."""
-        return self._report(self._source.internals(), self._source.health())
+        return self._report(self._source.internals(), self._source.status())
 
     def document(self, *, is_fresh: bool = True) -> Generator[Fragment, None, dict[str, object]]:
         """Return the fields of `/streaming/statusz`. Unless `is_fresh` is set, an earlier survey is good enough."""
         if is_fresh or not self.has_findings():
             yield from self.survey()
         internals = self._source.internals()
-        facts = self._facts(internals, self._source.health())
+        facts = self._facts(internals, self._source.status())
         problems, omitted = find_problems(facts)
         leader = facts.leader or LeaderFacts()
         moves = [
@@ -58,46 +58,46 @@ class StatusView:
         ]
         return {
             "nodes": _nodes(facts, internals.raft),
-            "now": round(self._source.server().now_ns / SECOND_NS, 3),
+            "now": round(self._source.now_ns() / SECOND_NS, 3),
             "problems": [vars(one) for one in problems],
             "problems_omitted": omitted,
             "load": facts.own.load,
             "disk_free_bytes": facts.own.disk_free_bytes,
-            "copies": None if facts.leader is None else [vars(one) for one in leader.copies],
+            "copies": None if facts.leader is None else list(map(copy_document, leader.copies)),
             "copies_omitted": leader.copy_count - len(leader.copies),
             "moves": None if facts.leader is None else moves,
             "moves_omitted": leader.move_count - len(moves),
         }
 
-    def _current_survey(self, internals: Internals, health: Health) -> Survey | None:
-        if not health.is_serving:
+    def _current_survey(self, internals: Internals, status: NodeStatus) -> Survey | None:
+        if not status.is_serving:
             return None
         term = 0 if internals.raft is None else internals.raft.term
         if self._survey is None or self._survey[0] != term:
             self._survey = term, Survey(self._source, self._monotonic_ns)
         return self._survey[1]
 
-    def _report(self, internals: Internals, health: Health) -> Report:
+    def _report(self, internals: Internals, status: NodeStatus) -> Report:
         free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
         cluster = self._source.options().cluster
         peers = () if cluster is None else cluster.peers
         has_peers = internals.raft is not None and len({*internals.raft.members, *peers}) > 1
         own = NodeFacts(
-            id=self._source.server().node_id,
+            id=status.node_id,
             version=VERSION,
-            is_serving=health.is_serving,
-            unready=ready(health, needs_leader=False),
-            shortage=health.space_shortage,
+            is_serving=status.is_serving,
+            unready=ready(status, needs_leader=False),
+            shortage=status.space_shortage,
             stream_advice="" if internals.storage is None else describe_streams(internals.storage.stream_sizes),
-            is_backlog_full=health.is_backlog_full,
-            is_nats_unresponsive=health.is_nats_unresponsive,
-            are_queue_groups_blocked=health.are_queue_groups_blocked,
+            is_backlog_full=status.is_backlog_full,
+            is_nats_unresponsive=status.is_nats_unresponsive,
+            are_queue_groups_blocked=status.are_queue_groups_blocked,
             load=round(internals.loop_load, 3),
             disk_free_bytes=None if free_bytes < 0 else free_bytes,
-            is_member=health.is_member,
-            snapshot_space=internals.snapshot_space() if has_peers else None,
+            is_member=status.is_member,
+            snapshot_space=self._source.snapshot_space() if has_peers else None,
         )
-        survey = self._current_survey(internals, health)
+        survey = self._current_survey(internals, status)
         leader = None if survey is None else survey.latest
         if leader is not None and internals.raft is not None and own.id:
             awaited = [] if internals.level is None else internals.level.awaited()
@@ -107,19 +107,19 @@ class StatusView:
             leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited, missing=missing)
         return Report(own, leader)
 
-    def _facts(self, internals: Internals, health: Health) -> Facts:
-        own, raft = self._report(internals, health), internals.raft
+    def _facts(self, internals: Internals, status: NodeStatus) -> Facts:
+        own, raft = self._report(internals, status), internals.raft
         others = [] if raft is None or not own.node.id else [one for one in raft.members if one != own.node.id]
-        received = {} if self.reports is None or not health.is_member else self.reports.current(self._monotonic_ns())
+        received = {} if self.reports is None or not status.is_member else self.reports.current(self._monotonic_ns())
         outsiders = [name for name, one in received.items() if not one.node.is_member and name != own.node.id]
         reports = {name: received[name] for name in sorted({*others, *outsiders}) if name in received}
         leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
         return Facts(
             own=own.node,
-            has_leader=health.is_leader_known or not (health.is_clustered or health.is_standby),
-            is_standby=health.is_standby,
+            has_leader=status.is_leader_known or not (status.is_clustered or status.is_standby),
+            is_standby=status.is_standby,
             leader_id=leader_id,
-            leader=reports.get(leader_id, own).leader if health.is_leader_known else None,
+            leader=reports.get(leader_id, own).leader if status.is_leader_known else None,
             peers={name: report.node for name, report in reports.items()},
             unreachable=[one for one in others if one not in internals.reachable],
         )

@@ -12,21 +12,12 @@ from server.clock import monotonic_ns
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.http.server import MonitoringServer
-from server.monitoring.node_status import Health
+from server.monitoring.node_status import NodeStatus
 from server.monitoring.response import EndpointResponse
+from tests.support.monitoring_source import STANDALONE
 from tests.support.ports import HOST
 
 DEADLINE_S = 30.0
-
-HEALTHY = Health(
-    is_failed=False,
-    is_recovered=True,
-    is_serving=True,
-    is_clustered=False,
-    is_leader_known=True,
-    lag_entries=0,
-    is_nats_connected=True,
-)
 
 
 def text_page(body: Iterable[str], status: int = 200) -> EndpointResponse:
@@ -45,7 +36,6 @@ class Pages:
             "/streaming/small": lambda query: text_page(["small"]),
             "/streaming/nothing": lambda query: text_page([], status=204),
         }
-        self.health = HEALTHY
         self.metrics_queries: list[str] = []
         self.asked: list[str] = []
         self.event: Callable[[], Iterable[str]] = lambda: ["{}"]
@@ -58,6 +48,23 @@ class Pages:
     async def metrics(self, query: str) -> EndpointResponse:
         self.metrics_queries.append(query)
         return EndpointResponse(200, "text/plain; version=0.0.4", ["up 1\n"])
+
+    def status(self) -> NodeStatus:
+        return STANDALONE
+
+    def next_event(self) -> Iterator[str]:
+        return iter(self.event())
+
+
+@dataclass
+class Child:
+    """An embedded NATS server whose monitoring port the test chooses."""
+
+    port: Callable[[], int]
+
+    @property
+    def http_port(self) -> int:
+        return self.port()
 
 
 @asynccontextmanager
@@ -73,22 +80,17 @@ async def serving(
     host: str = HOST,
 ) -> AsyncIterator[MonitoringServer]:
     """Yield a started server, then stop it and check that it left no task and no unnoticed failure."""
-    shown = pages or Pages()
-    server = MonitoringServer(
-        respond=shown.respond,
-        metrics=shown.metrics,
-        health=lambda: shown.health,
-        event=lambda: iter(shown.event()),
-        has_child=has_child,
-        child_port=child_port,
-        base_path=base_path,
-        limits=limits,
-    )
     loop = asyncio.get_running_loop()
     before = asyncio.all_tasks()
     failures: list[dict[str, Any]] = []
     loop.set_exception_handler(lambda _, context: failures.append(context))
-    server.start(*await open_port(host, port, ssl_context))
+    server = MonitoringServer(
+        pages or Pages(),
+        *await open_port(host, port, ssl_context),
+        child=Child(child_port) if has_child else None,
+        base_path=base_path,
+        limits=limits or HttpLimits(),
+    )
     try:
         yield server
     finally:

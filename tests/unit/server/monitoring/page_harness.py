@@ -35,8 +35,8 @@ def pages(source: MonitoringSource, descriptors: tuple[int, int] = DESCRIPTORS) 
         source,
         lambda: descriptors,
         ZONE,
-        status=StatusView(source, int).document,
-        history=History(source, int).document,
+        status=StatusView(source, int),
+        history=History(source, int),
     )
 
 

@@ -28,7 +28,7 @@ def serverz(source: MonitoringSource) -> dict:
         "state": process.state.value,
         "role": process.role,
         "node_id": process.node_id,
-        "now": moment(process.now_ns),
+        "now": moment(source.now_ns()),
         "start_time": moment(process.started_ns),
         "uptime": "1d1h0m10s",
         "clients": len(state.clients),
@@ -188,7 +188,7 @@ def identity(source: MonitoringSource) -> dict:
     return {
         "cluster_id": source.current.cluster_id,
         "server_id": process.server_id,
-        "now": moment(process.now_ns),
+        "now": moment(source.now_ns()),
     }
 
 

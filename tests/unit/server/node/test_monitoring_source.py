@@ -114,9 +114,9 @@ def test_before_anything_started():
     internals = figures.internals()
     assert figures.state() is None
     assert (internals.raft, internals.delivery, internals.storage, internals.child) == (None, None, None, None)
-    assert not internals.is_nats_connected
+    assert not figures.status().is_nats_connected
     assert not internals.is_caught_up
-    health = figures.health()
+    health = figures.status()
     assert not any((health.is_failed, health.is_recovered, health.is_serving, health.is_leader_known))
     assert health.lag_entries == 0
 
@@ -127,32 +127,32 @@ def test_before_anything_started():
 def test_role_of_a_member(role, name):
     """O319: only in a cluster, and once the node takes part."""
     figures = alone(**CLUSTERED)
-    assert figures.server().role == ""
+    assert figures.status().role == ""
     figures.raft = Raft(replace(FOLLOWER, role=role))
-    assert figures.server().role == name
+    assert figures.status().role == name
     figures.options = Options
-    assert figures.server().role == ""
+    assert figures.status().role == ""
 
 
 def test_node_id_is_that_of_the_data():
     """O319: empty before recovery, and unless clustered."""
     figures = alone(**CLUSTERED)
-    assert figures.server().node_id == ""
-    figures.data = SimpleNamespace(node_id="a")
-    assert figures.server().node_id == "a"
+    assert figures.status().node_id == ""
+    figures.data = SimpleNamespace(node_id="a", store=SimpleNamespace(write_error=""))
+    assert figures.status().node_id == "a"
     figures.options = Options
-    assert figures.server().node_id == ""
+    assert figures.status().node_id == ""
 
 
 def test_state_of_the_server():
     """O318: a failure is reported even while the server is stopping."""
-    assert alone().server().state is ServerState.STANDALONE
+    assert alone().status().state is ServerState.STANDALONE
     figures = alone(**CLUSTERED)
-    assert figures.server().state is ServerState.CLUSTERED
+    assert figures.status().state is ServerState.CLUSTERED
     figures.shutdown.is_stopping = True
-    assert figures.server().state is ServerState.SHUTDOWN
+    assert figures.status().state is ServerState.SHUTDOWN
     figures.shutdown.is_fatal = True
-    assert figures.server().state is ServerState.FAILED
+    assert figures.status().state is ServerState.FAILED
 
 
 @pytest.mark.parametrize("attribute", ["is_fatal", "is_stopping"])
@@ -160,7 +160,7 @@ def test_end_is_a_failure_for_probes(attribute):
     """O304: a server that stops gets no more traffic."""
     figures = alone()
     setattr(figures.shutdown, attribute, True)
-    assert figures.health().is_failed
+    assert figures.status().is_failed
 
 
 def test_lag_and_leader():
@@ -168,7 +168,7 @@ def test_lag_and_leader():
     figures = alone(**CLUSTERED)
     for applied, leader_id, expected in ((4, "b", (6, True)), (10, None, (0, False)), (11, "a", (0, True))):
         figures.raft = Raft(replace(FOLLOWER, last_applied=applied, leader_id=leader_id))
-        health = figures.health()
+        health = figures.status()
         assert (health.lag_entries, health.is_leader_known) == expected
 
 
@@ -180,28 +180,28 @@ def test_room_for_a_snapshot(tmp_path, monkeypatch):
         volume = Volume(total, free)
         monkeypatch.setattr("server.node.monitoring_source.read_volume", lambda _path, one=volume: one)
         figures.loop.move(SNAPSHOT_SPACE_INTERVAL_S)
-        assert figures._snapshot_space() == expected
+        assert figures.snapshot_space() == expected
 
 
 def test_leader_that_no_majority_confirms_is_none():
     """O304: it keeps silent, perhaps for long before its role ends: the cluster does not serve."""
     figures = alone(**CLUSTERED)
     figures.raft = Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a", is_suspended=True))
-    assert not figures.health().is_leader_known
+    assert not figures.status().is_leader_known
 
 
 def test_serving(leader):
     """A leader serves; one that no majority confirms does not, nor one whose leadership is over."""
     figures = alone()
     figures.router = router(leader.leadership)
-    assert not figures.health().is_serving
+    assert not figures.status().is_serving
     figures.raft = Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a"))
-    assert figures.health().is_serving
+    assert figures.status().is_serving
     figures.raft.figures = replace(figures.raft.figures, is_suspended=True)
-    assert not figures.health().is_serving
+    assert not figures.status().is_serving
     figures.raft.figures = replace(figures.raft.figures, is_suspended=False)
     leader.lose()
-    assert not figures.health().is_serving
+    assert not figures.status().is_serving
 
 
 def test_caught_up_once_is_for_the_whole_run():
@@ -233,8 +233,7 @@ def test_connection_to_nats():
     figures = alone()
     for connection, expected in ((None, False), (False, False), (True, True)):
         figures.router = None if connection is None else router(is_connected=connection)
-        assert figures.internals().is_nats_connected is expected
-        assert figures.health().is_nats_connected is expected
+        assert figures.status().is_nats_connected is expected
 
 
 # ---- the loop

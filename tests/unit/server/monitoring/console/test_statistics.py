@@ -77,7 +77,7 @@ def test_before_recovery() -> None:
     """O310: with what is known."""
     node = Node()
     node.source.known = None
-    node.source.probed = replace(node.source.probed, is_recovered=False)
+    node.source.process = replace(node.source.process, is_recovered=False)
     event = node.event()
     assert (event["channels"], event["problem"]) == (0, "the state is not recovered yet")
 
@@ -85,7 +85,7 @@ def test_before_recovery() -> None:
 def test_shortage_of_space_is_a_problem() -> None:
     """O602: the console shows it although the node is ready."""
     node = Node()
-    node.source.probed = replace(node.source.probed, space_shortage="no room")
+    node.source.process = replace(node.source.process, space_shortage="no room")
     assert node.event()["problem"] == "no room"
 
 

@@ -1,4 +1,4 @@
-"""Covers server/monitoring/endpoints/health.py."""
+"""Covers server/monitoring/endpoints/health.py, and the rules in server/monitoring/node_status.py."""
 
 import json
 from dataclasses import replace
@@ -6,27 +6,27 @@ from dataclasses import replace
 import pytest
 
 from server.monitoring.endpoints.health import respond
-from server.monitoring.node_status import LAG_MAX_ENTRIES, NOT_A_MEMBER, NOT_IN_SYNC, Health, live, ready
-from tests.unit.server.monitoring.http_harness import HEALTHY
+from server.monitoring.node_status import LAG_MAX_ENTRIES, NOT_A_MEMBER, NOT_IN_SYNC, NodeStatus, live, ready
+from tests.support.monitoring_source import STANDALONE
 
-FOLLOWER = replace(HEALTHY, is_clustered=True, is_serving=False)
+FOLLOWER = replace(STANDALONE, is_clustered=True, is_serving=False)
 
 
-def asked(query: str, health: Health) -> tuple[int, str]:
+def asked(query: str, health: NodeStatus) -> tuple[int, str]:
     """Status and body of the page."""
-    answer = respond(query, lambda: health)
+    answer = respond(query, health)
     return answer.status, "".join(answer.body)
 
 
 @pytest.mark.parametrize("query", ["", "kind=live", "kind=ready", "kind=ready&leader=1", "kind=ready&kind=live", "x=1"])
 def test_a_healthy_node_is_ok(query: str) -> None:
     """O304: 200 and exactly this document, which the NATS server's page has, too."""
-    assert asked(query, HEALTHY) == (200, '{"status":"ok"}')
+    assert asked(query, STANDALONE) == (200, '{"status":"ok"}')
 
 
 def test_health_is_json_that_pages_of_others_may_read() -> None:
     """O306: content type and CORS header of JSON pages."""
-    answer = respond("", lambda: HEALTHY)
+    answer = respond("", STANDALONE)
     assert answer.content_type == "application/json"
     assert answer.headers == (("Access-Control-Allow-Origin", "*"),)
 
@@ -54,7 +54,7 @@ def test_health_is_json_that_pages_of_others_may_read() -> None:
 @pytest.mark.parametrize("query", ["", "kind=ready"])
 def test_what_makes_a_node_unready(query: str, change: dict[str, bool], reason: str) -> None:
     """O304: 503 with the reason."""
-    status, body = asked(query, replace(HEALTHY, **change))
+    status, body = asked(query, replace(STANDALONE, **change))
     assert status == 503
     assert json.loads(body) == {"status": "unavailable", "error": reason}
 
@@ -62,14 +62,14 @@ def test_what_makes_a_node_unready(query: str, change: dict[str, bool], reason: 
 @pytest.mark.parametrize(
     "health",
     [
-        replace(HEALTHY, is_recovered=False, is_serving=False),
-        replace(HEALTHY, is_nats_connected=False),
+        replace(STANDALONE, is_recovered=False, is_serving=False),
+        replace(STANDALONE, is_nats_connected=False),
         replace(FOLLOWER, is_leader_known=False),
         replace(FOLLOWER, lag_entries=10**9),
         replace(FOLLOWER, is_member=False),
     ],
 )
-def test_only_failure_ends_life(health: Health) -> None:
+def test_only_failure_ends_life(health: NodeStatus) -> None:
     """A restart mends neither a missing leader nor a lag nor a lost connection: the node lives."""
     assert live(health) == ""
     assert live(replace(health, is_failed=True)) != ""
@@ -77,7 +77,7 @@ def test_only_failure_ends_life(health: Health) -> None:
 
 def test_a_standby_is_ready() -> None:
     """O304: it has read nothing, and is there when it is needed; with `leader=1` another server must be active."""
-    standby = replace(HEALTHY, is_recovered=False, is_serving=False, is_standby=True)
+    standby = replace(STANDALONE, is_recovered=False, is_serving=False, is_standby=True)
     assert asked("", standby)[0] == asked("leader=1", standby)[0] == 200
     assert asked("leader=1", replace(standby, is_leader_known=False))[0] == 503
     assert asked("", replace(standby, is_nats_connected=False))[0] == 503
@@ -99,7 +99,7 @@ def test_a_leader_is_demanded_on_request(query: str, status: int) -> None:
 @pytest.mark.parametrize("kind", ["", "alive", "LIVE", "%3Cscript%3E"])
 def test_an_unknown_kind_is_refused(kind: str) -> None:
     """400, with what is allowed; never taken for a good answer."""
-    answer = respond(f"kind={kind}", lambda: HEALTHY)
+    answer = respond(f"kind={kind}", STANDALONE)
     assert answer.status == 400
     assert answer.content_type == "text/plain; charset=utf-8"
     assert "must be one of live, ready, writable\n" in "".join(answer.body)
@@ -108,7 +108,7 @@ def test_an_unknown_kind_is_refused(kind: str) -> None:
 
 def test_a_wrong_kind_is_shown_in_part() -> None:
     """What comes from outside is cut."""
-    assert len("".join(respond("kind=" + "x" * 5000, lambda: HEALTHY).body)) < 200
+    assert len("".join(respond("kind=" + "x" * 5000, STANDALONE).body)) < 200
 
 
 @pytest.mark.parametrize(
@@ -123,11 +123,11 @@ def test_a_wrong_kind_is_shown_in_part() -> None:
 )
 def test_node_without_space_is_degraded_but_ready(query: str, status: int, document: dict[str, str]) -> None:
     """O602: a readiness probe must not cut off the clients that can free the space."""
-    found, body = asked(query, replace(HEALTHY, space_shortage="no room"))
+    found, body = asked(query, replace(STANDALONE, space_shortage="no room"))
     assert (found, json.loads(body)) == (status, document)
 
 
 def test_writable_includes_ready() -> None:
     """O602: free disk space alone is not enough."""
-    assert asked("kind=writable", HEALTHY) == (200, '{"status":"ok"}')
-    assert asked("kind=writable", replace(HEALTHY, is_nats_connected=False))[0] == 503
+    assert asked("kind=writable", STANDALONE) == (200, '{"status":"ok"}')
+    assert asked("kind=writable", replace(STANDALONE, is_nats_connected=False))[0] == 503

@@ -71,27 +71,26 @@ INTERNALS = Internals(
     delivery=DeliveryStatistics(subscriptions=6, pending=21, delivered=797, redelivered=3, stalled=1, waiting=2),
     storage=STORAGE,
     child=ChildStatistics(is_running=True, pid=77, starts=3, last_exit=""),
-    is_nats_connected=True,
     nats_reconnects=4,
     silent_subscriptions=5,
     last_loop_lag_ns=1_500_000,
     longest_iteration_s=0.012,
     loop_load=0.83,
     level=FeatureLevel(lambda: 0, lambda: {Member("b", ""): 0}),
-    jetstream=lambda: (
-        SimpleNamespace(
-            copy_status=lambda: CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
-        ),
-        SimpleNamespace(
-            copy_status=lambda: CopyStatus(
-                channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="it is away"
-            )
-        ),
-        SimpleNamespace(
-            copy_status=lambda: CopyStatus(
-                channel="c", stream="C", direction="from", last_sequence=7, lag=5, trouble="", lost=3
-            )
-        ),
+)
+LINKS = (
+    SimpleNamespace(
+        copy_status=lambda: CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
+    ),
+    SimpleNamespace(
+        copy_status=lambda: CopyStatus(
+            channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="it is away"
+        )
+    ),
+    SimpleNamespace(
+        copy_status=lambda: CopyStatus(
+            channel="c", stream="C", direction="from", last_sequence=7, lag=5, trouble="", lost=3
+        )
     ),
 )
 
@@ -128,6 +127,7 @@ def source() -> MonitoringSource:
     state.homes["lost"], state.stale["lost"] = "", True
     source = source_of(state)
     source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
+    source.links = LINKS
     return source
 
 
@@ -421,11 +421,11 @@ def test_journal_syncs(source):
 )
 def test_readiness_is_that_of_the_probe(source, fact, ready):
     """O304: the page /healthz without parameters would answer the same."""
-    source.probed = replace(source.probed, **fact)
+    source.process = replace(source.process, **fact)
     found = plain(source)
     assert found["stan_ready"] == ready
-    assert found["stan_serving"] == source.probed.is_serving
-    assert found["stan_leader_known"] == source.probed.is_leader_known
+    assert found["stan_serving"] == source.process.is_serving
+    assert found["stan_leader_known"] == source.process.is_leader_known
 
 
 def test_nats_server_figures(source):
@@ -499,7 +499,7 @@ def test_unknown_figures_of_the_process(source, field, name):
 def test_before_recovery():
     """A scrape of a starting node succeeds, with all process metrics and no state metrics."""
     source = source_of(None)
-    source.probed = replace(source.probed, is_recovered=False)
+    source.process = replace(source.process, is_recovered=False)
     found = shown(source, varz=None)
     of_state = ("nss_chan_", "stan_channel", "stan_subscription", "stan_clients")
     assert not [name for name in found if name.startswith(of_state)]

@@ -7,14 +7,15 @@ import pytest
 from server.admin.status import sentence
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
-from server.monitoring.status.facts import Copy, Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts
+from server.monitoring.status.facts import Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
+from server.protocol.copy_status import CopyStatus
 
 A = NodeFacts(id="a", version="2", is_serving=True, load=0.7)
 B = NodeFacts(id="b", version="2", load=0.9, snapshot_space=SnapshotSpace(80, 100))
 LEADER = LeaderFacts(
     members=[Member("a", is_up=True), Member("b", is_up=True)],
-    copies=[Copy("x", "X", "to", 900, 3, "")],
+    copies=[CopyStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=900, lost=3, trouble="")],
     moves=[Move("x", "eu", "us", "copying")],
 )
 
@@ -63,7 +64,16 @@ def test_all_is_well():
         ({"leader": replace(LEADER, losses=[Loss("dropped", "x", "me", 1)])}, "dropped", 'channel "x", me'),
         ({"leader": replace(LEADER, moves=[Move("x", "eu", "us", "copying", "no")])}, "move_stalled", 'channel "x"'),
         (
-            {"leader": replace(LEADER, copies=[Copy("x", "X", "from", None, 0, "no")])},
+            {
+                "leader": replace(
+                    LEADER,
+                    copies=[
+                        CopyStatus(
+                            channel="x", stream="X", direction="from", last_sequence=0, lag=None, lost=0, trouble="no"
+                        )
+                    ],
+                )
+            },
             "copy_stopped",
             'channel "x", source from stream "X"',
         ),
@@ -101,7 +111,16 @@ def test_one_kind_does_not_hide_the_others():
 
 @pytest.mark.parametrize("text", STARTING)
 def test_a_copy_that_is_starting_has_not_stopped(text):
-    (problem,), _ = find_problems(Facts(own=A, leader=LeaderFacts(copies=[Copy("x", "X", "to", None, 0, text)])))
+    (problem,), _ = find_problems(
+        Facts(
+            own=A,
+            leader=LeaderFacts(
+                copies=[
+                    CopyStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=None, lost=0, trouble=text)
+                ]
+            ),
+        )
+    )
     assert (problem.kind, problem.severity, problem.text) == ("unchecked", "unknown", text)
 
 

@@ -3,9 +3,10 @@
 import hmac
 import json
 
-from server.monitoring.status.facts import Copy, Facts, LeaderFacts, NodeFacts, Report
+from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, Report
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, Reports
+from server.protocol.copy_status import CopyStatus
 
 NODE = NodeFacts(id="a", version="1", shortage="disk space is low in /\udcff")
 
@@ -36,7 +37,12 @@ def test_invalid_reports_are_ignored():
 
 def test_a_report_never_exceeds_max_payload():
     """O352: NATS would close the connection that Raft uses. The receiver still counts every problem."""
-    copies = [Copy(f"{number:0200}", "X", "to", 0, 0, "stopped") for number in range(50)]
+    copies = [
+        CopyStatus(
+            channel=f"{number:0200}", stream="X", direction="to", last_sequence=0, lag=0, lost=0, trouble="stopped"
+        )
+        for number in range(50)
+    ]
     report = Report(NodeFacts(id="a", version="1"), LeaderFacts(copies=copies, copy_count=50, problem_count=50))
     reports = Reports(b"", "subject")
     assert reports.encode(report, 100) is None
@@ -45,3 +51,14 @@ def test_a_report_never_exceeds_max_payload():
     reports.receive(message, 0)
     problems, omitted = find_problems(Facts(own=report.node, leader=reports.current(0)["a"].leader))
     assert 0 < len(problems) == 50 - omitted
+
+
+def test_mirrors_keep_the_keys_of_release_0_5_0():
+    sent = {"channel": "x", "stream": "X", "direction": "to", "lag": None, "lost": 3, "error": "no /\udcff"}
+    reports = Reports(b"", "subject")
+    for copy in (7, {}, sent):
+        body = json.dumps({"node": {"id": "a", "version": "0.5.0"}, "leader": {"copies": [copy]}})
+        assert reports.receive(signed(body.encode()), 0) == (copy is sent)
+    report = reports.current(0)["a"]
+    assert report.leader.copies[0].trouble == sent["error"]
+    assert json.dumps([sent], separators=(",", ":")).encode() in reports.encode(report, 1000)

@@ -59,7 +59,7 @@ def test_timestamps_in_the_future():
     with leading() as leader:
         me, source = leader.client(), source_of(leader)
         for name, ahead_s in (("near", 10), ("far", 3600), ("past", -60)):
-            leader.wall_offset_ns += source.server().now_ns + ahead_s * 10**9 - leader.wall_ns()
+            leader.wall_offset_ns += source.now_ns() + ahead_s * 10**9 - leader.wall_ns()
             me.publish(name)
         survey = Survey(source, leader.monotonic_ns)
         assert losses(survey) == []
@@ -108,7 +108,7 @@ def test_a_failed_survey_leaves_no_findings():
     """O350: the earlier ones would say that all is well. The next survey reports what was lost meanwhile."""
     statuses = [CopyStatus(channel="foo", stream="S", direction="to", last_sequence=0, lag=0, trouble="")]
     source = MonitoringSource(State())
-    source.rest = replace(source.rest, jetstream=lambda: [SimpleNamespace(copy_status=statuses.pop)])
+    source.links = [SimpleNamespace(copy_status=statuses.pop)]
     survey, status = Survey(source, int), statuses[0]
     assert losses(survey) == []
     with pytest.raises(IndexError):
@@ -141,7 +141,7 @@ def test_the_worst_mirrors_are_listed():
     ]
     source = MonitoringSource(State())
     links = [SimpleNamespace(copy_status=lambda number=number: statuses[number]) for number in range(300)]
-    source.rest = replace(source.rest, jetstream=lambda: links)
+    source.links = links
     survey = Survey(source, int)
     assert losses(survey) == []
     statuses[5] = statuses[5].model_copy(update={"lost": 4})
