@@ -10,6 +10,7 @@ from rich.console import Console
 from server.admin.columns import Column, Columns
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
+from server.config.nats_checks import lower_keys
 from server.config.nats_urls import ANY_HOST, PORT_RANDOM
 from server.config.units import format_duration, friendly_bytes
 from server.nats import address
@@ -177,7 +178,7 @@ def _listen_addresses(options: Options) -> Iterator[tuple[str, str]]:
 
 def _address(section: Mapping[str, object]) -> str:
     """Return the listen address in a section of the NATS configuration, or an empty string if it has none."""
-    found = {name.lower(): value for name, value in section.items()}
+    found = lower_keys(section)
     listen, port = found.get("listen"), found.get("port")
     if isinstance(listen, str):
         return f"{ANY_HOST}{listen}" if listen.startswith(":") else listen

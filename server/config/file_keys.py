@@ -3,6 +3,7 @@
 The top-level keys are those of the NATS server. The keys that this server interprets derive from `option_table`.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
@@ -106,6 +107,11 @@ def keys_of(block: str) -> tuple[Key, ...]:
     return tuple(sorted(keys, key=lambda key: first.index(key.names[0]) if key.names[0] in first else len(first)))
 
 
+def by_name(keys: Iterable[Key]) -> dict[str, Key]:
+    """Return a dictionary that holds each key under all of its names."""
+    return {name: key for key in keys for name in key.names}
+
+
 KEYS: Final = keys_of("")
 """The keys that appear directly in the `streaming` section."""
 
@@ -134,6 +140,11 @@ CHANNEL_KEYS: Final = tuple(
 SECTIONS: Final = (TLS, CLUSTER, LIMITS, FILE, SQL, JETSTREAM)
 """The nested maps that appear directly in the `streaming` section."""
 
+
+SECTIONS_BY_NAME: Final = {name: section for section in SECTIONS for name in section.names}
+
+STREAMING_NAMES: Final = (*by_name(KEYS), *SECTIONS_BY_NAME)
+"""The names that are valid directly in `streaming`, or at the top level of a file without that section."""
 
 OWN_KEYS: Final = keys_of("nats")
 """The top-level NATS keys that this server interprets itself (O114, O180)."""
@@ -227,6 +238,9 @@ CHILD_KEYS: Final = frozenset(
     ]
 )
 """The top-level keys that are passed to the embedded NATS server: those in O113 that this server does not interpret."""
+
+TOP_NAMES: Final = (STREAMING_NAME, *by_name(OWN_KEYS), *ADDRESS_KEYS, *sorted(CHILD_KEYS))
+"""The names that are valid at the top level of every configuration file."""
 
 JETSTREAM_KEY_NAMES: Final = ("key", "ek", "encryption_key")
 """The names of the encryption key in the NATS server's `jetstream` section."""

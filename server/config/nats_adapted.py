@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from .grammar import PlainValue
+from .nats_checks import lower_keys
 from .pasted_text import check_path
 from .units import SECOND_NS, parse_duration, parse_size, quote
 
@@ -106,7 +107,7 @@ def _is_short(deadline: int | str) -> bool:
 
 def _weak_ciphers(section: dict[str, PlainValue]) -> Iterator[tuple[str, PlainValue]]:
     """Yield the setting that allows insecure cipher suites, if `section` lists one and does not have that setting."""
-    keys = {key.lower(): value for key, value in section.items()}
+    keys = lower_keys(section)
     ciphers = keys.get(_CIPHERS)
     if isinstance(ciphers, list) and any(_WEAK.match(str(name)) for name in ciphers) and _ALLOW_WEAK not in keys:
         yield _ALLOW_WEAK, True

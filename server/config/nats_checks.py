@@ -30,6 +30,11 @@ _ADVERTISE_KEYS: Final = ("advertise", "cluster_advertise", "leafnode_advertise"
 _HOST_PORT: Final = re.compile(r"(\[[^\[\]]*\]|[^:\[\]]*)(:\s*[+-]?[0-9]+\s*)?")
 
 
+def lower_keys(section: object) -> dict[str, object]:
+    """Return a section of the NATS settings with lower-case keys, as NATS reads it. Anything but a map gives {}."""
+    return {str(key).lower(): value for key, value in section.items()} if isinstance(section, Mapping) else {}
+
+
 def max_payload(settings: Mapping[str, object]) -> int | None:
     """Return the `max_payload` in `settings` in bytes, or None if it is unset, 0, unlimited or not an integer."""
     value = settings.get("max_payload")
@@ -45,8 +50,7 @@ def check_nats_settings(settings: Mapping[str, object]) -> None:
             raise OptionError(f"ping_interval must be positive, got {quote(interval)}", option="ping_interval")
     _check_advertised("client_advertise", settings.get("client_advertise"))
     for name in _LISTENERS:
-        section = settings.get(name)
-        found = {key.lower(): value for key, value in section.items()} if isinstance(section, dict) else {}
+        found = lower_keys(settings.get(name))
         if found.get("port") or found.get("listen"):
             for key in _ADVERTISE_KEYS:
                 _check_advertised(f"{name}.{key}", found.get(key))

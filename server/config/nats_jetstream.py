@@ -6,6 +6,7 @@ from typing import Final, Self
 
 from .file_keys import JETSTREAM_KEY_NAMES
 from .model import Options
+from .nats_checks import lower_keys
 
 _OLD_KEY_NAMES: Final = ("prev_key", "prev_ek", "prev_encryption_key")
 _DIRECTORY_NAMES: Final = ("store", "store_dir", "storedir")
@@ -41,7 +42,7 @@ class NatsJetStream:
             return cls()
         settings = options.nats_settings
         value = settings.get("jetstream", options.jetstream.is_used and not options.jetstream.url)
-        section = _section(value)
+        section = lower_keys(value)
         switch = section.get("enabled", section.get("enable", value))
         return cls(
             is_enabled=isinstance(switch, Mapping) or switch is True or str(switch).lower() in ("enable", "enabled"),
@@ -63,10 +64,10 @@ class Identity:
     @classmethod
     def of(cls, options: Options) -> Self | None:
         """Return None for a leaf node that may join its hub's JetStream cluster, which its settings do not show."""
-        settings = _section(options.nats_settings)
-        cluster, gateway = _section(settings.get("cluster")), _section(settings.get("gateway"))
+        settings = lower_keys(options.nats_settings)
+        cluster, gateway = lower_keys(settings.get("cluster")), lower_keys(settings.get("gateway"))
         if not any(_value(one, ("listen", "port")) for one in (cluster, gateway)):
-            hint = _value(_section(settings.get("jetstream")), ("extension_hint",))
+            hint = _value(lower_keys(settings.get("jetstream")), ("extension_hint",))
             return None if hint.lower() == "will_extend" else cls()
         return cls(
             _value(settings, ("server_name",)) or default_server_name(options),
@@ -87,10 +88,6 @@ def warnings(options: Options) -> tuple[str, ...]:
     if not (options.encryption.is_on and ours.is_used and is_external):
         return ()
     return (_EXTERNAL_TEXT,)
-
-
-def _section(value: object) -> dict[str, object]:
-    return {name.lower(): one for name, one in value.items()} if isinstance(value, Mapping) else {}
 
 
 def _value(section: Mapping[str, object], names: tuple[str, ...]) -> str:

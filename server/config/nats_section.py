@@ -12,7 +12,18 @@ from typing import Final
 
 from server.errors import OptionError
 
-from .file_keys import ADDRESS_KEYS, CHILD_KEYS, CLUSTER, JETSTREAM, KEYS, OWN_KEYS, SECTIONS, STREAMING_NAME, TLS
+from .file_keys import (
+    ADDRESS_KEYS,
+    CHILD_KEYS,
+    CLUSTER,
+    JETSTREAM,
+    OWN_KEYS,
+    STREAMING_NAME,
+    STREAMING_NAMES,
+    TLS,
+    TOP_NAMES,
+    by_name,
+)
 from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
 from .lexer import Position
 from .nats_adapted import adapted
@@ -53,7 +64,7 @@ def read(root: ConfigBlock) -> NatsSettings:
     """Return the settings outside the `streaming` section of a parsed file. Raises OptionError."""
     settings = NatsSettings()
     is_flat = find_section(root) is None
-    own = {name: key for key in OWN_KEYS for name in key.names}
+    own = by_name(OWN_KEYS)
     addresses: dict[str, ConfigValue] = {}
     for name, node in root.entries.items():
         lower = name.lower()
@@ -74,9 +85,7 @@ def read(root: ConfigBlock) -> NatsSettings:
 def unknown_keys(root: ConfigBlock) -> list[str]:
     """Return a warning for each top-level key that neither the NATS server nor the streaming server reads."""
     is_flat = find_section(root) is None
-    known = {STREAMING_NAME, *(name for key in OWN_KEYS for name in key.names), *ADDRESS_KEYS, *CHILD_KEYS}
-    if is_flat:
-        known |= _STREAMING_NAMES
+    known = TOP_NAMES + STREAMING_NAMES if is_flat else TOP_NAMES
     return [
         f"{root.key_positions[name]}: unknown key {quote(name)} is ignored{suggestion(name, TOP, is_flat=is_flat)}"
         for name, node in root.entries.items()
@@ -86,7 +95,7 @@ def unknown_keys(root: ConfigBlock) -> list[str]:
 
 def misplaced_jetstream_key(root: ConfigBlock) -> str:
     """Return a message if the top-level `jetstream` section, which configures NATS, has a key of this server's."""
-    ours = {name for key in JETSTREAM.keys for name in key.names} - {"domain"}
+    ours = by_name(JETSTREAM.keys).keys() - {"domain"}
     for section, node in root.entries.items():
         if section.lower() in JETSTREAM.names and isinstance(block := node.value, ConfigBlock):
             for name, value in block.entries.items():
@@ -135,7 +144,7 @@ def _read_child(name: str, node: ConfigValue, position: Position, settings: Nats
     if is_flat and isinstance(value, dict):
         for section in _SHARED_SECTIONS:
             if name in section.names:
-                value = without(value, {key for one in section.keys for key in one.names})
+                value = without(value, by_name(section.keys))
                 if all(isinstance(inner, Variable) for inner in value):
                     return  # the section contained only streaming keys (O151)
     settings.child[name] = value
@@ -165,12 +174,3 @@ def _read_credentials(block: ConfigBlock, settings: NatsSettings) -> None:
 def without(section: Mapping[str, PlainValue], names: Collection[str]) -> dict[str, PlainValue]:
     """Return a copy of `section` without the keys in `names`, ignoring the case of the section's keys."""
     return {key: value for key, value in section.items() if key.lower() not in names}
-
-
-def _streaming_names() -> frozenset[str]:
-    """Return the top-level keys that are read as streaming settings in a file without a `streaming` section."""
-    keys = [name for key in KEYS for name in key.names]
-    return frozenset([*keys, *[name for section in SECTIONS for name in section.names]])
-
-
-_STREAMING_NAMES: Final = _streaming_names()

@@ -22,13 +22,14 @@ from .file_keys import (
     JETSTREAM,
     KEYS,
     LIMITS,
-    SECTIONS,
+    SECTIONS_BY_NAME,
     STORE_TYPES,
     STREAMING_NAME,
     TLS,
     Key,
     KeyType,
     Section,
+    by_name,
 )
 from .grammar import ConfigBlock, ConfigValue
 from .lexer import BOOLEANS, Position
@@ -99,19 +100,18 @@ def read(root: ConfigBlock) -> Settings:
 
 
 def has_keys_of(section: Section, block: ConfigBlock) -> bool:
-    known = {name for key in section.keys for name in key.names}
+    known = by_name(section.keys)
     return any(name.lower() in known for name in block.entries)
 
 
 def _read_block(block: ConfigBlock, settings: Settings) -> None:
-    keys = {name: key for key in KEYS for name in key.names}
-    sections = {name: section for section in SECTIONS for name in section.names}
+    keys = by_name(KEYS)
     for name, node in block.entries.items():
         lower = name.lower()
         if lower in keys:
             _read_key(keys[lower], name, node, settings)
-        elif lower in sections:
-            _read_section(sections[lower], name, node, settings)
+        elif lower in SECTIONS_BY_NAME:
+            _read_section(SECTIONS_BY_NAME[lower], name, node, settings)
         elif not settings.is_flat:
             _unknown(block, name, "streaming", unknown_keys.STREAMING, settings)
 
@@ -128,7 +128,7 @@ def _read_section(section: Section, name: str, node: ConfigValue, settings: Sett
         raise _wrong_type(name, "map", node)
     if section is CLUSTER:
         settings.put(CLUSTERED_TARGET, True, node.position)
-    keys = {one: key for key in section.keys for one in key.names}
+    keys = by_name(section.keys)
     for inner, value in block.entries.items():
         lower = inner.lower()
         if lower in keys:
@@ -151,7 +151,7 @@ def _channels(name: str, node: ConfigValue, settings: Settings) -> Mapping[str, 
     """Return the limits that each entry of the `channels` map sets, keyed by channel name or pattern (O176)."""
     if not isinstance(node.value, ConfigBlock):
         raise _wrong_type(name, "map", node)
-    keys = {one: key for key in CHANNEL_KEYS for one in key.names}
+    keys = by_name(CHANNEL_KEYS)
     channels: dict[str, Mapping[str, object]] = {}
     for channel, entry in node.value.entries.items():
         if not isinstance(entry.value, ConfigBlock):

@@ -1,20 +1,17 @@
 """Suggests a correction for an unknown configuration key: a similar name, or the block it belongs in (O681). Pure."""
 
-from collections.abc import Iterable
 from typing import Final
 
 from .file_keys import (
-    ADDRESS_KEYS,
     CHANNEL_KEYS,
     CHANNELS_NAMES,
-    CHILD_KEYS,
-    KEYS,
     LIMITS,
-    OWN_KEYS,
     SECTIONS,
     STREAMING_NAME,
-    Key,
+    STREAMING_NAMES,
+    TOP_NAMES,
     Section,
+    by_name,
 )
 from .spelling import nearest
 from .units import quote
@@ -45,16 +42,17 @@ def suggestion(name: str, place: Place, *, is_flat: bool) -> str:
     """
     found = [(*nearest(name, names), where) for where, names in _NAMES.items()]
     own = describe_place(place, is_flat=is_flat)
-    here = [one for one in found if describe_place(one[2], is_flat=is_flat) == own]
+    here = [(score, known) for score, known, where in found if describe_place(where, is_flat=is_flat) == own]
+    anywhere = [(score, known) for score, known, _ in found if score >= _ELSEWHERE_MIN]
     # Ties go to the key's own block, and then follow the order of `_NAMES`.
-    similarity, key, _ = max((*here, *(one for one in found if one[0] >= _ELSEWHERE_MIN)), key=lambda one: one[0])
+    similarity, key = max((*here, *anywhere), key=lambda candidate: candidate[0])
     if not similarity:
         return ""
-    if any(one[1] == key for one in here):
+    if any(known == key for _, known in here):
         return f": did you mean {quote(key)}?"
     # Every key of a channel is also a key of `store_limits`, so naming that block is enough.
     places = " or ".join(
-        describe_place(where, is_flat=is_flat) for _, one, where in found if one == key and where != CHANNEL
+        describe_place(where, is_flat=is_flat) for _, known, where in found if known == key and where != CHANNEL
     )
     return f": it belongs {places}" if key == name.lower() else f": did you mean {quote(key)} {places}?"
 
@@ -65,16 +63,12 @@ def describe_place(place: Place, *, is_flat: bool) -> str:
     return f"in {'.'.join(path)}" if path else "at the top level"
 
 
-def _names(keys: Iterable[Key]) -> tuple[str, ...]:
-    return tuple(name for key in keys for name in key.names)
-
-
 _NAMES: Final = {
-    STREAMING: (*_names(KEYS), *(name for section in SECTIONS for name in section.names)),
+    STREAMING: STREAMING_NAMES,
     **{
-        place_of(section): (*_names(section.keys), *(CHANNELS_NAMES if section is LIMITS else ()))
+        place_of(section): (*by_name(section.keys), *(CHANNELS_NAMES if section is LIMITS else ()))
         for section in SECTIONS
     },
-    CHANNEL: _names(CHANNEL_KEYS),
-    TOP: (STREAMING_NAME, *_names(OWN_KEYS), *ADDRESS_KEYS, *sorted(CHILD_KEYS)),
+    CHANNEL: tuple(by_name(CHANNEL_KEYS)),
+    TOP: TOP_NAMES,
 }

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from server.config.client_tls import CA_OPTION, CERT_OPTION, KEY_OPTION, ClientTls
+from server.config.nats_checks import lower_keys
 from server.config.units import quote
 from store.tls import client_context, load_certificate
 
@@ -50,12 +51,12 @@ class EmbeddedServerTls:
 
 def own_server(settings: Mapping[str, object]) -> EmbeddedServerTls | None:
     """Return the TLS settings in the embedded server's configuration, or None if it names no certificate file."""
-    tls = _lower(settings).get("tls")
+    tls = lower_keys(settings).get("tls")
     if not isinstance(tls, Mapping):
         return None
-    keys = _lower(tls)
+    keys = lower_keys(tls)
     extra_certificates = keys.get("certs") or keys.get("certificates")
-    sections = [keys, *(map(_lower, extra_certificates) if isinstance(extra_certificates, (list, tuple)) else ())]
+    sections = [keys, *(map(lower_keys, extra_certificates) if isinstance(extra_certificates, (list, tuple)) else ())]
     pairs = [(section.get("cert_file"), section.get("key_file")) for section in sections]
     certificates = tuple((cert, key) for cert, key in pairs if isinstance(cert, str) and isinstance(key, str))
     demands = any(keys.get(key) is True for key in ("verify", "verify_and_map", "verify_cert_and_check_known_urls"))
@@ -210,7 +211,3 @@ def _version(path: str) -> tuple[int, ...] | None:
 def _is_on(value: object) -> bool:
     """Return whether a `handshake_first` value enables the option: true, "auto" or a duration."""
     return value.lower() not in ("false", "off") if isinstance(value, str) else value is True
-
-
-def _lower(section: object) -> dict[str, object]:
-    return {str(key).lower(): value for key, value in section.items()} if isinstance(section, Mapping) else {}
