@@ -110,8 +110,6 @@ def _run(program: Path, config: ChildConfig, directory: Path, *arguments: str) -
     )
     if not result.returncode:
         return ""
-    output = f"{result.stdout}{result.stderr}".partition("\ngoroutine ")[
-        0
-    ].strip()  # without the stack trace of a panic
-    message = replace_positions_with_keys(without_secrets(PLAIN_LEVEL, output), keys_by_line(text))
+    output, _, _panic_trace = f"{result.stdout}{result.stderr}".partition("\ngoroutine ")
+    message = replace_positions_with_keys(without_secrets(PLAIN_LEVEL, output.strip()), keys_by_line(text))
     return message or f"{program} exited with status {result.returncode}"

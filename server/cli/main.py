@@ -24,7 +24,7 @@ from server.runtime.standard_streams import prepare_streams
 from .flag_table import BY_NAME, FLAGS, SECRET_TARGETS, is_enabled
 from .flags import DURATIONS_ALLOWED, FlagError, ParsedLine, parse
 from .printing import EXIT_DONE, EXIT_FAILED, fail, print_output
-from .usage import usage_text, version_line
+from .usage import tls_text, usage_text, version_line
 
 IMPORT_WORD: Final = "import"
 """The first argument that selects the `import` subcommand, which has its own options."""
@@ -111,8 +111,6 @@ def _informational_output(line: ParsedLine) -> str | None:
 def _tls_text() -> str:
     """Return the output of `--help_tls`, which includes the TLS help of the nats-server executable (O13)."""
     from server.nats.embedded import binary  # noqa: PLC0415  only this option needs it
-
-    from .usage import tls_text  # noqa: PLC0415  only this option needs it
 
     try:
         return tls_text(binary.help_tls(binary.find(os.environ.get(binary.VARIABLE))))

@@ -7,10 +7,10 @@ All clients run in this one Python process, whose own overhead affects the resul
 import asyncio
 import secrets
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from server.cli.flags import Flag
 from server.cli.printing import print_output
@@ -21,6 +21,9 @@ from server.config.units import quote
 from .bench_report import report, table
 from .command_line import Command, UsageError, Values, print_stderr, run
 from .connecting import connection_flags
+
+if TYPE_CHECKING:
+    from .bench_clients import Bench
 
 _SECTION: Final = "Benchmark options"
 
@@ -65,7 +68,7 @@ async def measure(values: Values, arguments: tuple[str, ...]) -> int:
             f"Starting benchmark [msgs={values.number('messages')}, msgsize={values.number('size')}, "
             f"pubs={len(bench.publishers)}, subs={len(bench.subscribers)}]"
         )
-        async with progress(bench.total_count(), bench.done_count):
+        async with _progress_bar(bench):
             await bench.run()
         publishers = [one.sample() for one in bench.publishers]
         subscribers = [one.sample() for one in bench.subscribers]
@@ -82,14 +85,15 @@ async def measure(values: Values, arguments: tuple[str, ...]) -> int:
 
 
 @asynccontextmanager
-async def progress(total: int, done: Callable[[], int]) -> AsyncIterator[None]:
-    """Show a bar of `done()` out of `total` for the duration of the block, and erase it afterwards."""
+async def _progress_bar(bench: "Bench") -> AsyncIterator[None]:
+    """Show the benchmark's progress for the duration of the block if stderr is a terminal, and then erase the bar."""
     if not sys.stderr.isatty():
         yield
         return
     from rich.console import Console  # noqa: PLC0415  only a terminal needs it
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn  # noqa: PLC0415  as above
 
+    total = bench.total_count()
     columns = (BarColumn(bar_width=None), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True, auto_refresh=False, expand=True) as bar:
         task = bar.add_task("", total=total)
@@ -97,7 +101,7 @@ async def progress(total: int, done: Callable[[], int]) -> AsyncIterator[None]:
         async def refresh() -> None:
             while True:
                 await asyncio.sleep(REFRESH_S)
-                bar.update(task, completed=min(done(), total), refresh=True)
+                bar.update(task, completed=min(bench.done_count(), total), refresh=True)
 
         refreshing = asyncio.get_running_loop().create_task(refresh())
         try:

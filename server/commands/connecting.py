@@ -103,9 +103,8 @@ def _security(values: Values) -> "Security":
     from server.nats.dial import build_security  # noqa: PLC0415  as above
     from server.nats.tls import TlsFiles  # noqa: PLC0415  as above
 
-    for one, other in (("certificate", "key"), ("key", "certificate")):
-        if values.text(one) and not values.text(other):
-            raise UsageError("Error: -cf and -ck must be used together: a certificate needs its key.")
+    if bool(values.text("certificate")) != bool(values.text("key")):
+        raise UsageError("Error: -cf and -ck must be used together: a certificate needs its key.")
     if values.text("password") and not values.text("user"):
         raise UsageError("Error: -pw needs a user name (-u).")
     tls = ClientTls(cert=values.text("certificate"), key=values.text("key"))
