@@ -32,7 +32,7 @@ def warnings(limits: StoreLimits, *, is_partitioned: bool, is_cluster_group: boo
     entries = {name: rules.limits_of_entry(name) for name in rules.entries()}
     # The global limits apply on their own only if a channel can exist that matches no entry.
     others = None if is_partitioned or TAIL_WILDCARD in entries else rules.global_limits
-    dropping = [name for name, one in entries.items() if _drops(one)]
+    dropping = [name for name, entry in entries.items() if _drops(entry)]
     dropping += _dropping_overlaps(limits, rules, set(dropping))
     if others is not None and _drops(others):
         dropped = _with_others(dropping, has_exceptions=not all(map(_drops, entries.values())))
@@ -62,9 +62,9 @@ def _dropping_overlaps(limits: StoreLimits, rules: LimitRules, dropping: set[str
     One entry of `store_limits.channels` sets `max_deliveries` for these channels, and another sets an empty
     `dead_letters`.
     """
-    wild = {name: one for name, one in limits.channels.items() if not is_literal(name) and name not in dropping}
-    clearing = [name for name, one in wild.items() if one.dead_letters == ""]
-    overlaps = (_overlap(name, other) for name in clearing for other, one in wild.items() if one.max_deliveries)
+    wild = {name: entry for name, entry in limits.channels.items() if not is_literal(name) and name not in dropping}
+    clearing = [name for name, entry in wild.items() if entry.dead_letters == ""]
+    overlaps = (_overlap(name, other) for name in clearing for other, entry in wild.items() if entry.max_deliveries)
     return [name for name in dict.fromkeys(overlaps) if name and name not in dropping and _drops(rules.limits_of(name))]
 
 
@@ -72,14 +72,14 @@ def _overlap(first: str, second: str) -> str:
     """Return the pattern for the channels that match both patterns, or an empty string if no channel does."""
     left, right = first.split("."), second.split(".")
     tokens: list[str] = []
-    for index, (one, other) in enumerate(zip_longest(left, right)):
-        if one is None or other is None:
+    for index, (token, other) in enumerate(zip_longest(left, right)):
+        if token is None or other is None:
             return ""
-        if TAIL_WILDCARD in (one, other):
-            return ".".join(tokens + (right if one == TAIL_WILDCARD else left)[index:])
-        if one != other and SINGLE_WILDCARD not in (one, other):
+        if TAIL_WILDCARD in (token, other):
+            return ".".join(tokens + (right if token == TAIL_WILDCARD else left)[index:])
+        if token != other and SINGLE_WILDCARD not in (token, other):
             return ""
-        tokens.append(other if one == SINGLE_WILDCARD else one)
+        tokens.append(other if token == SINGLE_WILDCARD else token)
     return ".".join(tokens)
 
 
@@ -90,9 +90,9 @@ def _unlisted(rules: LimitRules, entries: dict[str, EffectiveLimits]) -> Iterato
     """
     listed = Sublist(entries)
     depth = max((name.count(".") + 2 for name in entries), default=0)
-    templates = {one.dead_letters for one in entries.values() if one.max_deliveries and one.dead_letters}
+    templates = {entry.dead_letters for entry in entries.values() if entry.max_deliveries and entry.dead_letters}
     # A dead letter is never dead-lettered again, so a dead-letter channel needs no dead-letter channel of its own.
-    targets = re.compile("|".join(re.escape(one).replace(re.escape(CHANNEL_MARK), ".+") for one in templates))
+    targets = re.compile("|".join(re.escape(text).replace(re.escape(CHANNEL_MARK), ".+") for text in templates))
     for name in entries:
         for sample in _samples(name, depth):
             own = rules.limits_of(sample)
@@ -111,8 +111,10 @@ def _samples(pattern: str, depth: int) -> Iterator[str]:
 
 def _unused_dead_letters(limits: StoreLimits, entries: dict[str, EffectiveLimits]) -> str:
     """List, for a warning, the channels and patterns whose `dead_letters` has no effect without `max_deliveries`."""
-    used = {one.dead_letters for one in entries.values() if one.max_deliveries}
-    unused = [quote(name) for name, one in limits.channels.items() if one.dead_letters and one.dead_letters not in used]
+    used = {entry.dead_letters for entry in entries.values() if entry.max_deliveries}
+    unused = [
+        quote(name) for name, entry in limits.channels.items() if entry.dead_letters and entry.dead_letters not in used
+    ]
     if not unused and limits.dead_letters and not limits.max_deliveries and not used:
         return "all channels"
     return _format_list(unused)

@@ -94,7 +94,7 @@ def text(found: Document) -> str:
     names = [
         name
         for name in _limits(EffectiveLimits(0, 0, 0, 0, 0))
-        if name not in _POLICIES or any(one[name] or _is_dropping(name, one) for one in channels.values())
+        if name not in _POLICIES or any(entry[name] or _is_dropping(name, entry) for entry in channels.values())
     ]
     tables = (
         Columns((Column("setting"), Column("value")), [(name, value) for name, value in rows.items() if value]),
@@ -103,9 +103,9 @@ def text(found: Document) -> str:
             [
                 (
                     channel,
-                    *("(dropped)" if _is_dropping(name, one) else _format_limit(name, one[name]) for name in names),
+                    *("(dropped)" if _is_dropping(name, entry) else _format_limit(name, entry[name]) for name in names),
                 )
-                for channel, one in channels.items()
+                for channel, entry in channels.items()
             ],
         ),
     )
@@ -126,7 +126,7 @@ def _limits(limits: EffectiveLimits) -> Document:
         "max_inactivity": format_duration(limits.max_inactivity_ns),
         "max_deliveries": limits.max_deliveries,
         "dead_letters": limits.dead_letters,
-        "redelivery_backoff": [format_duration(one) for one in limits.redelivery_backoff_ns],
+        "redelivery_backoff": [format_duration(wait_ns) for wait_ns in limits.redelivery_backoff_ns],
     }
 
 

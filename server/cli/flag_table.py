@@ -9,12 +9,12 @@ from .flags import Flag, FlagValue
 
 FLAGS: Final = tuple(
     Flag(
-        tuple(one.flag.split()), one.kind, one.target, section,
-        str(one.kind) if one.placeholder is None else one.placeholder, one.meaning, one.default,
+        tuple(option.flag.split()), option.kind, option.target, section,
+        str(option.kind) if option.placeholder is None else option.placeholder, option.meaning, option.default,
     )
     for section, options in SECTIONS.items()
-    for one in options
-    if one.flag
+    for option in options
+    if option.flag
 )  # fmt: skip
 """All command line options, in the order of the help text."""
 

@@ -272,10 +272,10 @@ def _print_report(report: ImportReport) -> None:
     table = Table("channel", box=None, padding=(0, 2, 0, 0))
     for column in ("first", "last", "messages", "bytes", "subscriptions", "waiting", "pending"):
         table.add_column(column, justify="right")
-    for one in report.channels:
-        sequences = (one.first_seq, one.last_seq, one.messages, one.message_bytes)
-        numbers = (*sequences, one.subscriptions, one.waiting, one.pending)
-        table.add_row(Text(clean(one.name)), *(f"{number:,}" for number in numbers))
+    for channel in report.channels:
+        sequences = (channel.first_seq, channel.last_seq, channel.messages, channel.message_bytes)
+        numbers = (*sequences, channel.subscriptions, channel.waiting, channel.pending)
+        table.add_row(Text(clean(channel.name)), *(f"{number:,}" for number in numbers))
     Console().print(table)
     counts = f"{len(report.channels):,} channels, {report.messages:,} messages, {report.clients:,} clients"
     lines = [
@@ -289,7 +289,7 @@ def _print_report(report: ImportReport) -> None:
         lines.append(f"make sure that no server is using {report.source}: the import cannot always detect one")
     if report.path is not None:
         cluster = f" -clustered -cluster_log_path {report.log_path}" if report.log_path is not None else ""
-        options = "".join(f" {one}" for one in report.start_options)
+        options = "".join(f" {option}" for option in report.start_options)
         lines.append(
             f"start the server with: -cid {report.cluster_id} -store FILE -dir {report.path}{cluster}{options}"
         )

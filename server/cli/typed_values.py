@@ -75,9 +75,9 @@ def _check_value(target: str, value: object) -> Iterator[str]:
                     f"Channel {quote(channel)} has {odd} in its name: "
                     "the limits apply only to channel names that contain this character"
                 )
-    for one in value if isinstance(value, tuple) else (value,):
-        if isinstance(one, str):
-            yield from _check_string(target, one, name)
+    for item in value if isinstance(value, tuple) else (value,):
+        if isinstance(item, str):
+            yield from _check_string(target, item, name)
 
 
 def _check_string(target: str, text: str, name: str) -> Iterator[str]:

@@ -70,8 +70,8 @@ async def measure(values: Values, arguments: tuple[str, ...]) -> int:
         )
         async with _progress_bar(bench):
             await bench.run()
-        publishers = [one.sample() for one in bench.publishers]
-        subscribers = [one.sample() for one in bench.subscribers]
+        publishers = [publisher.sample() for publisher in bench.publishers]
+        subscribers = [subscriber.sample() for subscriber in bench.subscribers]
     finally:
         await bench.close()
     print_output(report(publishers, subscribers))

@@ -48,12 +48,14 @@ class Bench:
         async def subscriber(number: int) -> BenchSubscriber:
             name = f"{client_id}-sub-{number}"
             client = await self._connect(name, f"Subscriber {name} can't connect")
-            one = BenchSubscriber(client, shared if group else Goal(count), self._payloads, self.delivery_latencies)
+            receiver = BenchSubscriber(
+                client, shared if group else Goal(count), self._payloads, self.delivery_latencies
+            )
             try:
-                await client.subscribe(self._channel, options, one.received)
+                await client.subscribe(self._channel, options, receiver.received)
             except ClientError as error:
                 raise ClientError(f"Subscriber {name} can't subscribe: {error}") from error
-            return one
+            return receiver
 
         async def publisher(number: int, share: int) -> BenchPublisher:
             name = f"{client_id}-pub-{number}"
@@ -71,7 +73,12 @@ class Bench:
 
     async def run(self) -> None:
         """Publish all messages, and wait until they are acknowledged and received. Raises ClientError."""
-        await run_concurrently([*(one.run() for one in self.subscribers), *(one.run() for one in self.publishers)])
+        await run_concurrently(
+            [
+                *(subscriber.run() for subscriber in self.subscribers),
+                *(publisher.run() for publisher in self.publishers),
+            ]
+        )
 
     async def close(self) -> None:
         await run_concurrently([disconnect(client) for client in self._clients])
@@ -83,7 +90,9 @@ class Bench:
 
     def done_count(self) -> int:
         """Return the number of PubAcks and deliveries received so far."""
-        return sum(one.acked_count for one in self.publishers) + sum(one.count for one in self.subscribers)
+        return sum(publisher.acked_count for publisher in self.publishers) + sum(
+            subscriber.count for subscriber in self.subscribers
+        )
 
     async def _connect(self, name: str, failure: str) -> StanClient:
         client = await self._connector.connect(name, failure)

@@ -101,8 +101,8 @@ def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
         if samples:
             lines.append(f"{indent}{title} stats: {_total(samples)}")
         if len(samples) > 1:
-            lines += [f"{indent} [{number}] {one} ({one.count} msgs)" for number, one in enumerate(samples, 1)]
-            lines.append(f"{indent} {_spread([one.rate for one in samples])}")
+            lines += [f"{indent} [{number}] {sample} ({sample.count} msgs)" for number, sample in enumerate(samples, 1)]
+            lines.append(f"{indent} {_spread([sample.rate for sample in samples])}")
     return "\n".join(lines) + "\n"
 
 
@@ -112,16 +112,16 @@ def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sampl
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(COLUMNS)
     for letter, samples in (("S", subscribers), ("P", publishers)):
-        for number, one in enumerate(samples):
+        for number, sample in enumerate(samples):
             writer.writerow(
                 (
                     run_id,
                     f"{letter}{number}",
-                    one.nats_message_count,
-                    one.size_bytes,
-                    one.rate,
-                    f"{one.throughput:f}",
-                    f"{one.seconds:f}",
+                    sample.nats_message_count,
+                    sample.size_bytes,
+                    sample.rate,
+                    f"{sample.throughput:f}",
+                    f"{sample.seconds:f}",
                 )
             )
     return text.getvalue()
@@ -134,10 +134,10 @@ def shares(count: int, clients: int) -> list[int]:
 
 def _total(samples: Sequence[Sample]) -> Sample:
     return Sample(
-        count=sum(one.count for one in samples),
-        size_bytes=sum(one.size_bytes for one in samples),
-        start_ns=min(one.start_ns for one in samples),
-        end_ns=max(one.end_ns for one in samples),
+        count=sum(sample.count for sample in samples),
+        size_bytes=sum(sample.size_bytes for sample in samples),
+        start_ns=min(sample.start_ns for sample in samples),
+        end_ns=max(sample.end_ns for sample in samples),
     )
 
 

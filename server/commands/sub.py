@@ -101,7 +101,9 @@ class _Printer:
         first = self._count + 1
         self._count += len(messages)
         print_stderr(
-            "\n".join(f"{time}[#{number}] Received: {message_text(one)}" for number, one in enumerate(messages, first))
+            "\n".join(
+                f"{time}[#{number}] Received: {message_text(message)}" for number, message in enumerate(messages, first)
+            )
         )
 
 

@@ -108,10 +108,10 @@ def check_dead_letters(value: str) -> str:
 
 def check_backoff(value: tuple[int, ...]) -> tuple[int, ...]:
     """Return `value` if all of its durations are positive, and otherwise raise OptionError."""
-    for one in value:
-        if one <= 0:
+    for wait_ns in value:
+        if wait_ns <= 0:
             raise OptionError(
-                f"redelivery backoff must be positive, got {format_duration(one)}", option="redelivery_backoff"
+                f"redelivery backoff must be positive, got {format_duration(wait_ns)}", option="redelivery_backoff"
             )
     return value
 

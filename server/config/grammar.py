@@ -411,7 +411,11 @@ def _define(block: ConfigBlock, key: str, position: Position, node: ConfigValue)
     earlier = block.entries.get(key)
     # A redefined variable remains a variable, unless that would leave the block without an ordinary setting. `render`
     # needs such a setting to mark the variables as used.
-    if earlier is not None and earlier.is_referenced and not all(one.is_referenced for one in block.entries.values()):
+    if (
+        earlier is not None
+        and earlier.is_referenced
+        and not all(entry.is_referenced for entry in block.entries.values())
+    ):
         node.is_referenced = True
     block.entries[key] = node
     block.key_positions[key] = position

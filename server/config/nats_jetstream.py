@@ -66,7 +66,7 @@ class Identity:
         """Return None for a leaf node that may join its hub's JetStream cluster, which its settings do not show."""
         settings = lower_keys(options.nats_settings)
         cluster, gateway = lower_keys(settings.get("cluster")), lower_keys(settings.get("gateway"))
-        if not any(_value(one, ("listen", "port")) for one in (cluster, gateway)):
+        if not any(_value(section, ("listen", "port")) for section in (cluster, gateway)):
             hint = _value(lower_keys(settings.get("jetstream")), ("extension_hint",))
             return None if hint.lower() == "will_extend" else cls()
         return cls(

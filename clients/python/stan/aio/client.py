@@ -272,7 +272,7 @@ class Client:
 
     def _template(self, subject: str) -> tuple[str, bytes]:
         """Return and cache a channel's NATS publish subject and its encoded `subject` field."""
-        if not all(subject.split(".")) or any(one.isspace() for one in subject):
+        if not all(subject.split(".")) or any(char.isspace() for char in subject):
             raise StanError(f"stan: invalid subject {subject!r}")  # it would corrupt the NATS control line
         if len(self._templates) >= TEMPLATES_MAX:
             self._templates.clear()

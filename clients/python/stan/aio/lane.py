@@ -76,10 +76,10 @@ class Lane:
     async def subscribe(self, subject: str, handler: PayloadHandler, timeout_s: float) -> NatsSubscription:
         """Subscribe to `subject`, and call `handler` with the payloads that arrive."""
 
-        async def one(message: NatsMsg) -> None:
+        async def on_message(message: NatsMsg) -> None:
             handler((message.data,))
 
-        subscription = await self.listen(subject, one, timeout_s)
+        subscription = await self.listen(subject, on_message, timeout_s)
         if self._frames is not None:
             self._frames.register(subscription, handler)
         return subscription

@@ -80,10 +80,10 @@ class Publishes:
 
     def discard(self, guid: str) -> None:
         """Unregister a publish that could not be sent."""
-        one = self._waiting.pop(guid, None)
-        if one is not None:
+        recipient = self._waiting.pop(guid, None)
+        if recipient is not None:
             self._freed()
-            if not isinstance(one, asyncio.Future):
+            if not isinstance(recipient, asyncio.Future):
                 self._handled()
 
     def settle(self, payloads: Sequence[bytes]) -> None:
@@ -91,9 +91,9 @@ class Publishes:
         waiting = self._waiting
         for payload in payloads:
             ack = PubAck.FromString(payload)
-            one = waiting.pop(ack.guid, None)
-            if one is not None:  # otherwise it has already timed out
-                self._notify(one, ack)
+            recipient = waiting.pop(ack.guid, None)
+            if recipient is not None:  # otherwise it has already timed out
+                self._notify(recipient, ack)
                 self._freed()
         for due in self._deadlines.values():
             while due and due[0][1] not in waiting:
@@ -165,11 +165,11 @@ class Publishes:
 
     def _fail(self, guids: list[str], error: Exception) -> None:
         for guid in guids:
-            one = self._waiting.pop(guid)
-            if not isinstance(one, asyncio.Future):
-                self._notify(one, PubAck(guid=guid, error=str(error)))
-            elif not one.done():
-                one.set_exception(error)
+            recipient = self._waiting.pop(guid)
+            if not isinstance(recipient, asyncio.Future):
+                self._notify(recipient, PubAck(guid=guid, error=str(error)))
+            elif not recipient.done():
+                recipient.set_exception(error)
             self._freed()
 
     def _notify(self, waiting: Recipient, ack: PubAck) -> None:
