@@ -33,7 +33,7 @@ NOT_ALIVE: Final = 1
 """Exit status for an unhealthy server, as defined by the Dockerfile HEALTHCHECK instruction."""
 
 TIMEOUT_S: Final = 5.0
-"""Timeout of each socket operation, in seconds. Must be shorter than the timeout of the image's health check."""
+"""Timeout of each socket operation. Must be shorter than the timeout of the image's health check."""
 
 PATH: Final = "/healthz?kind=live"
 """The liveness endpoint, which reports whether the process should be restarted (O304)."""

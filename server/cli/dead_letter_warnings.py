@@ -121,10 +121,9 @@ def _unused_dead_letters(limits: StoreLimits, entries: dict[str, EffectiveLimits
 
 
 def _with_others(names: list[str], *, has_exceptions: bool) -> str:
-    """Return the text that lists the affected channels in a warning about the global limits.
+    """Return the list of channels for a warning about the global limits.
 
-    It is "all channels", or with `has_exceptions`, the channels without limits of their own plus the names or patterns
-    in `names`.
+    It is "all channels". With `has_exceptions`, it is the channels without limits of their own, plus `names`.
     """
     if not has_exceptions:
         return "all channels"

@@ -17,7 +17,7 @@ from server.nats import address
 from server.nats.embedded.command import join
 
 Document = dict[str, Any]
-"""A JSON object: its values have only JSON-serializable types."""
+"""A JSON object."""
 
 _SECTIONS: Final = {
     "cluster": "routes",

@@ -70,14 +70,11 @@ _EMBEDDED_NATS_ONLY: Final = (
 
 @dataclass(slots=True)
 class _Values:
-    """The merged values of the configuration files and the command line, keyed by target (see `Option.target`).
-
-    A target is the name of the setting that a flag or key sets, such as `port` or `cluster.node_id`.
-    """
+    """The merged values of the configuration files and the command line, keyed by target."""
 
     by_target: dict[str, object] = field(default_factory=dict)
     positions: dict[str, Position] = field(default_factory=dict)
-    """The file position of each value that came from a configuration file, keyed by the name of its setting."""
+    """The file position of each value that came from a configuration file, keyed by target."""
 
     def group(self, name: str) -> dict[str, object]:
         """Return the settings whose names begin with `name.`, such as `cluster.`, keyed by the rest of the name."""
@@ -169,10 +166,7 @@ def _build_options(
 
 
 def _flag_values(given: Mapping[str, FlagValue]) -> dict[str, FlagValue]:
-    """Return the flag values keyed by the setting that each flag sets, with sizes parsed.
-
-    If a setting is given twice, the last value wins.
-    """
+    """Return the flag values keyed by target, with sizes parsed. If a target is given twice, the last value wins."""
     values: dict[str, FlagValue] = {}
     for name, value in given.items():
         flag = BY_NAME[name]

@@ -53,10 +53,7 @@ They are removed only later in startup, so the NATS server is not started early 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The ports to open at startup before the options are validated, so that clients can connect sooner.
-
-    `http_port` is the public monitoring port, or 0 for none.
-    """
+    """The ports to open before the options are validated. `http_port` is the public monitoring port, or 0 for none."""
 
     child: ChildConfig
     http_port: int
@@ -123,11 +120,7 @@ def plan(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Plan | N
 
 
 def _is_simple(target: str, value: FlagValue) -> bool:
-    """Return whether this option still lets the ports open before the options are validated.
-
-    That requires that `value` is certain to be valid for the setting `target`, and that `plan` accounts for its effect
-    on the NATS server.
-    """
+    """Return whether `value` is certain to be valid for `target`, and `plan` knows its effect on the NATS server."""
     if target in _NUMBERS:
         return isinstance(value, int) and value in (BY_TARGET[target].valid or ())
     if target in ("cluster_id", "host"):

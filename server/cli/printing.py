@@ -5,7 +5,6 @@ import sys
 from typing import Final, TextIO
 
 PROGRAM: Final = "nats-streaming-server"
-"""Name of the console command."""
 
 EXIT_DONE: Final = 0
 """Exit status after success and after SIGINT (O225, O233)."""

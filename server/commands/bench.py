@@ -112,7 +112,6 @@ async def _progress_bar(bench: "Bench") -> AsyncIterator[None]:
 
 
 def _write(file: str, text: str) -> None:
-    """Write `text` to `file`. Raises ClientError."""
     try:
         Path(file).write_text(text, encoding="utf-8")
     except OSError as error:
@@ -120,7 +119,6 @@ def _write(file: str, text: str) -> None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run `stan-bench` with the arguments `argv`, excluding the program name, and return the exit status."""
     return run(COMMAND, measure, argv)
 
 

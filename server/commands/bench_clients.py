@@ -163,10 +163,7 @@ class BenchSubscriber:
         self._start_ns = self._first_ns = self._last_ns = monotonic_ns()
 
     async def run(self) -> None:
-        """Wait until this subscriber, or its queue group, has received the expected number of messages.
-
-        Raises ClientError.
-        """
+        """Wait until this subscriber, or its queue group, has received all expected messages. Raises ClientError."""
         self._start_ns = monotonic_ns()
         try:
             await self._client.wait(self._goal.reached)

@@ -52,7 +52,6 @@ async def publish(values: Values, arguments: tuple[str, ...]) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run `stan-pub` with the arguments `argv`, excluding the program name, and return the exit status."""
     return run(COMMAND, publish, argv)
 
 

@@ -174,7 +174,6 @@ def _options(values: Values) -> "SubscriptionOptions":
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run `stan-sub` with the arguments `argv`, excluding the program name, and return the exit status."""
     return run(COMMAND, subscribe, argv)
 
 

@@ -193,7 +193,7 @@ def is_literal(name: str) -> bool:
 
 
 def _rank(name: str) -> list[tuple[int, str]]:
-    """Return the sort key that orders channel names and patterns from the most general to the most specific."""
+    """Return the sort key that orders entries from wide to narrow."""
     return [(_WIDTHS.get(token, _LITERAL_WIDTH), token) for token in name.split(".")]
 
 

@@ -23,10 +23,7 @@ NAME_MAX_BYTES: Final = 255
 """Maximum length of a clustered server's cluster ID or node ID in UTF-8 bytes. Both are directory names (O416)."""
 
 RESERVED_NODE_IDS: Final = ("join", "bootstrap", "node.add", "node.remove", "node.peers", "node.transfer")
-"""Names that cannot be node IDs, because their subjects under `_STAN.raft.<cluster ID>.` are in use.
-
-See O403, O408 and O430.
-"""
+"""Names that cannot be node IDs, since their subjects under `_STAN.raft.<cluster ID>` are taken (O403, O408, O430)."""
 
 SECRET_MAX_BYTES: Final = 1024
 """Maximum length of the cluster secret, in UTF-8 bytes."""
@@ -35,7 +32,7 @@ PAYLOAD_RESERVE_BYTES: Final = 1024
 """The safety margin, in bytes, between the largest message that nodes send each other and the NATS `max_payload`."""
 
 _QUORUM_SILENCE_MIN_NS: Final = 2 * SECOND_NS
-"""Minimum time before a leader that cannot reach a quorum steps down, in nanoseconds.
+"""Minimum time before a leader that cannot reach a quorum steps down.
 
 The delay is safe because the leader stops serving as soon as its lease lapses.
 """
@@ -55,8 +52,7 @@ class ClusterOptions(Frozen):
     """The clustering options. Construction raises OptionError if a value is invalid."""
 
     group: str = default("cluster.group")
-    """The name of this Raft cluster among several that share one cluster ID and partition the channels (O474). Empty if
-    no other Raft cluster shares the cluster ID."""
+    """The name of this node's cluster group (O474), or empty if there are no cluster groups."""
     node_id: str = default("cluster.node_id")
     """The node ID to use if none is stored yet, or empty to generate a random one (O405)."""
     bootstrap: bool = default("cluster.bootstrap")

@@ -96,7 +96,7 @@ _LISTED_FIRST: Final = {
 
 
 def keys_of(block: str) -> tuple[Key, ...]:
-    """Return the keys that are declared with the prefix `block`."""
+    """Return the keys of one block of a configuration file, such as `cluster`, in the order of the reference page."""
     first = _LISTED_FIRST.get(block, "").split()
     keys = []
     for option in OPTIONS:

@@ -27,7 +27,6 @@ from .streaming_section import Settings
 from .units import quote
 
 FILE_MAX_BYTES: Final = 16 * 1024 * 1024
-"""Maximum size of a configuration file, in bytes."""
 
 
 @dataclass(slots=True)
@@ -39,7 +38,7 @@ class FileSettings:
     warnings: list[str] = field(default_factory=list)
     """Warnings about encoding, syntax and whole files. `streaming` and `nats` hold their own warnings."""
     misplaced: str = ""
-    """The message about a key of `streaming.jetstream` among the NATS settings, which nats-server would reject."""
+    """The error message if a key of `streaming.jetstream` is in NATS's own `jetstream` section, or else empty."""
     empty_file: str = ""
     """The path of the `-c` configuration file if it has no settings, otherwise an empty string.
 

@@ -22,10 +22,7 @@ class JetStreamOptions(Frozen):
     """The options of the `streaming.jetstream` section. Construction raises OptionError if a value is invalid."""
 
     mirror: tuple[str, ...] = default("jetstream.mirror")
-    """Names or patterns of the channels to copy to JetStream streams.
-
-    Patterns do not match channels that are themselves filled from a stream.
-    """
+    """Names or patterns of the channels to mirror. Patterns do not match channels that have a source."""
     streams: tuple[str, ...] = default("jetstream.streams")
     """The names that the user has chosen for the streams of mirrored channels, each written as `channel=STREAM`.
 
@@ -56,11 +53,11 @@ class JetStreamOptions(Frozen):
 
     @property
     def is_used(self) -> bool:
-        """Whether any channel is configured to be copied to or from a JetStream stream."""
+        """Whether any mirror or source is configured."""
         return bool(self.mirror or self.source)
 
     def sources(self) -> dict[str, str]:
-        """Return a mapping from each channel that is filled from a JetStream stream to the name of that stream."""
+        """Return the name of each source's stream, by channel."""
         return dict(entry.split("=", 1) for entry in self.source)
 
     def stream_names(self) -> dict[str, str]:

@@ -54,7 +54,7 @@ BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": 
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 _FACTORS: Final = {"": 1000, "b": 1024, "i": 1024, "ib": 1024}
 _INTEGER_LENGTH_MAX: Final = 4000
-"""Number of digits from which an integer is out of range without conversion. `int` rejects slightly longer ones."""
+"""An integer with this many digits is reported as out of range without calling `int`, which rejects longer ones."""
 
 _HIDDEN: Final = "[hidden]"
 _EXCERPT_MAX: Final = 80

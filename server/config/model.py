@@ -54,7 +54,6 @@ class StoreLimits(Frozen):
     """Per-channel overrides of the limits, keyed by channel name or wildcard pattern (O176)."""
 
     def rules(self) -> LimitRules:
-        """Return the `LimitRules` that look up the effective limits of each channel."""
         everywhere = EffectiveLimits(
             self.max_subs, self.max_msgs, self.max_bytes, self.max_age_ns, self.max_inactivity_ns,
             self.max_deliveries, self.dead_letters, self.redelivery_backoff_ns,
@@ -90,10 +89,7 @@ class StoreLimits(Frozen):
 
 
 class Options(Frozen):
-    """The complete configuration of a server, with defaults filled in.
-
-    Construction raises OptionError, a ConfigError, if a value is invalid.
-    """
+    """The complete configuration of a server, with defaults filled in. Construction raises OptionError."""
 
     cluster_id: str = default("cluster_id")
     discover_prefix: str = default("discover_prefix")
@@ -165,17 +161,11 @@ class Options(Frozen):
     cluster: ClusterOptions | None = None
     """The clustering options, or None for a standalone server. Not allowed with the MEMORY store (O40, O400)."""
     ft_group: str = default("ft_group")
-    """Name of the fault tolerance group: servers that share one store, with one active at a time (O34).
-
-    It is empty if fault tolerance is not used.
-    """
+    """The name of this server's FT group (O34), or empty if fault tolerance is not used."""
 
     @property
     def cluster_group(self) -> str:
-        """Name of the Raft cluster that this server belongs to, if channels are partitioned across several (O474).
-
-        It is empty otherwise.
-        """
+        """The name of this server's cluster group (O474), or empty if there are no cluster groups."""
         return "" if self.cluster is None else self.cluster.group
 
     @field_validator("store", mode="before")
@@ -283,10 +273,7 @@ class Options(Frozen):
             )
 
     def _check_ft_group(self) -> None:
-        """Raise OptionError if the fault tolerance group name is invalid, or the store or clustering forbids FT.
-
-        The allowed combinations are specified in O400.
-        """
+        """Raise OptionError if the FT group's name is invalid, or the store type or clustering rules out FT (O400)."""
         if self.cluster is not None:
             raise OptionError("stan: fault tolerance in clustering mode is not supported", option="--ft_group")
         if self.store == "MEMORY":

@@ -16,7 +16,7 @@ from .pasted_text import check_path
 from .units import SECOND_NS, parse_duration, parse_size, quote
 
 WRITE_DEADLINE_S: Final = 60
-"""Minimum time that the embedded NATS server waits for a client that is not reading, in seconds.
+"""Minimum time that the embedded NATS server waits for a client that is not reading.
 
 Its default of 10 s would disconnect this server during a long pause in reading.
 """

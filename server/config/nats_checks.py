@@ -23,7 +23,7 @@ _NATS_DEFAULTS: Final = {"max_payload": 1024 * 1024, "max_pending": 64 * 1024 * 
 
 UNLIMITED: Final = -1
 PAYLOAD_MIN_BYTES: Final = 100
-"""Minimum `max_payload`, in bytes. A connect response is never smaller, so no client could connect with less."""
+"""Minimum `max_payload`. A connect response is never smaller, so no client could connect with less."""
 
 _LISTENERS: Final = ("cluster", "gateway", "leaf", "leafnodes", "websocket", "ws")
 _ADVERTISE_KEYS: Final = ("advertise", "cluster_advertise", "leafnode_advertise")

@@ -24,9 +24,9 @@ class NatsJetStream:
     is_enabled: bool = False
     """Whether the embedded NATS server runs JetStream, for mirrors and sources or because its settings say so."""
     store_dir: str = ""
-    """The directory that the operator has chosen, or an empty string."""
+    """The directory that the operator has configured for the streams, or an empty string."""
     key: str = field(default="", repr=False)
-    """The operator's own key for JetStream, or an empty string."""
+    """The encryption key in the operator's `jetstream` section, or an empty string."""
     previous_key: str = field(default="", repr=False)
     has_tpm: bool = False
     """Whether nats-server takes its key from a Trusted Platform Module."""
@@ -63,7 +63,10 @@ class Identity:
 
     @classmethod
     def of(cls, options: Options) -> Self | None:
-        """Return None for a leaf node that may join its hub's JetStream cluster, which its settings do not show."""
+        """Return the names that `options` give to the embedded NATS server, or None if they cannot be known.
+
+        They are unknown for a leaf node that may join its hub's JetStream cluster.
+        """
         settings = lower_keys(options.nats_settings)
         cluster, gateway = lower_keys(settings.get("cluster")), lower_keys(settings.get("gateway"))
         if not any(_value(section, ("listen", "port")) for section in (cluster, gateway)):

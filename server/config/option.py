@@ -41,12 +41,13 @@ class Option:
     """One setting, with its flag, its configuration key, or both."""
 
     target: str
-    """Where the value is stored: a field of `Options`, `group.field` for a nested model, or `nats:` followed by a path
-    in the embedded NATS server's configuration. It is empty if the option has no effect."""
+    """The name of the setting: a field of `Options`, `group.field` for a nested model, or `nats:` followed by a path in
+    the embedded NATS server's configuration. It is empty if the option has no effect.
+    """
     kind: FlagKind
     meaning: str
     flag: str = ""
-    """The names on the command line, separated by spaces."""
+    """The names of the option's flag, separated by spaces."""
     key: str = ""
     """The names in a configuration file, separated by spaces. A prefix such as `cluster.` selects a block inside
     `streaming`, and `nats.` selects the top level of the file."""
@@ -54,7 +55,7 @@ class Option:
     """The default value, written as on the command line."""
     valid: Range | None = None
     key_meaning: str = ""
-    """The description of the key, if it differs from `meaning`."""
+    """The description of the configuration key in the reference, if it differs from the flag's help text."""
     placeholder: str | None = None
     """The name of the value in the help text, if it differs from `kind`."""
 

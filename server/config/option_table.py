@@ -23,10 +23,7 @@ CONFIG_TARGET: Final = "config_file"
 STAN_CONFIG_TARGET: Final = "stan_config_file"
 DEAD_LETTERS_TARGET: Final = "limits.dead_letters"
 CHILD_PREFIX: Final = "nats:"
-"""Prefix that marks a flag's target (the setting that it sets) as part of the embedded NATS server's configuration.
-
-A dot-separated key path follows it.
-"""
+"""The prefix of targets in the embedded NATS server's configuration. A dot-separated key path follows it."""
 TLS_TARGET: Final = "tls"
 LISTEN_TARGET: Final = "nats:cluster.listen"
 ROUTES_TARGET: Final = "nats:cluster.routes"

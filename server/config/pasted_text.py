@@ -3,7 +3,7 @@
 Such text looks correct but is parsed differently. No-break spaces, zero-width characters, ANSI colour codes and
 Markdown fences become spaces. Curly quotes, long dashes before a number and full-width colons become their ASCII
 equivalents. Positions in the file do not change. Characters inside straight quotes, comments or words are left
-unchanged, and `odd_character` detects them in option values.
+unchanged. One that remains in an option value and is probably such a mistake is called an *odd character*.
 """
 
 import re
@@ -48,7 +48,7 @@ _ODD: Final = re.compile(
     """,
     re.VERBOSE,
 )
-"""Matches a character that is probably a copy-and-paste or keyboard mistake in an option value.
+"""Matches an odd character.
 
 These are invisible characters (except joiners between non-ASCII letters, which some scripts need), a space, backtick or
 curly quote at either end of the value, and a value that consists only of full-width characters.
@@ -63,18 +63,13 @@ def plain_text(text: str) -> str:
 
 
 def odd_character(text: str) -> str:
-    """Describe the first character in `text` that is probably a copy-and-paste mistake, or return an empty string.
-
-    Examples are invisible characters and curly quotes. The description is the code point and the Unicode name.
-    """
+    """Return the code point and Unicode name of the first odd character in `text`, or "" if there is none."""
     match = _ODD.search(text)
     return "" if match is None else describe_character(match[0])
 
 
 def reject_odd_characters(text: str, name: str, shown: str = "") -> None:
-    """Raise OptionError if `text`, the value of the option `name`, contains a likely paste error.
-
-    That is a character that is invisible or only resembles ASCII, such as a typographic quote.
+    """Raise OptionError if `text`, the value of the option `name`, contains an odd character.
 
     If `text` may be a secret, pass `shown`, which replaces it in the message.
     """

@@ -21,7 +21,6 @@ from .units import INT64_MAX, INT64_MIN
 Renderable: TypeAlias = "Scalar | Sequence[Renderable] | Mapping[str, Renderable]"
 
 INDENT: Final = "  "
-"""The indentation for one nesting level of a map or array."""
 
 _PLAIN_KEY: Final = re.compile(r"(?!include\Z)[a-z_][a-z0-9_.\-]*", re.IGNORECASE | re.ASCII)
 _BARE_KEY: Final = re.compile(r"(?!include\Z)[^\s:=\[\]{}#/,;'\"\x85\xa0][^\s:=\[{\x85\xa0]*", re.IGNORECASE)

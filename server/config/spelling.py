@@ -7,8 +7,7 @@ SIMILARITY_MIN: Final = 0.65
 """Minimum similarity for a name to be suggested, as a difflib ratio from 0 to 1."""
 
 _ABBREVIATION_MAX: Final = 2
-"""Names of at most this many characters get no spelling suggestion unless they match exactly, because such short names
-resemble too many others."""
+"""Names of at most this many characters resemble too many others, so they are suggested only for an exact match."""
 
 
 def nearest(name: str, known: Iterable[str]) -> tuple[float, str]:

@@ -75,7 +75,6 @@ class Settings:
         self.positions[target] = position
 
     def remove(self, target: str) -> None:
-        """Remove the value of the setting `target`, together with its file position."""
         del self.values[target], self.positions[target]
 
 
@@ -196,7 +195,7 @@ def converted(key: Key, name: str, node: ConfigValue) -> object:
 
 
 def _unquoted(wanted: KeyType, value: object) -> int | tuple[str, ...] | None:
-    """Parse a boolean, an integer or URLs from a string. Return None unless `value` is one of type `wanted`."""
+    """Convert a quoted boolean, integer or list of URLs to the type `wanted`. Return None for any other value."""
     if not isinstance(value, str):
         return None
     if wanted is KeyType.URLS:

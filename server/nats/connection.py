@@ -31,44 +31,40 @@ from .queue_groups import QueueGroups
 from .wire import Receiver, Wire
 
 RECONNECT_WAIT_S: Final = 0.25
-"""Delay before each round of reconnection attempts, in seconds (O243)."""
+"""Delay before each round of reconnection attempts (O243)."""
 
 WRITE_HIGH_WATER: Final = 8 * 1024 * 1024
 """High-water mark of the write buffer, in bytes. With asyncio's default of 64 KiB, writing would pause constantly."""
 
 WRITE_BUFFER_MAX: Final = 256 * 1024 * 1024
-"""Size of the write buffer above which writes are dropped, in bytes.
-
-At this point the NATS server has stopped reading.
-"""
+"""Size of the write buffer above which writes are dropped. At this point the NATS server has stopped reading."""
 
 UNJOINED_MIN_BYTES: Final = 256 * 1024
-"""Size from which a buffer is cheaper to send with a system call of its own than to copy, in bytes."""
+"""A buffer of at least this size is sent with its own system call, which is cheaper than joining it to others."""
 
 PING_INTERVAL_S: Final = 20.0
-"""Interval between pings to the NATS server, in seconds."""
 
 UNRESPONSIVE_S: Final = 5.0
-"""Time without any received byte after a periodic ping from which monitoring reports the NATS server, in seconds."""
+"""Monitoring reports the NATS server as unresponsive if it sends nothing for this long after a periodic ping."""
 
 MISSED_PINGS_MAX: Final = 2
 """Number of consecutive ping intervals without any received byte after which the connection is dropped as stale."""
 
 FIRST_PONG_S: Final = 5.0
-"""Timeout for the first bytes from the NATS server after the handshake, in seconds.
+"""Timeout for the first bytes from the NATS server after the handshake.
 
 It detects a connection that the server closed just after the handshake, before this side had installed its asyncio
 protocol. That close would otherwise go unnoticed.
 """
 
 CLOSE_TIMEOUT_S: Final = 2.0
-"""Time that `close` allows for the write buffer to drain, in seconds."""
+"""Time that `close` allows for the write buffer to drain."""
 
 DEFAULT_MAX_PAYLOAD: Final = 1024 * 1024
 """Maximum message size until a NATS server announces its own limit, in bytes. This is the NATS default."""
 
 REPEAT_INTERVAL_NS: Final = 10_000_000_000
-"""Minimum interval between log lines about the same kind of error, in nanoseconds."""
+"""Minimum interval between log lines about the same kind of error."""
 
 
 logger = logging.getLogger(__name__)
@@ -152,7 +148,7 @@ class NatsConnection:
         self._ping_interval_s = PING_INTERVAL_S
         self._missed_pings = 0
         self._pinged_s: float | None = None
-        """The event loop's time at the first periodic ping since data was last seen on this connection."""
+        """The event loop's time at which the oldest unanswered periodic ping was sent."""
         self._writing_paused = False
         self._reading_paused = False
         self._max_payload = DEFAULT_MAX_PAYLOAD
@@ -192,10 +188,7 @@ class NatsConnection:
 
     @property
     def client(self) -> str:
-        """This connection's client ID and IP address in the NATS server's monitoring and log.
-
-        Empty while disconnected.
-        """
+        """The client ID and IP address under which NATS logs and monitors this connection. Empty while disconnected."""
         info = self._dial_result.info if self._dial_result is not None and self.is_connected else {}
         return " ".join(f"{name}={info[name]}" for name in ("client_id", "client_ip") if name in info)
 
@@ -277,8 +270,8 @@ class NatsConnection:
     def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe now and after every reconnect. Return the subscription ID that appears in MSG lines.
 
-        This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns.
-        `sub_line` describes `only_new`. Raises SubjectError.
+        The subscription is in effect on the NATS server once a later `barrier` returns. `only_new` excludes messages
+        that were published earlier and are still on a NATS route (see `sub_line`). Raises SubjectError.
         """
         line = sub_line(subject, self._last_sid + 1, only_new=only_new and self.uses_queue_groups)
         self._last_sid += 1
@@ -328,10 +321,9 @@ class NatsConnection:
             self._wire.resume_reading()
 
     def on_control(self, line: bytes) -> None:
-        """Handle a control line, which is any protocol line other than a message. `line` has no CRLF.
+        """Handle a line from NATS that does not begin a message, such as PING or -ERR. `line` has no CRLF.
 
-        Raises ProtocolError if the line is not valid NATS protocol. If that error propagates out of `on_data`, the
-        connection is dropped and reconnects.
+        Raises ProtocolError if it is invalid. If that error propagates out of `on_data`, the connection reconnects.
         """
         match control.verb(line):
             case control.Verb.PING:
@@ -358,7 +350,7 @@ class NatsConnection:
             self._on_writable()
 
     def transport_lost(self, reason: str) -> None:
-        """Callback for `Wire`: the transport is closed. Calls that are waiting for a PONG (`barrier`) fail."""
+        """Mark the connection as down, and fail the calls of `barrier` that are waiting."""
         assert self._lost is not None
         self._transport = self._wire = None
         self._refused.clear()  # all subjects are requested again after the reconnect

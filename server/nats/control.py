@@ -34,7 +34,7 @@ _ENDS_WITH_QUEUE: Final = re.compile(r' using queue "[^"]*"$')
 _ENDS_WITH_QUEUE_AND_SID: Final = re.compile(r' using queue "[^"]*" \(sid "([0-9]{1,20})"\)$')
 
 STEP_TIMEOUT_S: Final = 5.0
-"""Timeout for each step of the handshake (TCP, INFO, TLS, PONG), in seconds."""
+"""Timeout for each step of the handshake (TCP, INFO, TLS, PONG)."""
 
 
 class Verb(Enum):
@@ -72,7 +72,7 @@ class ErrorLine:
 
     @property
     def denies_new_queue(self) -> bool:
-        """Whether NATS refused to create a queue subscription. The error for a revoked one ends with its ID instead."""
+        """Whether NATS refused a new queue subscription, as opposed to revoking an existing one."""
         return self.denies_subscription and _ENDS_WITH_QUEUE.search(self.text) is not None
 
     @property

@@ -65,10 +65,7 @@ class KeyFile:
         return UserKey(public_key=self._public_key(seed[1]), seed=seed[1], jwt=jwt[1].decode() if jwt else "")
 
     def _public_key(self, seed: bytes) -> str:
-        """Return the seed's public key.
-
-        Raises OptionError for a corrupt seed, since nkeys does not verify the checksum.
-        """
+        """Return the seed's public key. Raises OptionError for a wrong checksum, which nkeys does not verify."""
         try:
             prefix, raw = nkeys.decode_seed(seed)
             is_intact = nkeys.encode_seed(raw, prefix) == seed

@@ -46,8 +46,7 @@ class Security:
 
     login: Login = field(default_factory=Login)
     key_file: KeyFile | None = None
-    """The key file whose NKey signs the NATS server's nonce. It is used in addition to the credentials in `login`
-    (O245)."""
+    """The file with the NKey that signs the NATS server's nonce. It is used in addition to `login` (O245)."""
     tls_context: Callable[[], ssl.SSLContext] = tls.system_trust
     """Returns the TLS context for one connection attempt. Raises OptionError if a file has become unusable."""
     tls_required: bool = False
@@ -219,10 +218,7 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
         self._io_reader, self._io_writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
     def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
-        """Decide whether to start TLS before anything is sent.
-
-        Required TLS is also used where the server only offers it.
-        """
+        """Decide from the NATS server's INFO whether to start TLS, which is used if either side requires it."""
         if self._tls_first:
             info["tls_required"] = False  # TLS is already up, and the library would start it again
         elif self._must_be_secure and not info.get("tls_required"):

@@ -1,4 +1,4 @@
-"""The loop that puts messages into NATS frames. `_frames.c` implements the same function. Pure."""
+"""Encodes messages as NATS PUB frames. `_frames.c` implements the same function. Pure."""
 
 from typing import Final
 
@@ -6,7 +6,7 @@ _SIZES: Final = [b"%d\r\n" % size for size in range(4096)]
 
 
 def join_frames(heads: list[bytes], messages: list[bytes], /) -> bytes:
-    """Return the frames that publish each message with its own head, a result of `lines.pub_head`.
+    """Return the PUB frames for `messages`. `heads` holds the start of each frame, `PUB <subject> `.
 
     Raises ValueError if the lists differ in length.
     """

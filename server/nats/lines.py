@@ -15,10 +15,10 @@ from server.errors import SubjectError
 from store.rate_limit import RateLimit
 
 ARGUMENTS_MAX_BYTES: Final = 4096
-"""NATS's default `max_control_line`: the maximum length of a line without its verb, in bytes."""
+"""NATS's default `max_control_line`: the maximum length of a line without its verb."""
 
 _NUMBER_BYTES: Final = 11
-"""The room for a size or a subscription ID, including the space before it."""
+"""The number of bytes that a line reserves for a size or a subscription ID, including the space before it."""
 
 _QUEUE_BYTES: Final = 6
 """The number of random bytes in the name of a queue group. Every routed message carries the name."""
@@ -40,19 +40,19 @@ def hpub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
 
 
 def sub_line(subject: str, sid: int, *, only_new: bool = False) -> bytes:
-    """Return the complete lines that subscribe to `subject`. Raises SubjectError.
+    """Return the SUB lines that subscribe to `subject`. Raises SubjectError.
 
-    An ordinary subscription also receives older messages that are still on a route to its NATS server, drawn there by
-    another subscription. With `only_new` it does not: it is the only member of a new queue group, and a routed message
-    names the queue groups that its first server knew of. Permissions may deny queue groups, so a line for an ordinary
-    subscription follows. NATS ignores that line if the first has taken the ID.
+    An ordinary subscription can receive messages that were published before it existed, if they were already on a route
+    to its NATS server for another subscriber. `only_new` prevents that by subscribing as the only member of a new queue
+    group, because a routed message goes only to the queue groups that existed when it was published. Permissions may
+    deny queue groups, so an ordinary SUB with the same ID follows. NATS ignores it if the first one succeeded.
     """
     queues = (secrets.token_urlsafe(_QUEUE_BYTES), "") if only_new else ("",)
     return b"".join(b"SUB %b%d\r\n" % (_arguments(subject, queue, numbers=1), sid) for queue in queues)
 
 
 def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:
-    """Return `pub_head` for a sender that has nobody to report an error to, or b"" if nothing can be sent.
+    """Return `PUB subject [reply] ` like `pub_head`, but return b"" instead of raising SubjectError.
 
     An invalid subject is logged. An empty one is not, since it belongs to a request that expects no reply (B18).
     """

@@ -51,9 +51,7 @@ class Link:
         self._reader = Reader()
         self._handlers: dict[int, OnRead] = {}
         self._pending_replies: set[asyncio.Future[bytes]] = set()
-        """The futures of the requests that are waiting for a reply."""
         self._connected_event = asyncio.Event()
-        """Set each time the connection is established."""
         self.connection = NatsConnection(
             name=name,
             servers=servers,

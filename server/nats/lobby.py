@@ -1,6 +1,6 @@
 """Buffers the requests of clients that arrive before the server is ready (O611, O613).
 
-The lobby is a temporary NATS connection. It is opened before the rest of the server is imported, and closed once the
+The *lobby* is a temporary NATS connection. It is opened before the rest of the server is imported, and closed once the
 leadership has subscribed. It holds connect requests, and publishes of clients that have reconnected after a restart.
 
 For connect requests, the subscriptions of the lobby and the main connection overlap in time, so that none is lost, and
@@ -36,19 +36,19 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 HELD_MAX: Final = 1000
-"""Maximum number of client connect requests that are buffered during startup. The oldest are dropped first."""
+"""Maximum number of connect requests that the lobby holds. The oldest are dropped first."""
 
 CONNECT_MAX_BYTES: Final = 4096
-"""Size in bytes of the largest connect request that is buffered during startup. Client libraries send about 100."""
+"""Size of the largest connect request that the lobby holds. Client libraries send about 100 bytes."""
 
 HELD_MAX_NS: Final = 10_000_000_000
-"""Age at which a client request that was buffered during startup is dropped, in nanoseconds.
+"""Age at which a held request is dropped.
 
 Clients wait 2 s by default, and serving one that has given up would register a dead client.
 """
 
 PUBLISHES_MAX_BYTES: Final = 4 * 1024 * 1024
-"""Maximum total bytes of publishes buffered during startup. Later ones are dropped, and their clients time out."""
+"""Maximum total size of the publishes that the lobby holds. Later ones are dropped, and their clients time out."""
 
 _CONNECTS_SID: Final = 1
 _REPLIES_SID: Final = 2
@@ -58,16 +58,13 @@ Request = tuple[bytes, bytes]
 """The payload and reply subject of a connect request."""
 
 Publish = tuple[bytes, bytes, bytes]
-"""The subject, payload and reply subject of a publish that is buffered until the server has started."""
+"""The subject, payload and reply subject of a publish."""
 
 _Held = TypeVar("_Held")
 
 
 class Lobby(asyncio.Protocol):
-    """A temporary NATS connection that buffers client requests which arrive while the server is still starting.
-
-    Call `open`, `take_publishes`, `hand_over` and `close` in this order.
-    """
+    """The lobby's connection. Call `open`, `take_publishes`, `hand_over` and `close` in this order."""
 
     def __init__(
         self,
@@ -78,10 +75,7 @@ class Lobby(asyncio.Protocol):
         security: "Security | None" = None,
         holds_publishes: bool = True,
     ) -> None:
-        """Create an unconnected lobby, the temporary connection that holds client requests during startup.
-
-        Without `security`, the NATS server must be local, support headers, and require nothing but `login`.
-        """
+        """Without `security`, the NATS server must be local, support headers, and require nothing but `login`."""
         subjects = Subjects(cluster_id, discover_prefix)
         self._subjects = {_CONNECTS_SID: subjects.connect}
         if holds_publishes:
@@ -104,26 +98,16 @@ class Lobby(asyncio.Protocol):
         self._publish_bytes = 0
         self._serve: Callable[[Request], None] | None = None
         self._served_by_lobby: set[Request] = set()
-        """Connect requests that were served from this temporary startup connection.
-
-        The server's main NATS connection may receive them too, and this set is used to drop those duplicates.
-        """
+        """Connect requests that were served from the lobby, so that their copies on the main connection are dropped."""
         self._served_by_main: set[Request] = set()
-        """Connect requests that were served from the server's main NATS connection.
-
-        This temporary startup connection may receive them too, and this set is used to drop those duplicates.
-        """
+        """Connect requests that were served from the main connection, so that their copies in the lobby are dropped."""
 
     @property
     def is_open(self) -> bool:
-        """Whether this temporary startup connection is receiving clients' connect requests."""
         return self._transport is not None
 
     async def open(self, address: Address) -> None:
-        """Connect to NATS and subscribe, so that client requests are held until the server is ready.
-
-        Return when the NATS server has confirmed the subscription or the attempt has failed.
-        """
+        """Connect and subscribe. Return when NATS has confirmed the subscriptions or the attempt has failed."""
         try:
             async with asyncio.timeout(STEP_TIMEOUT_S):
                 if self._security is None:
@@ -139,8 +123,7 @@ class Lobby(asyncio.Protocol):
     async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
         """Send a request and return the first reply, or None.
 
-        This connection has NATS echo turned off. A request that is sent on it is therefore not delivered to its own
-        subscription for connect requests, which would otherwise count as a responder.
+        NATS echo is turned off, so the lobby's own subscription for connect requests does not count as a responder.
         """
         self._reply = asyncio.get_running_loop().create_future()
         self._write(sub_line(self._inbox, _REPLIES_SID) + frame(pub_head(subject, self._inbox), payload))
@@ -148,17 +131,16 @@ class Lobby(asyncio.Protocol):
         return self._reply.result() if self._reply.done() else None
 
     async def take_publishes(self) -> list[Publish]:
-        """Stop receiving publishes on this startup connection, and return those that it buffered, in arrival order."""
+        """Stop receiving publishes, and return those that the lobby holds, in arrival order."""
         if _PUBLISHES_SID in self._subjects:
             await self._unsubscribe(_PUBLISHES_SID)
         held, self._publishes = self._publishes, []
         return _recent(held)
 
     def hand_over(self, serve: Callable[[Request], None]) -> list[Request]:
-        """Return the connect requests buffered during startup, oldest first, and pass later ones to `serve`.
+        """Return the held connect requests, oldest first, and pass later ones to `serve`.
 
-        Call it in the event loop iteration in which the server's main NATS connection subscribes, so that no buffered
-        request can also arrive there.
+        Call it in the loop iteration in which the main connection subscribes, so that no held request arrives there.
         """
         self._serve = serve
         held = _recent(self._held)
@@ -166,10 +148,7 @@ class Lobby(asyncio.Protocol):
         return held
 
     def is_first_copy(self, request: Request) -> bool:
-        """Return whether to serve a connect request that arrived on the main NATS connection, and record it if so.
-
-        The result is False if the same request was already served from this temporary startup connection.
-        """
+        """Record a connect request from the main connection. Return False if it was already served from the lobby."""
         if request in self._served_by_lobby:
             self._served_by_lobby.remove(request)
             return False
@@ -178,7 +157,7 @@ class Lobby(asyncio.Protocol):
         return True
 
     async def close(self) -> None:
-        """Close this temporary startup connection, after receiving the client requests that are in flight."""
+        """Close the lobby, after receiving the requests that are in flight."""
         await self._unsubscribe(_CONNECTS_SID)
         self.abort()
 
@@ -192,7 +171,6 @@ class Lobby(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Parse bytes from the NATS server (asyncio callback), and dispatch the client requests, replies and PINGs."""
         try:
             received = self._reader.feed(data)
         except ServerError:
@@ -213,7 +191,6 @@ class Lobby(asyncio.Protocol):
                 self._pongs.put_nowait(True)
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """Handle a disconnect (asyncio callback) by waking the task that awaits a reply from the NATS server."""
         self.abort()
         self._pongs.put_nowait(False)
 

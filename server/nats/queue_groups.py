@@ -29,7 +29,7 @@ class QueueGroups:
     """Whether one connection subscribes through queue groups."""
 
     mode: QueueGroupMode
-    """`auto` becomes `always` as soon as it is known that the connection can move to another NATS server."""
+    """The value of `nats_queue_groups`. `auto` becomes `always` once a reconnect could reach another NATS server."""
     _has_warned: bool = False
 
     @property
@@ -37,7 +37,7 @@ class QueueGroups:
         return self.mode == "always"
 
     def connected(self, info: Mapping[str, Any], *, url_count: int, is_embedded: bool) -> None:
-        """Take into account the INFO of a NATS server, before any subscription is sent to it."""
+        """Decide from a NATS server's INFO whether queue groups are needed. Call this before subscribing there."""
         version = tuple(map(int, re.findall(r"\d{1,9}", str(info.get("version")))[:3]))
         # A leaf node that is not in a cluster reports its own name as that of its cluster.
         is_clustered = info.get("connect_urls") or info.get("cluster") not in (None, info.get("server_name"))

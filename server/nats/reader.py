@@ -11,10 +11,7 @@ from typing import Final
 from server.errors import ProtocolError
 
 LINE_MAX_BYTES: Final = 64 * 1024
-"""Maximum length of a control line, in bytes.
-
-It allows for an INFO with many cluster URLs; NATS's own limit is 4 KiB.
-"""
+"""Maximum length of a protocol line. It allows for an INFO with many cluster URLs; NATS limits others to 4 KiB."""
 
 LINE_CACHE_MAX: Final = 1024
 """Maximum number of parsed MSG line prefixes in the cache. The cache is cleared when it is full."""

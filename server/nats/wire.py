@@ -9,7 +9,7 @@ from server.errors import ProtocolError
 logger = logging.getLogger(__name__)
 
 READ_BYTES: Final = 64 * 1024
-"""Size of a socket read while traffic is light, in bytes.
+"""Size of a socket read while traffic is light.
 
 Python allocates the whole buffer before each read, and a larger one would be requested from the operating system every
 time.

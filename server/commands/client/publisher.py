@@ -80,9 +80,7 @@ class Publisher:
         return self._max_in_flight - len(self._unacked)
 
     def send(self, payloads: Sequence[bytes]) -> list[str]:
-        """Publish `payloads` in one write, and return their GUIDs.
-
-        The caller must pass no more than `capacity`, the number of messages that the in-flight limit still allows.
+        """Publish at most `capacity` payloads in one write, and return their GUIDs.
 
         Raises ClientError, and sends nothing, if a message exceeds the NATS server's maximum payload.
         """
@@ -113,10 +111,7 @@ class Publisher:
         await self._wait_in_flight(0)
 
     def fail(self, error: ClientError) -> None:
-        """Mark the publisher as failed, so that current and future waits for acks or to send raise `error`.
-
-        Only the first error is recorded.
-        """
+        """Make current and future calls of `wait_capacity` and `wait_acked` raise `error`, or an earlier error."""
         self._error = self._error or error
         self._wake()
 

@@ -26,7 +26,7 @@ _LOOPBACK_OF: Final = {ANY_HOST: LOOPBACK, "": LOOPBACK, "::": "::1"}
 
 
 ROUTE_PING_S: Final = 2
-"""Interval at which nats-server pings an idle route, in seconds.
+"""Interval at which nats-server pings an idle route.
 
 The default of 30 s is longer than any failover. With it, TCP's retransmission backoff would determine when nodes reach
 each other again after a network partition.
@@ -36,14 +36,12 @@ ROUTE_PINGS_MAX: Final = 2
 """Number of unanswered pings after which nats-server reconnects a route."""
 
 CONFIG_NAME: Final = "nats-server.conf"
-"""Name of the generated configuration file."""
 
 KEY_VARIABLE: Final = "NATS_STREAMING_JETSTREAM_KEY"
 """The variable in nats-server's environment that holds JetStream's key, which must never be written to a disk."""
 
 _ENTRY: Final = re.compile(r"""( *)(?:(?:"([^"]+)"|'([^']+)'|([^\s:"'{}\[\],]+))(?=: | \{))?""")
-"""Matches the indentation and key of a line in the generated nats-server.conf. Array items and closing braces have no
-key."""
+"""Matches the indentation and key of a line in the generated file. Array items and closing braces have no key."""
 # A path matches only at the start of a word, because a trace line can have a word of a million characters.
 _POSITION: Final = re.compile(rf"(?:(?<!\S)\S*/)?{re.escape(CONFIG_NAME)}:(\d+):\d+:? ")
 _WRONG_TYPE: Final = re.compile(r"interface conversion: interface \{\} is (.+), not (.+)")

@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 LINE_MAX_BYTES: Final = 64 * 1024
-"""Maximum size of a buffered partial line, in bytes. A longer line is relayed in chunks, which bounds memory use."""
+"""Maximum size of a buffered partial line. A longer line is relayed in chunks, which bounds memory use."""
 
 PLAIN_LEVEL: Final = "INF"
 """The log level for output that is not a log line, such as the stack trace of a panic (O117)."""

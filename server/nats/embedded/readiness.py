@@ -11,10 +11,10 @@ from typing import Final
 from urllib.parse import urlsplit
 
 POLL_S: Final = 0.02
-"""Polling interval for the ports file, in seconds. nats-server takes about 40 ms to write it."""
+"""Polling interval for the ports file. nats-server takes about 40 ms to write it."""
 
 BUSY_MIN_CPU_S: Final = 0.02
-"""Minimum CPU time that counts as activity, in seconds. This is two ticks of the kernel's accounting clock.
+"""Minimum CPU time that counts as activity. This is two ticks of the kernel's accounting clock.
 
 An idle NATS server uses no CPU time in ten seconds, unless it has thousands of streams. In that case a hung server
 counts as busy too, which is better than killing one that is recovering slowly.

@@ -57,7 +57,7 @@ if sys.platform == "win32":
         return process, int(job)
 
     def release(guard_handle: int) -> None:
-        """Close the handle from `spawn` that kills nats-server if this process dies. Call it once nats-server exits."""
+        """Close the guard handle from `spawn`, after the process has exited."""
         ctypes.WinDLL("kernel32").CloseHandle(wintypes.HANDLE(guard_handle))
 
 else:

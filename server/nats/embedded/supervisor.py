@@ -42,19 +42,19 @@ from .readiness import ChildPorts, cpu_s, is_busy, wait_ready
 from .spawn import release, spawn
 
 READY_TIMEOUT_S: Final = 10.0
-"""Time for which a starting nats-server may be idle without accepting clients, in seconds (O111).
+"""The start fails if nats-server uses no CPU time for this long and still does not accept clients (O111).
 
 Only idle time counts, because nats-server recovers JetStream data before it accepts clients.
 """
 
 STOP_TIMEOUT_S: Final = 5.0
-"""Time for which nats-server may be idle after SIGTERM, in seconds. Saving JetStream data does not count as idle."""
+"""After SIGTERM, nats-server is killed if it uses no CPU time for this long. Saving JetStream data may take longer."""
 
 IDLE_CHECKS: Final = 10
 """Number of times that the child's CPU time is sampled per `READY_TIMEOUT_S` or `STOP_TIMEOUT_S`."""
 
 RELOAD_TIMEOUT_S: Final = 5.0
-"""Timeout for nats-server to log the result of a reload, in seconds."""
+"""Timeout for nats-server to log the result of a reload."""
 
 MONITOR_LINE: Final = "Starting http monitor on "
 """Prefix of the log line in which nats-server reports its monitoring address."""
@@ -71,7 +71,6 @@ STOPPING: Final = "has not exited"
 """The phrase that is logged while nats-server is slow to stop. `STARTING` is its counterpart for a slow start."""
 
 EXITED: Final = "nats-server exited during the reload"
-"""The error for a reload during which nats-server exits."""
 
 DIRECTORY_PREFIX: Final = "nats-streaming-server-"
 """Name prefix of the temporary directory for nats-server's configuration and ports files."""
@@ -80,13 +79,12 @@ READ_BYTES: Final = 64 * 1024
 CONFIG_MODE: Final = 0o600
 
 DELAY_MIN_NS: Final = 100_000_000
-"""Delay before the first restart, in nanoseconds. The port may remain in use for a moment."""
+"""Delay before the first restart. The port may remain in use for a moment."""
 
 DELAY_MAX_NS: Final = 5_000_000_000
-"""Maximum delay between restarts, in nanoseconds."""
 
 STABLE_NS: Final = 30_000_000_000
-"""Uptime after which nats-server counts as stable, in nanoseconds. An exit after that resets the backoff."""
+"""Uptime after which nats-server counts as stable. An exit after that resets the backoff."""
 
 QUICK_FAILURES_MAX: Final = 8
 """Maximum number of consecutive restarts without a stable run. Their delays add up to about 16 s."""
@@ -179,9 +177,9 @@ class Supervisor:
         self._reloading: asyncio.Future[str] | None = None
         """The result of the reload in progress: nats-server's error message, or "" on success."""
         self._config_file_lock = asyncio.Lock()
-        """Held by a start or reload while its generated file is on disk. The file is removed once it has been read."""
+        """This lock is held by a start or a reload until nats-server has read the generated configuration file."""
         self._running = asyncio.Event()
-        """Set from the completion of a start until the child exits."""
+        """This event is set from the completion of a start until the child exits."""
 
     @property
     def port(self) -> int:
@@ -300,10 +298,7 @@ class Supervisor:
             raise
 
     async def _until_exit(self) -> int:
-        """Wait for the child to exit, and report the exit.
-
-        Return its uptime in nanoseconds, or 0 if there is no child.
-        """
+        """Wait for the child to exit, and report that. Return its uptime in nanoseconds, or 0 if there is no child."""
         child = self._child
         if child is None:
             return 0

@@ -1,4 +1,4 @@
-"""What the tasks that run the application's message callbacks and ack handlers have in common."""
+"""The logger and the task state that are shared by the code that runs message callbacks and ack handlers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ logger = logging.getLogger("stan.aio.client")
 """The logger of the whole package. Applications configure it by the name that it has in asyncio-nats-streaming."""
 
 caller: ContextVar[object] = ContextVar("caller", default=None)
-"""The object whose callback is running. Tasks that the callback creates, as `wait_for` and `gather` do, inherit it."""
+"""The `Subscription` or `Publishes` whose callback is running, so that a callback never waits for or cancels itself.
+
+Tasks that the callback creates, as `wait_for` and `gather` do, inherit the value.
+"""
 
 
 def is_cancelled(*, if_unknown: bool) -> bool:

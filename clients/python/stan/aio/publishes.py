@@ -35,15 +35,14 @@ class Publishes:
         """For each timeout value, a queue of (deadline, GUID) in order of deadline."""
         self._timer: asyncio.TimerHandle | None = None
         self._capacity_waiters: deque[asyncio.Future[None]] = deque()
-        """One future for each caller that is waiting for the number of unacknowledged publishes to drop below the
-        limit, in order of arrival."""
+        """One future for each caller that waits for fewer unacknowledged publishes, in order of arrival."""
         self._handler_calls: deque[tuple[AckHandler, PubAck]] = deque()
         """The ack handlers that are still to be called, in order, each with its PubAck."""
         self._handler_task: asyncio.Task[None] | None = None
         self._unhandled = 0
         """Number of publishes with an ack handler that has not been called yet."""
         self._handler_waiters: deque[asyncio.Future[None]] = deque()
-        """One future for each caller that is waiting for `_unhandled` to drop below the limit."""
+        """One future for each caller that waits for fewer outstanding calls of ack handlers."""
         self._all_settled: asyncio.Future[None] | None = None
         self._lost: Exception | None = None
 
