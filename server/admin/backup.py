@@ -21,11 +21,11 @@ from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, fi
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.errors import BackupError, ServerError
 from server.storage.backup.create import make_backup
-from server.storage.backup.directory import find_data_paths
-from server.storage.backup.report import Report
 from server.storage.backup.restore import Restored
 from server.storage.backup.restore import restore as restore_file
+from server.storage.backup.verify import Report
 from server.storage.backup.verify import verify as verify_path
+from server.storage.location import find_data_paths
 from server.storage.new_directory import Clustered
 from server.storage.streams.layout import SUBDIRECTORY, location_of, streams
 from store.errors import StoreError

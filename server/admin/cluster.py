@@ -166,7 +166,7 @@ class Members:
     leader: str
     term: int
     members: Sequence[dict[str, Any]] = field(compare=False)
-    """The `node_id`, `state` and `lag` of each cluster member, as defined in server/cluster/peers.py."""
+    """The `node_id`, `state` and `lag` of each cluster member, as defined in server/cluster/members.py."""
 
     @property
     def states(self) -> dict[str, str]:

@@ -94,8 +94,7 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     as_json: AsJson = False,
 ) -> None:
     """Import a file store."""
-    from server.storage.migrate.nodes import opened_latest  # noqa: PLC0415  only this command needs it
-    from server.storage.migrate.source import opened  # noqa: PLC0415  as above
+    from server.storage.migrate.source import opened, opened_latest  # noqa: PLC0415  only this command needs it
 
     node = _cluster_settings(directory, clustered, node_id, log_path, dry_run=dry_run)
     log_paths: Sequence[Path | None] = source_log_path or [None] * (len(sources) == 1)

@@ -1,9 +1,12 @@
-"""Brings a new node into a cluster: it forms one with its peers or alone, or asks a leader to join (O402, O403)."""
+"""Brings a new node into a cluster: it forms one with its peers or alone, or asks a leader to join (O402, O403).
+
+It also detects another node that was started with --cluster_bootstrap and would form a second cluster (O408).
+"""
 
 import asyncio
 import logging
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -16,11 +19,12 @@ from server.cluster.bootstrap_survey import may_have_members
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.members import JOIN_VERSION
-from server.errors import JoinError
+from server.errors import AnotherBootstrapError, JoinError
 from server.nats.link import NoRespondersError
 from store.entries.operations import FEATURE_LEVEL
 
 logger = logging.getLogger(__name__)
+
 
 JOIN_TRIES: Final = 5
 JOIN_INTERVAL_S: Final = 1.0
@@ -37,6 +41,12 @@ REPORT_DELAY_S: Final = 3.0
 
 Nodes that start at the same time therefore log nothing.
 """
+
+
+ANNOUNCE_INTERVAL_S: Final = 1.0
+"""Interval between bootstrap announcements, in seconds (O408)."""
+
+SERVER_ID_MAX_BYTES: Final = 64
 
 
 class Bootstrap:
@@ -209,3 +219,39 @@ def _report(decision: Decision) -> None:
 
 def _genesis() -> bytes:
     return secrets.token_bytes(GENESIS_BYTES)
+
+
+class BootstrapProbe:
+    """Announces every second that this server is bootstrapping. If another server does the same, both exit."""
+
+    def __init__(
+        self,
+        connection: RaftConnection,
+        server_id: str,
+        loop: asyncio.AbstractEventLoop,
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
+        self._connection = connection
+        self._server_id = server_id
+        self._loop = loop
+        self._on_fatal = on_fatal
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Subscribe to the announcements of other servers, and start sending this server's."""
+        self._connection.listen(self._connection.subjects.bootstrap, self._on_announcement)
+        self._announce()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _announce(self) -> None:
+        self._connection.publish(self._connection.subjects.bootstrap, self._server_id.encode())
+        self._timer = self._loop.call_later(ANNOUNCE_INTERVAL_S, self._announce)
+
+    def _on_announcement(self, payload: bytes, _reply: bytes) -> None:
+        other = payload[:SERVER_ID_MAX_BYTES].decode(errors="replace")
+        if other != self._server_id and other.isalnum():
+            self._connection.publish(self._connection.subjects.bootstrap, self._server_id.encode())
+            self._on_fatal(AnotherBootstrapError(other))

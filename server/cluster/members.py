@@ -3,6 +3,7 @@
 Nodes send join requests. Operators list, add and remove members, and request leadership transfers.
 """
 
+import json
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -15,14 +16,16 @@ from raft.errors import WireError
 from raft.journal.identity import is_incarnation
 from raft.membership import Member, check_member
 from raft.node import RaftNode
+from raft.node.statistics import NodeStatistics
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
-from server.cluster.node_ids import is_node_id
-from server.cluster.peers import peers_reply
+from server.config.cluster import ClusterOptions
 from server.config.units import quote
+from server.errors import OptionError
 
 logger = logging.getLogger(__name__)
+
 
 JOIN_VERSION: Final = 1
 """Version of the join request format."""
@@ -116,3 +119,35 @@ class MemberRequests:
             done(INVALID_ID)
         else:
             change(node_id, done)
+
+
+def peers_reply(leader_id: str, statistics: NodeStatistics, *, allows_changes: bool = True) -> bytes:
+    """Return the JSON reply that lists the members in order of node ID, followed by the nodes that are joining.
+
+    `state` is `leader`, `follower`, `unreachable` or `joining`. `lag` is the number of log entries that the node is
+    missing, or null if that is unknown. `refuses_changes` is present if the leader does not subscribe to membership
+    changes, since NATS may not report that (O624).
+    """
+    peers = {peer.node_id: peer for peer in statistics.peers}
+    members = [*statistics.members, *(node_id for node_id in peers if node_id not in statistics.members)]
+    found: list[dict[str, object]] = []
+    for node_id in members:
+        peer = peers.get(node_id)
+        lag = max(statistics.last_index - peer.match_index, 0) if peer is not None and peer.match_index else None
+        if node_id == leader_id:
+            state, lag = "leader", 0
+        elif peer is None or not peer.is_up:
+            state = "unreachable"
+        else:
+            state = "follower" if node_id in statistics.members else "joining"
+        found.append({"node_id": node_id, "state": state, "lag": lag})
+    refusal = {} if allows_changes else {"refuses_changes": True}
+    return json.dumps({"leader": leader_id, "term": statistics.term, "members": found, **refusal}).encode()
+
+
+def is_node_id(text: str) -> bool:
+    """Return whether `text` is a valid, non-empty value for --cluster_node_id."""
+    try:
+        return ClusterOptions(node_id=text).node_id != ""
+    except OptionError:
+        return False

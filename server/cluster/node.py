@@ -1,21 +1,22 @@
 """Assembles the components that only a clustered server has: Raft connection, snapshots, bootstrap and membership."""
 
 import asyncio
+import json
 import logging
+import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Unpack
+from pathlib import Path
+from typing import Final, Unpack
 
 from raft.node import RaftNode
 from raft.peers.peers import Network
 from raft.snapshot.exchange import SnapshotPorts
 from server.clock import now_ns
-from server.cluster.bootstrap import Bootstrap
-from server.cluster.bootstrap_probe import BootstrapProbe
+from server.cluster.bootstrap import Bootstrap, BootstrapProbe
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.limits import digest_of, limits_mismatch_warning
-from server.cluster.machine import machine_reply
 from server.cluster.members import Change, MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.subjects import RaftSubjects, machines_subject
@@ -26,6 +27,9 @@ from server.storage.opening import Data
 from store.entries.operations import FEATURE_LEVEL
 
 logger = logging.getLogger(__name__)
+
+
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class ClusterNode:
@@ -184,3 +188,17 @@ class ClusterNode:
     def _new_session(self) -> int:
         self._last_session = max(self._last_session + 1, now_ns())
         return self._last_session
+
+
+def machine_reply(group: str, node_id: str) -> bytes:
+    """Return the JSON reply that identifies this node's machine, so that `stan-admin groups` can spread leaders (O802).
+
+    Host names and addresses do not identify a machine, because every container has its own. The boot ID of Linux does:
+    the kernel chooses it at random, and all containers on that kernel read the same value. `boot_id` is empty if the
+    system has none.
+    """
+    try:
+        boot_id = BOOT_ID.read_text(encoding="ascii", errors="replace").strip()
+    except OSError:
+        boot_id = ""
+    return json.dumps({"group": group, "node_id": node_id, "host": socket.gethostname(), "boot_id": boot_id}).encode()

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER, MembershipCallback
@@ -14,6 +15,7 @@ from raft.node import RaftNode
 from server.config.units import quote
 
 logger = logging.getLogger(__name__)
+
 
 PAUSE_S: Final = 60.0
 PAUSE_MAX_S: Final = 3600.0
@@ -31,6 +33,13 @@ SUCCESSOR_LAG_MAX: Final = 1000
 
 The target receives them while this leader finishes its work for clients.
 """
+
+
+DATABASE_CHECK_S: Final = 1.0
+"""The interval between checks of the database's state, in seconds."""
+
+FAILED_CHECKS_MAX: Final = 5
+"""The number of consecutive failed checks that count as an outage. A database restart should not change the leader."""
 
 
 class StepDown:
@@ -147,3 +156,27 @@ class StepDown:
             done(None)
         except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node
             self._on_fatal(error)
+
+
+@dataclass(slots=True)
+class DatabaseWatch:
+    """Polls the database's state, and calls `on_outage` after each failed check from FAILED_CHECKS_MAX onwards.
+
+    `current_error` returns the database's error message, or "" while the database works.
+    """
+
+    current_error: Callable[[], str]
+    on_outage: Callable[[], None]
+    loop: asyncio.AbstractEventLoop
+    _failed_checks: int = field(default=0, init=False)
+    _timer: asyncio.TimerHandle | None = field(default=None, init=False)
+
+    def start(self) -> None:
+        self._timer = self.loop.call_later(DATABASE_CHECK_S, self.start)
+        self._failed_checks = self._failed_checks + 1 if self.current_error() else 0
+        if self._failed_checks >= FAILED_CHECKS_MAX:
+            self.on_outage()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()

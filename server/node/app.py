@@ -15,6 +15,7 @@ from server.cluster.ft.group import FtGroup
 from server.cluster.node import ClusterNode
 from server.cluster.partitioning.exchange import CLUSTER_GROUP, Exchange
 from server.cluster.partitioning.ownership import Ownership
+from server.cluster.step_down import DatabaseWatch
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import NatsUnavailableError
@@ -28,19 +29,16 @@ from server.node.listeners import HOLD_MAX_S
 from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
 from server.node.raft_role import RaftRole
-from server.node.reload_plan import ReloadPlan
+from server.node.reloader import ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.stream_storage import current_directory
 from server.protocol.subjects import Subjects
-from server.runtime import allocator, garbage_collection
+from server.runtime import memory
 from server.runtime.background import start_in_thread
-from server.runtime.loop_load import LoadMeter
-from server.runtime.loop_timing import TimedSelector
-from server.storage.auto_sync import AutoSync
-from server.storage.database_watch import DatabaseWatch
+from server.runtime.loop_timing import LoadMeter, TimedSelector
+from server.storage.file_access import check_shared_storage
 from server.storage.lock import StoreLock
-from server.storage.opening import Data, is_synced, open_data
-from server.storage.shared_storage import check_shared_storage
+from server.storage.opening import AutoSync, Data, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
 
@@ -149,10 +147,10 @@ class Server:
             return
         if self._ft_group is not None:
             self._ft_group.opened(data.incarnation)
-        garbage_collection.resume()
+        memory.resume_gc()
         self._selector.watch()
-        if (release := allocator.tune(os.environ)) is not None:
-            self._stops.callback(allocator.IdleRelease(release, lambda: self._selector.busy_s, self._loop).stop)
+        if (release := memory.tune_malloc(os.environ)) is not None:
+            self._stops.callback(memory.IdleRelease(release, lambda: self._selector.busy_s, self._loop).stop)
         for line in banner.recovered_lines(options, data):
             logger.info("%s", line)
         await self._connect(router.connection)
@@ -203,7 +201,7 @@ class Server:
     async def _open_data(self, options: Options, lock: StoreLock | None) -> Data:
         """Open the store and the journal in a thread, so that monitoring and FT heartbeats keep running."""
         logger.info("%s", banner.RECOVERING_LINE)
-        garbage_collection.pause()
+        memory.pause_gc()
         opening = partial(
             open_data, options, loop=self._loop, on_durable=self._durable, on_fatal=self._fail_all, lock=lock
         )

@@ -10,7 +10,7 @@ from server.extensions.moves.service import Moves
 from server.extensions.owners import commands as owners
 from server.extensions.owners.service import Owners
 from server.extensions.port import BrokerPort, Extension, Handlers
-from server.runtime.loop_load import LoadMeter
+from server.runtime.loop_timing import LoadMeter
 
 
 def build_data_api(port: BrokerPort, others: Iterable[Extension], groups: Collection[str], meter: LoadMeter) -> DataApi:

@@ -19,8 +19,7 @@ from server.node import banner, stream_storage
 from server.node.component_options import child_config, lobby
 from server.node.listeners import HOLD_MAX_S, Listeners
 from server.node.nats_access import NatsAccess
-from server.node.reload_plan import ReloadPlan
-from server.node.reloader import ConfigReader, Reloader
+from server.node.reloader import ConfigReader, Reloader, ReloadPlan
 from server.node.shutdown import Shutdown
 from server.protocol.tokens import new_token
 from server.runtime import signals

@@ -10,7 +10,7 @@ from server.extensions.outbox.service import Outboxes
 from server.extensions.owners.lost_subscriptions import StandaloneRestore
 from server.extensions.owners.service import Owners
 from server.extensions.port import BrokerPort, Extension
-from server.runtime.loop_load import IDLE, LoadMeter
+from server.runtime.loop_timing import IDLE, LoadMeter
 
 
 def build_extensions(

@@ -11,7 +11,7 @@ from server.node.early_start import EarlyStart
 from server.node.listeners import Listeners
 from server.node.reloader import ConfigReader
 from server.node.shutdown import EXIT_FATAL
-from server.runtime import garbage_collection
+from server.runtime import memory
 from server.runtime.loop_timing import TimedSelector
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ async def run(
 
 def _load(options: Options) -> "type[Server]":
     """Import the rest of the server, and return the `Server` class."""
-    garbage_collection.pause()
+    memory.pause_gc()
     from server.node.app import Server  # noqa: PLC0415  see the module's docstring
 
     if options.http_port or options.https_port:
@@ -71,5 +71,5 @@ def _load(options: Options) -> "type[Server]":
     if options.allow_data_requests:
         import server.extensions.data_api.service  # noqa: F401, PLC0415  a new leader would stall while importing it
 
-    garbage_collection.resume()
+    memory.resume_gc()
     return Server

@@ -27,8 +27,7 @@ from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
-from server.runtime.loop_load import LoopLoad
-from server.runtime.loop_timing import TimedSelector
+from server.runtime.loop_timing import LoopLoad, TimedSelector
 from server.storage.opening import Data
 from store.files.volume import SIZELESS, read_volume
 from store.machine.state import State

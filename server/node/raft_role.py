@@ -26,7 +26,7 @@ from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import FtLease
-from server.node.reload_plan import ReloadPlan
+from server.node.reloader import ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
 from server.node.space_guard import SpaceGuard

@@ -1,11 +1,13 @@
 """Reloads the configuration, applies the reloadable changes to each component and logs the result (O227).
 
 Only one reload runs at a time. If a reload fails, all components keep their old settings.
+
+Log levels, limits and the embedded NATS server's settings can be reloaded. Other changes require a restart.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -14,12 +16,12 @@ from server.errors import ConfigError, OptionError
 from server.nats.dial import Security
 from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import child_config, log_options, security
-from server.node.reload_plan import ReloadPlan, plan
 from server.node.stream_storage import StreamStorage, check_reload
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
 
 logger = logging.getLogger(__name__)
+
 
 EXTERNAL_NATS_WARNING: Final = "Reload supported only for embedded NATS Server's configuration"
 """The original Go server's warning about a configuration reload with an external NATS server (O227)."""
@@ -27,6 +29,57 @@ EXTERNAL_NATS_WARNING: Final = "Reload supported only for embedded NATS Server's
 
 ConfigReader = Callable[[], Evaluation]
 """A function that reads and evaluates the configuration again. It raises ConfigError."""
+
+
+LOG_LEVEL_FIELDS: Final = ("stan_debug", "stan_trace", "nats_debug", "nats_trace", "nats_trace_verbose")
+"""The option fields that set log levels."""
+
+CHILD_FIELDS: Final = (
+    "nats_settings",
+    "nats_debug",
+    "nats_trace",
+    "nats_trace_verbose",
+    "demands_login",
+    "user",
+    "password",
+    "token",
+)
+"""The option fields that configure the embedded NATS server, except for its address, which cannot be reloaded."""
+
+_CREDENTIALS: Final = ("user", "password", "token")
+_RELOADABLE: Final = frozenset((*LOG_LEVEL_FIELDS, "limits", *CHILD_FIELDS))
+_SECTIONS: Final[Mapping[str, str]] = {"client_tls": "tls", "file": "file_options", "limits": "store_limits"}
+
+
+@dataclass(frozen=True, slots=True)
+class ReloadPlan:
+    """The changes that a reload applies. `options` is the old options with the reloadable changes merged in."""
+
+    options: Options
+    changes_levels: bool
+    changes_limits: bool
+    changes_child: bool
+    ignored: tuple[str, ...]
+    """The names of the settings that have changed but require a restart."""
+
+
+def plan(old: Options, new: Options) -> ReloadPlan:
+    """Return the plan that applies every reloadable difference between `old` and `new`."""
+    differing = [name for name in Options.model_fields if getattr(old, name) != getattr(new, name)]
+    applied = {name: getattr(new, name) for name in differing if name in _RELOADABLE}
+    if old.partitioning and old.limits.channels.keys() != new.limits.channels.keys():
+        applied.pop("limits")  # the set of served channels is agreed with the other servers at startup
+    has_child = not old.nats_urls
+    if not has_child:
+        for name in _CREDENTIALS:
+            applied.pop(name, None)
+    return ReloadPlan(
+        options=old.model_copy(update=applied),
+        changes_levels=any(name in LOG_LEVEL_FIELDS for name in applied),
+        changes_limits="limits" in applied,
+        changes_child=has_child and any(name in CHILD_FIELDS for name in applied),
+        ignored=tuple(_SECTIONS.get(name, name.removesuffix("_ns")) for name in differing if name not in applied),
+    )
 
 
 @dataclass(slots=True)

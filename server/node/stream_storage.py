@@ -17,8 +17,7 @@ from server.errors import ChildError, DataError, OptionError
 from server.nats.embedded import binary
 from server.nats.embedded.supervisor import keep_private
 from server.storage.streams.identity import check_identity, record_identity
-from server.storage.streams.layout import SUBDIRECTORY, has_key, streams
-from server.storage.streams.versions import record_version
+from server.storage.streams.layout import SUBDIRECTORY, has_key, record_version, streams
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
 from store.files.system import is_owned_by_user

@@ -1,4 +1,6 @@
-"""Measures the duration of event loop iterations, and logs those that take too long.
+"""Measures the event loop's load and the duration of its iterations, and logs iterations that take too long.
+
+The load is the fraction of the last minute that the loop spent running callbacks.
 
 No socket is read during an iteration, so clients, health checks and other nodes all wait, and a leader needs the other
 nodes' replies within its lease. Work that grows with the number of channels, subscriptions or messages therefore runs
@@ -9,11 +11,15 @@ import asyncio
 import logging
 import selectors
 import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
+
 
 ITERATION_MAX_S: Final = 0.25
 """The duration above which an event loop iteration is logged as slow, in seconds.
@@ -41,6 +47,10 @@ BLOCKED_TEXT: Final = "The event loop was blocked by a long computation"
 """The start of the log line for an iteration that used too much CPU time, which is a bug. Tests fail on this line."""
 
 STALLED_TEXT: Final = "The event loop stalled while waiting for the CPU or the disk"
+
+
+LOAD_SPAN_S: Final = 60.0
+"""The window over which the load is averaged, in seconds. In a shorter one, every burst would look like overload."""
 
 
 class EventLoop(asyncio.SelectorEventLoop):
@@ -107,3 +117,40 @@ class TimedSelector(selectors.DefaultSelector):
             logger.warning("%s: ms=%.0f not_shown=%d", BLOCKED_TEXT, cpu_s * 1e3, suppressed)
         else:
             logger.info("%s: ms=%.0f not_shown=%d", STALLED_TEXT, took_s * 1e3, suppressed)
+
+
+@dataclass(frozen=True, slots=True)
+class LoadMeter:
+    """Reads the load of an event loop. The default describes a loop that is always idle."""
+
+    busy_s: Callable[[], float] = float
+    """Returns the total time for which the loop has been busy, in seconds."""
+    share: Callable[[], float] = float
+    """Returns `LoopLoad.share`."""
+
+
+IDLE: Final = LoadMeter()
+
+
+class LoopLoad:
+    """Computes the load from samples of the current time and the event loop's total busy time, both in seconds."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, float]] = deque()
+
+    def sample(self, now_s: float, busy_s: float) -> None:
+        """Record the loop's total busy time `busy_s` at the time `now_s`. Call this at least every few seconds."""
+        self._samples.append((now_s, busy_s))
+        while len(self._samples) > 2 and self._samples[1][0] <= now_s - LOAD_SPAN_S:
+            self._samples.popleft()
+
+    @property
+    def share(self) -> float:
+        """The fraction of the last minute, from 0 to 1, that the event loop was busy.
+
+        The time before the first sample counts as idle.
+        """
+        if not self._samples:
+            return 0.0
+        (first_s, before_s), (last_s, busy_s) = self._samples[0], self._samples[-1]
+        return (busy_s - before_s) / max(last_s - first_s, LOAD_SPAN_S)

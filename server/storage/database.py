@@ -1,4 +1,4 @@
-"""Opens the database of a node that uses the SQL store.
+"""Opens and locks the database of a node that uses the SQL store.
 
 A standalone node keeps all its data in the database and nothing on disk. Its Raft log is in memory and starts after the
 last entry in the database. A clustered node keeps its log on disk and writes to the database asynchronously.
@@ -14,10 +14,15 @@ from raft.journal.log import Log
 from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
-from server.storage.cluster_record import read_record
-from server.storage.location import NOT_CLUSTERED_TEXT, NOT_STANDALONE_TEXT, missing_log_text, random_node_id
+from server.storage.location import (
+    NOT_CLUSTERED_TEXT,
+    NOT_STANDALONE_TEXT,
+    missing_log_text,
+    random_node_id,
+    read_record,
+)
 from store.encryption.operator_key import OperatorKey
-from store.errors import IdentityError
+from store.errors import DirectoryInUseError, IdentityError
 from store.lmdb.environment import StoreIdentity
 from store.sql.backend import SqlBackend
 from store.sql.database import Database
@@ -202,3 +207,50 @@ def _log_after(index: int, term: int) -> Log:
     if index > 1:  # entry 1 is the same in every log and is written again
         log.reset(index, term, term)
     return log
+
+
+class DatabaseLock:
+    """The `StoreLock` of an SQL database.
+
+    It connects in `acquire` rather than in the constructor, so that a standby can wait for a database that is down
+    (O453).
+    """
+
+    expires = True
+
+    def __init__(self, options: SqlOptions) -> None:
+        self._options = options
+        self._database: Database | None = None
+        self.held: LockedDatabase | None = None
+        """The database, once its lock has been acquired, or None.
+
+        The code that opens the store takes ownership of it, and releases the lock when the store is closed.
+        """
+
+    def acquire(self) -> bool:
+        """Try to acquire the lock. This takes several seconds if the previous owner did not release it."""
+        if self._database is None:
+            self._database = connect(self._options)
+        keeper = LockKeeper(self._database, lambda _error: None)  # `renew` reports a lost lock as well
+        try:
+            keeper.take()
+        except DirectoryInUseError:
+            return False
+        self.held = LockedDatabase(self._database, keeper)
+        return True
+
+    def renew(self) -> None:
+        assert self.held is not None
+        self.held.keeper.lock_row.renew()
+
+    def release(self) -> None:
+        assert self.held is not None
+        self.held.keeper.release()
+        self.held = None
+
+    def store_id(self) -> None:
+        """Return None, because a database needs no store ID.
+
+        The ID serves to check that all servers of a fault tolerance group share one store. Here the lock is in the same
+        database as the data, which already ensures that.
+        """

@@ -1,9 +1,11 @@
-"""Explains file permission errors by naming the file's owner and the user that the server runs as.
+"""Diagnoses problems with the data directory's volume: missing permissions, and network file systems (O460).
 
-Mounted volumes often belong to a different user.
+A permission error names the file's owner and the user that the server runs as, because mounted volumes often belong to
+a different user.
 """
 
 import errno
+import logging
 import os
 import sys
 from collections.abc import Iterator
@@ -11,8 +13,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
+from store.files.volume import mount_of
+
+logger = logging.getLogger(__name__)
 
 _ACCESS_ERRNOS: Final = (errno.EACCES, errno.EPERM)
 
@@ -64,3 +70,29 @@ def _blocking_path(file: Path) -> Path:
         if not os.access(directory, os.X_OK):
             return directory
     return file if file.exists() else next(directory for directory in file.parents if directory.exists())
+
+
+def check_shared_storage(options: Options) -> None:
+    """Log a warning if the data directory is on a network file system.
+
+    In an FT group, raise DataError if the mount's locks are not visible to other machines.
+    """
+    if options.store != "FILE":
+        return
+    directory = Path(options.dir)
+    try:
+        mount = mount_of(directory)
+    except OSError:
+        return
+    if mount is None or not mount.is_network:
+        return
+    if options.ft_group and mount.local_lock_option:
+        raise DataError(
+            f"{quote(str(mount.point))} is mounted with {mount.local_lock_option}: other machines cannot see the"
+            " store's lock, so two servers could write to the store; mount it without this option"
+        )
+    logger.warning(
+        "%s is on a network file system (%s): the safety of acknowledged messages depends on its locking and fsync",
+        quote(str(directory)),
+        mount.file_system,
+    )

@@ -1,13 +1,18 @@
 """Determines a node's ID and the location of its journal, and rejects a store and journal that do not match.
 
-This module only reads. A standalone node's journal is inside its data directory. A clustered node's journal is in the
-configured log path (O416), which the data directory records (`server.storage.cluster_record`). The record also shows
-that the store was clustered (O257). A store without its journal has lost acknowledged messages and is rejected (O409).
+A standalone node's journal is inside its data directory. A clustered node's journal is in the configured log path
+(O416). A store without its journal has lost acknowledged messages and is rejected (O409).
+
+The *cluster record* is a file with one line of JSON in the data directory of a clustered node. It shows that the store
+was clustered, and names the log path, because a standalone start has no such option but must still find the journal of
+a former one-node cluster (O257). Nothing but `write_record` modifies any file.
 """
 
+import json
 import logging
+import os
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -17,12 +22,13 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.cluster_record import RECORD_FILE, ClusterRecord, read_record
-from store.errors import IdentityError
-from store.files.directory import DataDirectory
-from store.lmdb.environment import StoreIdentity
+from store.errors import ForeignDirectoryError, IdentityError
+from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, DataDirectory
+from store.files.system import sync_directory
+from store.lmdb.environment import DATA_FILE, StoreIdentity
 
 logger = logging.getLogger(__name__)
+
 
 JOURNAL_DIRECTORY: Final = "journal"
 """The subdirectory of the data directory that holds a standalone node's journal."""
@@ -32,6 +38,74 @@ NOT_CLUSTERED_TEXT: Final = "stan: cannot restart server in clustered mode if it
 
 NOT_STANDALONE_TEXT: Final = "stan: cannot restart server in standalone mode if it was previously clustered"
 """The error message for a standalone start on data of a cluster that had, or may have had, other nodes (O257)."""
+
+
+RECORD_FILE: Final = "cluster.json"
+RECORD_FORMAT_VERSION: Final = 1
+
+_VERSION_KEY: Final = "format_version"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterRecord:
+    """The cluster and node that own a data directory, and the absolute path of the node's Raft log."""
+
+    cluster_id: str
+    node_id: str
+    log_path: Path
+    has_joined: bool = True
+    """Whether the node has ever joined its cluster with this journal.
+
+    If it has joined but is not a member now, the operator has removed it, and it does not request to join again.
+    """
+
+    @property
+    def journal_directory(self) -> Path:
+        """The directory that holds the journal's files (O416)."""
+        return self.log_path / self.cluster_id
+
+
+def read_record(directory: Path) -> ClusterRecord | None:
+    """Return the cluster record in `directory`, or None if there is none. Raises DataError."""
+    file = directory / RECORD_FILE
+    try:
+        fields = json.loads(file.read_bytes())
+    except FileNotFoundError:
+        return None
+    except ValueError as error:
+        raise DataError(f'"{file}" is damaged: {error}; restore it from a copy') from error
+    names = (_VERSION_KEY, "cluster_id", "node_id", "log_path")
+    if not isinstance(fields, dict) or not set(names) <= set(fields):
+        raise DataError(f'"{file}" is damaged: expected an object with {", ".join(names)}; restore it from a copy')
+    version = fields[_VERSION_KEY]
+    if version != RECORD_FORMAT_VERSION:
+        raise DataError(f'"{file}" has format version {version}, this program supports {RECORD_FORMAT_VERSION} only')
+    return ClusterRecord(
+        cluster_id=str(fields["cluster_id"]),
+        node_id=str(fields["node_id"]),
+        log_path=Path(str(fields["log_path"])),
+        has_joined=bool(fields.get("has_joined", True)),
+    )
+
+
+def write_record(directory: Path, record: ClusterRecord) -> None:
+    """Atomically and durably write `record` to `directory`, replacing any existing record. Raises OSError."""
+    assert record.log_path.is_absolute()
+    fields = {
+        _VERSION_KEY: RECORD_FORMAT_VERSION,
+        "cluster_id": record.cluster_id,
+        "node_id": record.node_id,
+        "log_path": str(record.log_path),
+        "has_joined": record.has_joined,
+    }
+    file = directory / RECORD_FILE
+    temporary = file.with_suffix(".tmp")
+    with temporary.open("w", encoding="ascii") as output:
+        output.write(json.dumps(fields) + "\n")
+        output.flush()
+        os.fsync(output.fileno())
+    temporary.rename(file)
+    sync_directory(directory)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -192,3 +266,38 @@ def _check_same_identity(journal: Path, found: journal_identity.JournalIdentity,
 def missing_log_text(log_path: Path) -> str:
     """Return the original Go server's exact error message for a store whose Raft log is missing (O409)."""
     return f"streaming state was recovered but cluster log path {quote(str(log_path))} is empty"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DataPaths:
+    """The paths of a node's data directory, store and journal."""
+
+    path: Path
+    store: Path
+    journal: Path
+    is_clustered: bool
+
+
+def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
+    """Locate the store and journal of the data directory `path` (the server's -dir).
+
+    `log_path` is the location of a clustered node's Raft log if it has moved. Raises DataError, ForeignDirectoryError.
+    """
+    store = path / STORE_DIRECTORY
+    if not (store / DATA_FILE).exists():
+        if (path / FOREIGN_FILE).exists():
+            raise ForeignDirectoryError(str(path))
+        found = "no such directory" if not path.is_dir() else "a directory without it"
+        raise DataError(
+            f'"{path}" is not the data directory of a server: expected "{store / DATA_FILE}", found {found}; specify'
+            " the server's -dir (a server with -st MEMORY, the default, has no data directory)"
+        )
+    record = read_record(path)
+    if record is not None and log_path is not None:
+        record = replace(record, log_path=log_path)
+    journal = path / JOURNAL_DIRECTORY if record is None else record.journal_directory
+    if not journal.is_dir():
+        raise DataError(
+            f'"{path}" has its journal in "{journal}", which does not exist: run this command where the server runs'
+        )
+    return DataPaths(path=path, store=store, journal=journal, is_clustered=record is not None)

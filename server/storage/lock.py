@@ -92,7 +92,7 @@ class FileLock:
 def store_lock(options: Options) -> StoreLock:
     """Return the lock for the configured store, without opening or acquiring anything."""
     if options.store == "SQL":
-        from server.storage.database_lock import DatabaseLock  # noqa: PLC0415  only the SQL store needs it
+        from server.storage.database import DatabaseLock  # noqa: PLC0415  only the SQL store needs it
 
         return DatabaseLock(options.sql)
     return FileLock(Path(options.dir))

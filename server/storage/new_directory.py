@@ -23,8 +23,7 @@ from raft.journal.files import open_journal
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.config.cluster import ClusterOptions, check_cluster_id
 from server.errors import DataError
-from server.storage.cluster_record import ClusterRecord, write_record
-from server.storage.location import JOURNAL_DIRECTORY, random_node_id
+from server.storage.location import JOURNAL_DIRECTORY, ClusterRecord, random_node_id, write_record
 from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory
 from store.files.system import sync_directory
 

@@ -21,9 +21,16 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.archiving import Archiving
-from server.storage.cluster_record import read_record, write_record
 from server.storage.file_access import check_files, explain_access_errors, explain_os_error
-from server.storage.location import JOURNAL_DIRECTORY, NOT_STANDALONE_TEXT, DataLocation, find_location, random_node_id
+from server.storage.location import (
+    JOURNAL_DIRECTORY,
+    NOT_STANDALONE_TEXT,
+    DataLocation,
+    find_location,
+    random_node_id,
+    read_record,
+    write_record,
+)
 from server.storage.lock import FileLock, StoreLock
 from server.storage.repair import Repair
 from store.encryption.key_file import open_key_file, read_key_file
@@ -135,8 +142,7 @@ def _open(
         )
 
     if options.store == "SQL" and options.cluster is None:
-        from server.storage.database import open_standalone  # noqa: PLC0415  only the SQL store needs it
-        from server.storage.database_lock import DatabaseLock  # noqa: PLC0415  as above
+        from server.storage.database import DatabaseLock, open_standalone  # noqa: PLC0415  only the SQL store needs it
 
         locked = lock.held if isinstance(lock, DatabaseLock) else None
         found = open_standalone(options, callbacks, operator_key, locked)
@@ -331,3 +337,31 @@ def create_directory(directory: Path) -> None:
                 f'"{directory}" cannot hold data: "{one}" cannot be created: {explain_os_error(error, one)}'
             ) from error
         sync_directory(one.parent)
+
+
+@dataclass(slots=True)
+class AutoSync:
+    """Fsyncs the journal every `interval_s` seconds, unless nothing was written since the previous fsync."""
+
+    interval_s: float
+    loop: asyncio.AbstractEventLoop
+    log: Log
+    writer: JournalWriter
+    _synced: int = -1
+    _timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        self._timer = self.loop.call_later(self.interval_s, self._on_timer)
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _on_timer(self) -> None:
+        self.start()
+        # Count only records that have reached the journal's file, because an fsync does not cover the others.
+        written = self.log.synced
+        if written != self._synced:
+            self._synced = written
+            self.writer.sync()

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from server.errors import UnavailableError
-from server.storage.backup.commit_index import committed_index
+from server.storage.backup.create import committed_index
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
 from store.sql.source import parse_source

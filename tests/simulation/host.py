@@ -27,7 +27,7 @@ from server.nats.address import Address
 from server.nats.dial import DialError
 from server.node.app import Server
 from server.node.nats_access import NatsAccess
-from server.node.reload_plan import plan
+from server.node.reloader import plan
 from server.node.shutdown import Shutdown
 from server.node.stream_storage import StreamStorage
 from server.storage.opening import Data
@@ -311,8 +311,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
         "server.node.app.Server._status_watch": lambda _server: SimpleNamespace(connect=lambda _link, _secret: None),
         "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
-        "server.node.app.allocator": SimpleNamespace(tune=lambda _environment: None),
-        "server.node.app.garbage_collection": SimpleNamespace(resume=lambda: None),
+        "server.node.app.memory": SimpleNamespace(resume_gc=lambda: None, tune_malloc=lambda _environment: None),
         "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),
         "store.store.Writer": StoreWriter,
         "shutil.disk_usage": lambda _path: (2**40, 2**39, 2**39),

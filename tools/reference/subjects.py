@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Final
 
-from server.cluster.ft.link import group_subject
+from server.cluster.ft.group import group_subject
 from server.cluster.partitioning.lists import PREFIX
 from server.cluster.subjects import RaftSubjects, move_subject, owners_subject
 from server.protocol.data_api import subject as data_subject

@@ -247,7 +247,7 @@ def _row(group: GroupStatus) -> tuple[str, ...]:
 
 
 class MachineReport(BaseModel):
-    """A node's description of its machine, as defined in server/cluster/machine.py."""
+    """A node's description of its machine, as defined in server/cluster/node.py."""
 
     group: str
     node_id: str

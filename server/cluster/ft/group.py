@@ -1,24 +1,33 @@
-"""Manages this server's role in its FT group, first as a standby and then as the active server."""
+"""Manages this server's role in its FT group, first as a standby and then as the active server.
+
+Heartbeats have their own NATS connection (O242, O452), because they must still be received while backpressure pauses
+reading from the client connection.
+"""
 
 import asyncio
 import logging
 import os
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import asdict
 from typing import Final, Unpack
 
+from google.protobuf.message import DecodeError
+
 from server.clock import Clock
+from server.cluster.ft import heartbeat_pb2
 from server.cluster.ft.active import Active
 from server.cluster.ft.election import Heartbeat
-from server.cluster.ft.link import HeartbeatLink
 from server.cluster.ft.standby import Standby
 from server.config.model import Options
 from server.errors import FtGroupError
 from server.nats.connection import ConnectOptions
+from server.nats.link import Link
 from server.runtime.logs import output
 from server.storage.lock import StoreLock, store_lock
 
 logger = logging.getLogger(__name__)
+
 
 STANDBY_LINE: Final = "Starting in standby mode"
 ACTIVE_LINE: Final = "Server is active"
@@ -153,3 +162,54 @@ def _abort(error: FtGroupError) -> None:
     logger.critical("%s", error)
     output.tear_down()
     os._exit(EXIT_LOST)
+
+
+class HeartbeatLink(Link):
+    """The NATS connection on which the active and standby servers of a fault tolerance group exchange heartbeats.
+
+    `on_heartbeat` receives each heartbeat, or None for one that cannot be decoded. `on_connected` is called on every
+    connect and reconnect.
+    """
+
+    def __init__(
+        self,
+        *,
+        cluster_id: str,
+        group: str,
+        on_heartbeat: Callable[[Heartbeat | None], None],
+        on_connected: Callable[[], None],
+        **dialling: Unpack[ConnectOptions],
+    ) -> None:
+        super().__init__(
+            name=f"_NSS-{cluster_id}-ft",
+            on_connected=on_connected,
+            **dialling,
+        )
+        self._subject = group_subject(cluster_id, group)
+        self.listen(self._subject, lambda payload, _reply: on_heartbeat(decode(payload)))
+
+    def send(self, heartbeat: Heartbeat) -> bool:
+        """Publish a heartbeat to the FT group, including this server. Return False if NATS is disconnected."""
+        payload = heartbeat_pb2.Heartbeat(**asdict(heartbeat))
+        return self.publish(self._subject, payload.SerializeToString())
+
+
+def group_subject(cluster_id: str, group: str) -> str:
+    return f"_STAN.ft.{cluster_id}.{group}"
+
+
+def decode(payload: bytes) -> Heartbeat | None:
+    """Decode a heartbeat. Return None if `payload` is malformed or has no server ID."""
+    try:
+        found = heartbeat_pb2.Heartbeat.FromString(payload)
+    except DecodeError:
+        return None
+    if not found.server_id:
+        return None
+    return Heartbeat(
+        server_id=found.server_id,
+        activated_ns=found.activated_ns,
+        store_id=found.store_id,
+        is_last=found.is_last,
+        rival_id=found.rival_id,
+    )

@@ -14,7 +14,7 @@ from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_requests import NamePage, ReadNames
 from server.protocol.group_requests import ChannelTraffic, GroupInfo, MeasureTraffic, MoveInfo, ReadGroup, Traffic
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
-from server.runtime.loop_load import LoadMeter
+from server.runtime.loop_timing import LoadMeter
 from store.machine.state import Channel, Refusal, State
 
 LISTED_MAX: Final = 200

@@ -40,7 +40,7 @@ from server.protocol.group_requests import (
     ReadStaleCopy,
 )
 from server.protocol.tokens import new_token
-from server.runtime.loop_load import IDLE, LoadMeter
+from server.runtime.loop_timing import IDLE, LoadMeter
 from store.errors import Load, NotLoadedError
 from store.machine.state import Refusal
 from store.rate_limit import RateLimit

@@ -22,7 +22,7 @@ from urllib.parse import unquote, urlsplit
 
 from server.errors import ConfigError
 from server.runtime.logs.backlog import Backlog
-from server.runtime.logs.writability import watch_socket
+from server.runtime.logs.pipe import watch_socket
 
 TAG: Final = "nats-streaming-server"
 """The program name in each syslog message.

@@ -10,9 +10,14 @@ Rules:
 - The copy is checked in the same way as by `verify` before it is renamed to the backup's name.
 """
 
+import re
+import threading
 import time
+import urllib.request
 from collections.abc import Sequence
+from concurrent.futures import as_completed
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,11 +25,10 @@ from raft.journal.tail import read_last_index
 from server.clock import now_ns
 from server.config.units import SECOND_NS
 from server.errors import DataError, UnavailableError
-from server.storage.backup.commit_index import committed_index
-from server.storage.backup.directory import DataPaths, find_data_paths
-from server.storage.backup.file import seal
-from server.storage.backup.format import Manifest
-from server.storage.backup.report import Report, report
+from server.runtime.background import start_in_thread
+from server.storage.backup.file import Manifest, seal
+from server.storage.backup.verify import Report, report
+from server.storage.location import DataPaths, find_data_paths
 from server.storage.streams.layout import consumers, location_of, streams
 from store.files.directory import is_in_use
 from store.files.system import sync_directory
@@ -32,6 +36,7 @@ from store.files.temporary import TemporaryDirectory
 from store.lmdb.check import check_file, check_structure
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.live import copy_live, read_applied
+from store.tls import system_context
 
 DIRECTORY_PREFIX: Final = ".stan-backup-"
 """The name prefix of the temporary directories in which backups are written."""
@@ -47,6 +52,15 @@ REPLICATION_WAIT_S: Final = 1.0
 
 It is longer than a leader keeps serving without responses from its followers.
 """
+
+
+LEADER_TIMEOUT_S: Final = 5.0
+"""The time that a node is given to respond or to become the leader, in seconds."""
+
+LEADER_POLLS: Final = 20
+"""The number of times that a node that is not the leader is queried within LEADER_TIMEOUT_S."""
+
+_SAMPLE: Final = re.compile(r"^(stan_serving|stan_raft_commit_index) ([0-9.e+]+)$", re.MULTILINE)
 
 
 def make_backup(directory: Path, file: Path, *, wait_s: float, monitoring_urls: Sequence[str] = ()) -> Report:
@@ -124,3 +138,49 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
             last_index = min(last_index, read_last_index(paths.journal))
             checked_s = time.monotonic()
         time.sleep(POLL_S)
+
+
+def committed_index(urls: Sequence[str]) -> int:
+    """Return the leader's commit index. Raises UnavailableError if no monitoring URL in `urls` is the leader's."""
+    # Like the other commands, this one bypasses the proxy that containers often have in their environment.
+    opener = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=system_context())
+    )
+    finished = threading.Event()
+
+    def poll(url: str) -> int | str:
+        """Return the node's commit index once it is the leader, or a message that explains the failure.
+
+        All nodes are polled concurrently and repeatedly, because the leader may hang or an election may be in progress.
+        """
+        for _ in range(LEADER_POLLS):
+            try:
+                with opener.open(f"{url.rstrip('/')}/metrics?subs=0", timeout=LEADER_TIMEOUT_S) as response:
+                    index = leader_index(response.read().decode())
+            except (OSError, ValueError) as error:
+                return f"{url}: {error}"
+            if index is not None:
+                return index
+            if finished.wait(LEADER_TIMEOUT_S / LEADER_POLLS):
+                break
+        return f"{url}: not the leader"
+
+    futures = [start_in_thread(partial(poll, url)) for url in urls]
+    try:
+        for future in as_completed(futures):
+            if isinstance(found := future.result(), int):
+                return found
+    finally:
+        finished.set()
+    raise UnavailableError(
+        f"none of the given nodes is the cluster's leader: {'; '.join(str(one.result()) for one in futures)}"
+    )
+
+
+def leader_index(metrics: str) -> int | None:
+    """Return the commit index from a /metrics response, or None unless that node is serving clients.
+
+    A leader that is not serving may have been replaced, or may not have learned its predecessor's commit index yet.
+    """
+    samples = {name: float(value) for name, value in _SAMPLE.findall(metrics)}
+    return int(samples["stan_raft_commit_index"]) if samples.get("stan_serving") == 1 else None

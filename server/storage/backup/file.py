@@ -1,15 +1,89 @@
-"""Turns a copy of a store into a backup file, and reads backup files. A backup is fully verified before use."""
+"""Turns a copy of a store into a backup file, and reads backup files. A backup is fully verified before use.
 
+The layout of the file is:
+
+    data: an LMDB data file | manifest: JSON | u32 length of the manifest | u32 format version
+    | u32 CRC-32C of all preceding bytes | 8 bytes of magic
+
+Integers are little-endian. The metadata comes last so that the copy of the store is written only once and can be
+verified in place.
+"""
+
+import json
 import os
+import struct
+from dataclasses import MISSING, asdict, dataclass, fields
 from pathlib import Path
 from typing import BinaryIO, Final
 
 import google_crc32c
 
 from server.errors import BackupError
-from server.storage.backup.format import CHECKSUM, MAGIC, TRAILER_BYTES, Manifest, decode, encode, read_trailer
 
 CHUNK_BYTES: Final = 1024 * 1024
+
+
+MAGIC: Final = b"STANBKUP"
+FORMAT_VERSION: Final = 1
+
+SIZES: Final = struct.Struct("<II")
+"""The trailer fields that are needed before the rest of the file is read: manifest length and format version."""
+
+CHECKSUM: Final = struct.Struct("<I")
+TRAILER_BYTES: Final = SIZES.size + CHECKSUM.size + len(MAGIC)
+MANIFEST_MAX_BYTES: Final = 64 * 1024
+"""The maximum length of a manifest, in bytes. The length is read before the checksum has been verified."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Manifest:
+    """The description of a backup, which holds the cluster's state after entry `index` of `term`."""
+
+    cluster_id: str
+    node_id: str
+    """The ID of the node that was backed up."""
+    index: int
+    term: int
+    created: str
+    """The time at which the backup started, in RFC 3339 format and UTC."""
+    data_bytes: int
+    omitted_streams: int | None = None
+    """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
+    omitted_consumers: int | None = None
+
+
+def encode(manifest: Manifest) -> bytes:
+    """Return the bytes between the LMDB data and the checksum: the manifest, its length and the format version."""
+    text = json.dumps(asdict(manifest)).encode()
+    return text + SIZES.pack(len(text), FORMAT_VERSION)
+
+
+def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, int]:
+    """Return the manifest length and the checksum from the last bytes of the file `path`. Raises BackupError."""
+    if len(trailer) < TRAILER_BYTES or trailer[-len(MAGIC) :] != MAGIC:
+        found = f"{trailer[-len(MAGIC) :]!r}" if trailer else "an empty file"
+        raise BackupError(
+            path, f"the end of a backup, {MAGIC!r}", f"{found}: the file is not a backup, or was truncated"
+        )
+    length, version = SIZES.unpack_from(trailer, len(trailer) - TRAILER_BYTES)
+    if version != FORMAT_VERSION:
+        raise BackupError(
+            path, f"format version {FORMAT_VERSION}", f"version {version}: it was created by another release"
+        )
+    if length > min(MANIFEST_MAX_BYTES, file_bytes - TRAILER_BYTES):
+        raise BackupError(path, "a manifest within the file", f"one of {length} bytes")
+    (checksum,) = CHECKSUM.unpack_from(trailer, len(trailer) - len(MAGIC) - CHECKSUM.size)
+    return length, checksum
+
+
+def decode(text: bytes, *, path: str) -> Manifest:
+    """Parse the manifest of the file `path`, whose checksum has already been verified. Raises BackupError."""
+    names = [field.name for field in fields(Manifest) if field.default is MISSING]
+    try:
+        found = json.loads(text)
+        return Manifest(**{field.name: found[field.name] for field in fields(Manifest) if field.name in found})
+    except (ValueError, TypeError, KeyError) as error:
+        raise BackupError(path, f"a manifest with {', '.join(names)}", repr(text[:200])) from error
 
 
 def seal(path: Path, manifest: Manifest) -> None:

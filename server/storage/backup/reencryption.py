@@ -18,8 +18,8 @@ from raft.journal.identity import read_identity
 from raft.snapshot.files import SnapshotFiles
 from server.config.sql import SqlOptions
 from server.errors import DataError
-from server.storage.backup.directory import find_data_paths
 from server.storage.database import close_locked, open_locked
+from server.storage.location import find_data_paths
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
 from store.encryption.key_file import read_key_file, write_key_file

@@ -23,8 +23,8 @@ from raft.journal.repair import read_entries_after
 from raft.state_machine import CommittedEntry
 from server.errors import DataError
 from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
-from server.storage.backup.directory import DataPaths, find_data_paths
-from server.storage.backup.report import Report
+from server.storage.backup.verify import Report
+from server.storage.location import DataPaths, find_data_paths
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring

@@ -1,5 +1,6 @@
 """Verifies a backup, or the data directory of a stopped server: every record, every message and the journal."""
 
+from dataclasses import dataclass
 from pathlib import Path
 
 from raft.errors import CorruptionError
@@ -8,9 +9,8 @@ from raft.journal.frame import journal_seed
 from raft.journal.identity import IDENTITY_FILE, read_identity
 from raft.journal.log import BASE_COMMAND
 from server.errors import BackupError, DataError
-from server.storage.backup.directory import find_data_paths
-from server.storage.backup.file import read_backup
-from server.storage.backup.report import Report, report
+from server.storage.backup.file import Manifest, read_backup
+from server.storage.location import find_data_paths
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -18,6 +18,52 @@ from store.errors import DirectoryInUseError
 from store.files.directory import DataDirectory
 from store.lmdb.check import CheckedFile, check_file
 from store.lmdb.environment import DATA_FILE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """The statistics of one fully verified backup or data directory."""
+
+    path: str
+    cluster_id: str
+    node_id: str
+    index: int
+    """The index of the last Raft log entry whose effects are included in the backup or data directory."""
+    term: int
+    created: str | None
+    """The time at which the backup started, in RFC 3339 format and UTC. None for a data directory."""
+    channels: int
+    messages: int
+    message_bytes: int
+    clients: int
+    subscriptions: int
+    """The number of subscriptions, including offline durables."""
+    journal_last_index: int | None = None
+    """The index of the last entry in the data directory's on-disk Raft log. None for a backup."""
+    omitted_streams: int | None = None
+    """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
+    omitted_consumers: int | None = None
+
+
+def report(path: str, checked: CheckedFile, manifest: Manifest | None, journal_last_index: int | None = None) -> Report:
+    """Summarise a backup, which has a `manifest`, or a data directory, which has a journal."""
+    state = checked.state
+    return Report(
+        path=path,
+        cluster_id=checked.identity.cluster_id,
+        node_id=checked.identity.node_id,
+        index=checked.index,
+        term=checked.term,
+        created=None if manifest is None else manifest.created,
+        channels=len(state.channels),
+        messages=sum(channel.last_seq + 1 - channel.first_seq for channel in state.channels.values()),
+        message_bytes=sum(channel.total_bytes for channel in state.channels.values()),
+        clients=len(state.clients),
+        subscriptions=len(state.subscriptions),
+        journal_last_index=journal_last_index,
+        omitted_streams=None if manifest is None else manifest.omitted_streams,
+        omitted_consumers=None if manifest is None else manifest.omitted_consumers,
+    )
 
 
 def verify(path: Path, operator_key: OperatorKey | None = None) -> Report:

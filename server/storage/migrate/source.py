@@ -1,26 +1,28 @@
 """Reads the data directory of the original Go server for an import, without modifying it.
 
 That server must be stopped. Its lock is held while the directory is open, so that it cannot start during the import.
+
+From a cluster, the node with the most recent Raft log is imported, because it has all acknowledged data.
 """
 
 import hashlib
+import json
 import mmap
 import os
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from server.errors import DataError
 from server.storage.migrate.in_use import CLIENTS_FILE, LOCK_FILE, file_stamps, locked, unused
-from server.storage.migrate.raft_directory import RaftFiles, find_raft_files
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY
 from store.migrate.messages import Loss
 from store.migrate.original_pb2 import ClientInfo, Message, RaftOperation, ServerInfo
-from store.migrate.raft_log import LogEnd, log_opener, read_end, read_log
+from store.migrate.raft_log import VOTER, LogEnd, log_opener, read_end, read_log
 from store.migrate.record import IEEE, Buffer, Checksum, checksum, read_records
 from store.migrate.recovery import Change
 from store.migrate.replay import Replay
@@ -30,6 +32,53 @@ from store.migrate.texts import NOT_UTF8_REASON, file_name, readable
 SUBSCRIPTIONS_FILE: Final = "subs.dat"
 KNOWN_FILES: Final = frozenset((FOREIGN_FILE, CLIENTS_FILE, LOCK_FILE, ".truncate.lck"))
 SLICE: Final = re.compile(r"msgs\.([0-9]+)\.(dat|idx)")
+
+
+RAFT_FILE: Final = "raft.log"
+META_FILE: Final = "meta.json"
+STATE_FILE: Final = "state.bin"
+UNFINISHED_SUFFIX: Final = ".tmp"
+"""The suffix of a snapshot that was still being written or received. The original Go server also ignores such
+snapshots."""
+
+
+@dataclass(frozen=True, slots=True)
+class RaftFiles:
+    """The paths of the Raft log and the last snapshot of one node of the original Go server."""
+
+    log: Path
+    snapshot: Path | None
+    snapshot_end: LogEnd
+    """The term and index of the last entry that the snapshot includes."""
+
+
+def find_raft_files(place: str, info: ServerInfo, log_path: Path | None) -> RaftFiles:
+    """Locate the Raft files of the clustered server `info`, whose store is in `place`. Raises DataError."""
+    directory = None if log_path is None else log_path / info.cluster_id
+    if directory is None or not (directory / RAFT_FILE).is_file():
+        raise DataError(
+            f'"{place}" belongs to the clustered node "{info.node_id}": its subscriptions are in its replication log.'
+            " Specify the node's -cluster_log_path"
+            f"{'' if directory is None else f'; there is no {directory / RAFT_FILE}'}"
+        )
+    found = [
+        (_snapshot_end(path), path.with_name(STATE_FILE))
+        for path in directory.glob(f"snapshots/*/{META_FILE}")
+        if path.parent.suffix != UNFINISHED_SUFFIX
+    ]
+    end, snapshot = max(found, default=(LogEnd(), None))
+    return RaftFiles(directory / RAFT_FILE, snapshot, end)
+
+
+def _snapshot_end(path: Path) -> LogEnd:
+    """Return the last entry that a snapshot includes, read from its metadata file `path`. Raises DataError."""
+    try:
+        meta = json.loads(path.read_bytes())
+        servers = meta["Configuration"]["Servers"] or ()
+        voters = tuple(one["ID"] for one in servers if one["Suffrage"] == VOTER)
+        return LogEnd(int(meta["Term"]), int(meta["Index"]), voters)
+    except (ValueError, KeyError, TypeError) as error:
+        raise DataError(f'"{path}" is not a valid Raft snapshot metadata file: {error}') from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -255,3 +304,37 @@ def _salvaging(source: OriginalData) -> Iterator[None]:
         source.losses.append(
             Loss(error.where, f"everything from here on: expected {error.expected}, found {error.found}")
         )
+
+
+@contextmanager
+def opened_latest(nodes: Sequence[tuple[Path, ReadOptions]]) -> Iterator[OriginalData]:
+    """Open, for import, the data of whichever of the original Go server's `nodes` has the most recent Raft log.
+
+    Raises DataError, StoreError, OSError.
+    """
+    compared: dict[str, str] = {}
+    ends = []
+    cluster_id = ""
+    with ExitStack() as stack:  # hold all locks, so that no node can start during the import
+        for directory, reading in nodes:
+            info = read_info(directory, reading)
+            if not info.node_id:
+                raise DataError(f'"{directory}" does not belong to a clustered node: import it on its own')
+            if info.node_id in compared:
+                raise DataError(
+                    f'"{compared[info.node_id]}" and "{directory}" both belong to node "{info.node_id}": '
+                    "pass only one directory for each node"
+                )
+            cluster_id = cluster_id or info.cluster_id
+            if info.cluster_id != cluster_id:
+                raise DataError(f'"{directory}" belongs to cluster "{info.cluster_id}", the others to "{cluster_id}"')
+            compared[info.node_id] = str(directory)
+            raft_files = find_raft_files(str(directory), info, reading.log_path)
+            stack.enter_context(locked(raft_files.log, raft_files.log.parent))
+            end = log_end(raft_files)
+            # In a tie, a node that was receiving a snapshot ranks lowest: its snapshot is newer than its log.
+            ends.append((end.term, end.index, -raft_files.snapshot_end.index))
+        latest = max(range(len(nodes)), key=ends.__getitem__)
+        with opened(*nodes[latest]) as source:
+            source.compared = compared
+            yield source

@@ -1,4 +1,4 @@
-"""Finds the streams and consumers in a JetStream directory, which nats-server calls `store_dir`.
+"""Finds the files in a JetStream directory (nats-server's `store_dir`), and records its location and version.
 
 jetstream/ACCOUNT/streams/STREAM/   a stream, with its consumers in obs/
 jetstream/ACCOUNT/_js_/GROUP/       the Raft log of a clustered JetStream, in the format of a stream
@@ -9,10 +9,13 @@ conversion/                         the old and the new copy of a stream whose e
 """
 
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from server.config.units import quote
+from server.errors import DataError
 from store.encryption.key_file import KEY_FILE
 
 SUBDIRECTORY: Final = "jetstream"
@@ -28,6 +31,10 @@ CONVERSION_DIRECTORY: Final = "conversion"
 CONSUMERS_DIRECTORY: Final = "obs"
 RAFT_DIRECTORY: Final = "_js_"
 META_FILE: Final = "meta.inf"
+
+
+NEWEST_TESTED: Final = (2, 15)
+"""The newest minor version whose files can be converted. Decision record 8 describes how to raise it."""
 
 
 def streams(directory: Path) -> list[Path]:
@@ -63,3 +70,29 @@ def location_of(data_directory: Path) -> Path:
     """Return the directory in which the node's embedded JetStream last kept its streams. It may not exist."""
     file = data_directory / LOCATION_FILE
     return Path(os.fsdecode(file.read_bytes())) if file.exists() else data_directory / SUBDIRECTORY
+
+
+def record_version(directory: Path, version: str) -> None:
+    """Note which nats-server uses the streams. The operator can run any, and `stan-admin` cannot know which."""
+    with suppress(OSError):  # a server must be able to start on a full disk
+        if version and _recorded_version(directory) != version:
+            (directory / VERSION_FILE).write_text(version, "utf-8")
+
+
+def check_version(directory: Path, starting: str = "") -> None:
+    """Raise DataError if there are streams, and an untested nats-server used them last or is `starting` on them.
+
+    The file format is private to nats-server, so streams are converted only for the tested versions (O757).
+    """
+    for version in (_recorded_version(directory), starting):
+        if tuple(map(int, re.findall(r"\d+", version)[:2])) > NEWEST_TESTED and file_stores(directory):
+            raise DataError(
+                f"cannot change the encryption of the streams in {quote(str(directory))} for nats-server {version}:"
+                f" the newest known file format is that of {NEWEST_TESTED[0]}.{NEWEST_TESTED[1]}. Keep the current"
+                " encryption settings, upgrade this server, or move the streams with nats stream backup and restore"
+            )
+
+
+def _recorded_version(directory: Path) -> str:
+    file = directory / VERSION_FILE
+    return file.read_text("utf-8", "replace") if file.exists() else ""

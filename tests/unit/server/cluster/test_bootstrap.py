@@ -8,15 +8,14 @@ from pathlib import Path
 import pytest
 
 from server.cluster import bootstrap
+from server.cluster.bootstrap import SERVER_ID_MAX_BYTES, BootstrapProbe
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.config.cluster import ClusterOptions
-from server.errors import JoinError
+from server.errors import AnotherBootstrapError, JoinError
 from store.entries.operations import FEATURE_LEVEL
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
-from tests.unit.server.cluster.peers import DEADLINE_S, Peer, until
-
-pytestmark = pytest.mark.slow
+from tests.unit.server.cluster.peers import DEADLINE_S, Peer, connected, until
 
 QUICK_S = 0.05
 
@@ -28,6 +27,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_peers_form_one_cluster(nats: NatsProcess, tmp_path: Path, cluster_id: str) -> None:
     """O402, O406: with the same list, own id in it or not, in any order, they form one cluster with one leader."""
     async with AsyncExitStack() as stack:
@@ -44,6 +44,7 @@ async def test_peers_form_one_cluster(nats: NatsProcess, tmp_path: Path, cluster
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_first_election_needs_no_line(
     nats: NatsProcess,
     tmp_path: Path,
@@ -67,6 +68,7 @@ async def test_first_election_needs_no_line(
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_other_list_forms_nothing(
     nats: NatsProcess,
     tmp_path: Path,
@@ -89,6 +91,7 @@ async def test_other_list_forms_nothing(
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_bootstrap_and_joiners(nats: NatsProcess, tmp_path: Path, cluster_id: str, quick: None) -> None:
     """O402, O403: one begins alone; others ask it, and are members in the end, a second beginner as well."""
     async with AsyncExitStack() as stack:
@@ -107,6 +110,7 @@ async def test_bootstrap_and_joiners(nats: NatsProcess, tmp_path: Path, cluster_
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_nobody_accepts(nats: NatsProcess, tmp_path: Path, cluster_id: str, quick: None) -> None:
     """O403: the error with the exact text, after it was asked for; nothing is formed."""
     async with await RawNats.connect(nats.url) as raw:
@@ -139,6 +143,7 @@ async def test_nobody_accepts(nats: NatsProcess, tmp_path: Path, cluster_id: str
     ids=["garbage", "refusal"],
 )
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_answers_that_accept_nobody(
     nats: NatsProcess,
     tmp_path: Path,
@@ -162,6 +167,7 @@ async def test_answers_that_accept_nobody(
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_smallest_max_payload_that_is_accepted_works(tmp_path: Path, cluster_id: str) -> None:
     """O623: the limit that the error names is enough to elect a leader."""
     options = ClusterOptions(peers=("a", "b"))
@@ -171,3 +177,41 @@ async def test_smallest_max_payload_that_is_accepted_works(tmp_path: Path, clust
             Peer(nats.url, tmp_path, "b", cluster_id, options) as b,
         ):
             await until(lambda: a.leads or b.leads)
+
+
+@pytest.mark.asyncio
+async def test_two_end_both(nats: NatsProcess, cluster_id: str) -> None:
+    """O408: each names the other one, with the exact text, whichever began first; another cluster is left alone."""
+    loop = asyncio.get_running_loop()
+    errors: dict[str, list[BaseException]] = {}
+    async with AsyncExitStack() as stack:
+        for server_id, cluster in (("ONE", cluster_id), ("OTHER", f"{cluster_id}-other"), ("TWO", cluster_id)):
+            connection = await stack.enter_async_context(connected(nats.url, cluster, server_id))
+            told = errors.setdefault(server_id, [])
+            probe = BootstrapProbe(connection, server_id, loop, told.append)
+            stack.callback(probe.stop)
+            probe.start()
+        await until(lambda: errors["ONE"] and errors["TWO"])
+    assert all(isinstance(error, AnotherBootstrapError) for error in (*errors["ONE"], *errors["TWO"]))
+    assert {str(error) for error in errors["ONE"]} == {"Server TWO was also started with -cluster_bootstrap"}
+    assert {str(error) for error in errors["TWO"]} == {"Server ONE was also started with -cluster_bootstrap"}
+    assert errors["OTHER"] == []
+
+
+@pytest.mark.asyncio
+async def test_what_is_no_server_is_ignored(nats: NatsProcess, cluster_id: str) -> None:
+    """The server's own probe, repeated every second, and payloads that are not server IDs do not stop it."""
+    errors: list[BaseException] = []
+    heard: list[bytes] = []
+    async with connected(nats.url, cluster_id, "a") as a:
+        probe = BootstrapProbe(a, "ME", asyncio.get_running_loop(), errors.append)
+        a.listen(a.subjects.bootstrap, lambda payload, _reply: heard.append(payload))
+        probe.start()
+        foreign = [b"", b"two words", b"\xff\xfe", b"{}", b"-" * (SERVER_ID_MAX_BYTES + 1)]
+        for payload in foreign:
+            a.publish(a.subjects.bootstrap, payload)
+        await until(lambda: heard.count(b"ME") == 2)
+        probe.stop()
+        probe.stop()
+    assert [payload for payload in heard if payload != b"ME"] == foreign
+    assert errors == []

@@ -9,12 +9,13 @@ import pytest
 import pytest_asyncio
 
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
+from server.cluster.members import is_node_id, peers_reply
 from server.config.cluster import ClusterOptions
+from tests.support.moved_loop import MovedLoop
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NoRespondersError, RawNats
+from tests.unit.raft.nodes import Nodes
 from tests.unit.server.cluster.peers import DEADLINE_S, Peer, until
-
-pytestmark = pytest.mark.slow
 
 INCARNATION = "0" * 32
 
@@ -64,6 +65,7 @@ ANSWERS = (
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_answers(leader: Peer, raw: RawNats, cluster_id: str) -> None:
     """O431, O432: exact."""
     for verb, payload, answer in ANSWERS:
@@ -72,6 +74,7 @@ async def test_answers(leader: Peer, raw: RawNats, cluster_id: str) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_bytes_that_are_no_text(leader: Peer, raw: RawNats, cluster_id: str) -> None:
     """O431: bytes that are not UTF-8 match no node ID."""
     answer = (await raw.request(f"_STAN.raft.{cluster_id}.node.add", b"\xff")).data
@@ -79,6 +82,7 @@ async def test_bytes_that_are_no_text(leader: Peer, raw: RawNats, cluster_id: st
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_joining(leader: Peer, raw: RawNats, cluster_id: str) -> None:
     """O403: the leader accepts a valid request and names itself; a node is a member only after it has responded."""
     request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION)
@@ -88,6 +92,7 @@ async def test_joining(leader: Peer, raw: RawNats, cluster_id: str) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_joining_with_the_id_of_a_running_node(leader: Peer, raw: RawNats, cluster_id: str) -> None:
     """O403: another journal under the leader's own id is refused."""
     request = JoinRequest(version=1, node_id="a", incarnation=INCARNATION)
@@ -96,6 +101,7 @@ async def test_joining_with_the_id_of_a_running_node(leader: Peer, raw: RawNats,
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_joining_after_a_level_was_used(leader: Peer, raw: RawNats, cluster_id: str) -> None:
     """O694: only a node that has the level is accepted."""
     assert leader.data is not None
@@ -125,6 +131,7 @@ FOREIGN = (
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_foreign_requests_to_join(
     leader: Peer, raw: RawNats, cluster_id: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -140,6 +147,7 @@ async def test_foreign_requests_to_join(
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_only_a_leader_that_may(nats: NatsProcess, tmp_path: Path, cluster_id: str, raw: RawNats) -> None:
     """O430: membership changes need the option, and a node that is not the leader listens for no requests."""
     prefix = f"_STAN.raft.{cluster_id}."
@@ -158,3 +166,46 @@ async def test_only_a_leader_that_may(nats: NatsProcess, tmp_path: Path, cluster
         for name in ("node.add", "node.remove", "node.transfer", "node.peers", "join"):
             with pytest.raises(NoRespondersError):
                 await raw.request(f"_STAN.raft.{cluster_id}-new.{name}", b"x")
+
+
+def test_members_as_their_leader_sees_them() -> None:
+    """The reply gives each cluster member's state and lag, as the leader sees them."""
+    nodes = Nodes(MovedLoop(), "abc")
+    leader = nodes.leader()
+    nodes.move(1)
+    away, near = (machine.me.node_id for machine in nodes.followers(leader))
+    nodes.cut(away)
+    nodes.move(3)
+    leader.propose("x")
+    nodes.move(1)
+    answer = json.loads(peers_reply(leader.me.node_id, leader.node.statistics()))
+    assert (answer["leader"], answer["term"]) == (leader.me.node_id, leader.node.term)
+    members = {member["node_id"]: (member["state"], member["lag"]) for member in answer["members"]}
+    assert list(members) == ["a", "b", "c"]
+    assert members == {leader.me.node_id: ("leader", 0), near: ("follower", 0), away: ("unreachable", 1)}
+
+
+def test_node_that_is_about_to_join() -> None:
+    """It gets the log before it counts."""
+    nodes = Nodes(MovedLoop(), "ab", of="a")
+    leader = nodes.leader()
+    nodes["b"].node.set_hello_targets(["a"])
+    nodes.move(1)
+    leader.node._replica.set_learners([nodes["b"].me])
+    answer = json.loads(peers_reply("a", leader.node.statistics()))
+    assert answer["members"][1] == {"node_id": "b", "state": "joining", "lag": None}
+
+
+@pytest.mark.parametrize("text", ["a", "node-1", "node_1", "a.b", "Ж", "x" * 255])
+def test_ids(text: str) -> None:
+    """What an operator may give with --cluster_node_id."""
+    assert is_node_id(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", " ", "a b", "a*", "*", ">", "a.>", "a..b", ".a", "a.", "a/b", "x" * 256, "join", "node.add", "\ud800", "a\n"],
+)
+def test_no_ids(text: str) -> None:
+    """O431: what cannot be a part of a subject, or the name of a directory, or means something else."""
+    assert not is_node_id(text)

@@ -6,7 +6,14 @@ import pytest
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
 from raft.space import SpaceLevel
-from server.cluster.step_down import PAUSE_S, SUCCESSOR_LAG_MAX, StepDown
+from server.cluster.step_down import (
+    DATABASE_CHECK_S,
+    FAILED_CHECKS_MAX,
+    PAUSE_S,
+    SUCCESSOR_LAG_MAX,
+    DatabaseWatch,
+    StepDown,
+)
 from tests.support.moved_loop import MovedLoop
 from tests.unit.raft.nodes import Nodes
 
@@ -206,3 +213,20 @@ def test_transfer_to_a_full_follower_is_refused(three):
     assert scene.request(first) == [f'the disk is full on "{first}"']
     assert scene.request("") == [f'the disk is full on "{first}", "{second}"']
     assert (scene.ended, three.leader()) == ([], leader)
+
+
+def test_only_lasting_trouble_counts():
+    loop, told, trouble = MovedLoop(), [], [""]
+    watch = DatabaseWatch(lambda: trouble[0], lambda: told.append(loop.time()), loop)
+    watch.start()
+    trouble[0] = "sql: gone"
+    loop.move(DATABASE_CHECK_S * (FAILED_CHECKS_MAX - 1))
+    trouble[0] = ""
+    loop.move(DATABASE_CHECK_S)
+    trouble[0] = "sql: gone"
+    assert told == []
+    loop.move(DATABASE_CHECK_S * FAILED_CHECKS_MAX)
+    assert len(told) == 1
+    watch.stop()
+    loop.move(10 * DATABASE_CHECK_S)
+    assert len(told) == 1

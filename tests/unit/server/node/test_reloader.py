@@ -1,4 +1,4 @@
-"""Service manager notifications during a reload. tests/integration/test_reload.py covers the reload itself."""
+"""Which changes a reload applies, and what it reports to systemd. See also tests/integration/test_reload.py."""
 
 import asyncio
 import socket
@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from server.config.model import Evaluation, Options
-from server.node.reloader import Reloader
+from server.config.channel_limits import ChannelLimits
+from server.config.model import Evaluation, Options, StoreLimits
+from server.node.reloader import Reloader, plan
 from server.runtime.notifications import Notifications
 
 DEADLINE_S = 20
@@ -49,3 +50,72 @@ async def test_only_a_server_that_is_ready_says_so(tmp_path: Path, monkeypatch: 
         assert await told_by(notifications.ready) == ["READY=1", "RELOADING=1", "READY=1"]
         assert await told_by(notifications.stopping) == ["STOPPING=1"]
         notifications.close()
+
+
+def options(**fields: object) -> Options:
+    """Options with these fields."""
+    return Options.model_validate(fields)
+
+
+def test_nothing_has_changed() -> None:
+    """Equal options: nothing to do."""
+    steps = plan(options(), options())
+    assert (steps.changes_levels, steps.changes_limits, steps.changes_child, steps.ignored) == (False, False, False, ())
+    assert steps.options == options()
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "parts"),
+    [
+        ("stan_debug", True, (True, False, False)),
+        ("stan_trace", True, (True, False, False)),
+        ("nats_debug", True, (True, False, True)),
+        ("nats_trace", True, (True, False, True)),
+        ("limits", StoreLimits(max_msgs=5), (False, True, False)),
+        ("nats_settings", {"max_payload": 5000}, (False, False, True)),
+        ("nats_settings", {"cluster": {"port": 1}}, (False, False, True)),
+    ],
+)
+def test_what_is_adopted(field: str, value: object, parts: tuple[bool, bool, bool]) -> None:
+    """O227: log levels, limits and the NATS server's settings, each for the parts that it concerns."""
+    new = options(**{field: value})
+    steps = plan(options(), new)
+    assert (steps.changes_levels, steps.changes_limits, steps.changes_child) == parts
+    assert steps.options == new
+    assert steps.ignored == ()
+
+
+@pytest.mark.parametrize(
+    ("fields", "name"),
+    [
+        ({"port": 5}, "port"),
+        ({"cluster_id": "x"}, "cluster_id"),
+        ({"hb_interval_ns": 5}, "hb_interval"),
+        ({"log_file": "x"}, "log_file"),
+        ({"store": "FILE", "dir": "d"}, "store"),
+    ],
+)
+def test_what_needs_a_restart(fields: dict[str, object], name: str) -> None:
+    """The rest is named, and stays as it was."""
+    steps = plan(options(), options(**fields, stan_debug=True))
+    assert name in steps.ignored
+    assert steps.options == options(stan_debug=True)
+
+
+def test_the_list_of_a_partitioned_server_stays() -> None:
+    """O227, O467: limits may change, but others were told the list at the start."""
+    entries = {"foo": ChannelLimits()}
+    old = options(partitioning=True, limits=StoreLimits(channels=entries))
+    other_limits = options(partitioning=True, limits=StoreLimits(channels={"foo": ChannelLimits(max_msgs=5)}))
+    steps = plan(old, other_limits)
+    assert (steps.options, steps.changes_limits, steps.ignored) == (other_limits, True, ())
+    steps = plan(old, options(partitioning=True, limits=StoreLimits(channels={**entries, "bar": ChannelLimits()})))
+    assert (steps.options, steps.changes_limits, steps.ignored) == (old, False, ("store_limits",))
+
+
+def test_an_external_nats_server_is_not_ours_to_change() -> None:
+    """O227: with `-ns` no NATS setting is reloaded, in particular not this server's credentials."""
+    external = {"nats_urls": ("nats://h:1",)}
+    steps = plan(options(**external), options(**external, user="u", nats_settings={"max_payload": 5000}))
+    assert not steps.changes_child
+    assert steps.ignored == ("user",)

@@ -17,11 +17,10 @@ from server.errors import DataError, OptionError
 from server.nats.embedded import binary
 from server.node.component_options import child_config
 from server.node.stream_storage import StreamStorage, check_reload, prepare
-from server.storage.streams import conversion
+from server.storage.streams import encryption
 from server.storage.streams.encryption import check_streams
 from server.storage.streams.file_format import copy_store, is_encrypted_with
-from server.storage.streams.layout import CONFIG_FILE, has_key
-from server.storage.streams.versions import NEWEST_TESTED
+from server.storage.streams.layout import CONFIG_FILE, NEWEST_TESTED, has_key
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file
 from store.encryption.operator_key import OperatorKey
@@ -155,13 +154,13 @@ def test_a_conversion_may_be_killed_at_any_step(monkeypatch: pytest.MonkeyPatch)
     for steps in range(1, 100):
         remaining = steps
         with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
-            patch.setattr(conversion, "clean_up", lambda _directory: None)
-            conversion.convert(STREAMS, stream, "", "key")
+            patch.setattr(encryption, "clean_up", lambda _directory: None)
+            encryption.convert(STREAMS, stream, "", "key")
         is_finished, remaining = remaining > 0, 0
-        conversion.clean_up(STREAMS)
-        key = conversion.current_keys(STREAMS, ["key"])[stream]
+        encryption.clean_up(STREAMS)
+        key = encryption.current_keys(STREAMS, ["key"])[stream]
         assert key is not None
-        conversion.convert(STREAMS, stream, key, "")
+        encryption.convert(STREAMS, stream, key, "")
         assert (stream / "msgs" / "1.blk").read_text() == "payload"
         if is_finished:
             break
@@ -183,13 +182,13 @@ def files_in(directory: Path) -> dict[Path, bytes]:
 def test_files_that_cannot_be_converted_are_left_alone(names: list[str], error: str) -> None:
     """O757: nats-server leaves blocks and consumers with a former key, and a later version may add encrypted files."""
     stream = make_stream(STREAMS)
-    conversion.convert(STREAMS, stream, "", "one")
+    encryption.convert(STREAMS, stream, "", "one")
     for name in names:
         (stream / name).parent.mkdir(parents=True, exist_ok=True)
         (stream / name).write_bytes(os.urandom(72))
     before = files_in(STREAMS)
     with pytest.raises(DataError, match=error):
-        conversion.convert(STREAMS, stream, "one", "two")
+        encryption.convert(STREAMS, stream, "one", "two")
     assert files_in(STREAMS) == before
 
 
@@ -227,9 +226,9 @@ def test_a_stream_that_is_being_written_is_not_replaced(monkeypatch: pytest.Monk
         copy_store(store, target, old_key, new_key)
         block.write_text("payload, and another")
 
-    monkeypatch.setattr(conversion, "copy_store", copy_and_publish)
+    monkeypatch.setattr(encryption, "copy_store", copy_and_publish)
     with pytest.raises(DataError, match="stop the NATS server"):
-        conversion.convert(STREAMS, block.parent.parent, "", "key")
+        encryption.convert(STREAMS, block.parent.parent, "", "key")
     assert block.read_text() == "payload, and another"
 
 
@@ -239,7 +238,7 @@ def test_a_stream_that_was_set_aside_is_not_deleted_for_a_new_one() -> None:
     new.mkdir()
     make_stream(STREAMS)
     with pytest.raises(DataError, match="remove one of them"):
-        conversion.clean_up(STREAMS)
+        encryption.clean_up(STREAMS)
     assert old.exists()
 
 

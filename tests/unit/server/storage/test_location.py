@@ -1,6 +1,7 @@
 """Where a clustered node stores its data, which node ID it uses, and which ambiguous setups are refused."""
 
 import asyncio
+import json
 import logging
 import os
 import secrets
@@ -16,8 +17,15 @@ from raft.membership import Configuration, Member
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.cluster_record import RECORD_FILE, ClusterRecord, read_record
-from server.storage.location import JOURNAL_DIRECTORY, NOT_CLUSTERED_TEXT, NOT_STANDALONE_TEXT
+from server.storage.location import (
+    JOURNAL_DIRECTORY,
+    NOT_CLUSTERED_TEXT,
+    NOT_STANDALONE_TEXT,
+    RECORD_FILE,
+    ClusterRecord,
+    read_record,
+    write_record,
+)
 from server.storage.opening import open_data
 from store.errors import IdentityError
 from store.files.directory import STORE_DIRECTORY
@@ -25,6 +33,9 @@ from tests.unit.store.builders import configuration, no_op
 
 GENESIS = bytes(16)
 OTHER = Member("other", "f" * 32)
+
+
+RECORD = ClusterRecord(cluster_id="orders", node_id="a", log_path=Path("/logs/a"))
 
 
 @pytest.fixture
@@ -359,3 +370,45 @@ def test_journal_is_synced_unless_the_operator_does_not_want_it(opened, monkeypa
     monkeypatch.setattr(os, "open", spy)
     opened(log_path="logs", sync=sync).close()
     assert any(flags) is sync
+
+
+def test_directory_without_a_record(tmp_path: Path) -> None:
+    """A standalone node has none."""
+    assert read_record(tmp_path) is None
+
+
+@pytest.mark.parametrize("log_path", ["/logs/a", '/lo"gs/\u00e9', "/logs/\udcff"])
+def test_record_is_read_as_written(tmp_path: Path, log_path: str) -> None:
+    """Any path that a command line can hold is preserved. A new record replaces the old one and leaves no residue."""
+    write_record(tmp_path, RECORD)
+    record = ClusterRecord(cluster_id="orders", node_id="b,c", log_path=Path(log_path))
+    write_record(tmp_path, record)
+    assert read_record(tmp_path) == record
+    assert [path.name for path in tmp_path.iterdir()] == [RECORD_FILE]
+
+
+def test_journal_is_below_the_name_of_the_cluster() -> None:
+    """O416."""
+    assert RECORD.journal_directory == Path("/logs/a/orders")
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        (b"", "is damaged: "),
+        (b"{", "is damaged: "),
+        (b"\xff", "is damaged: "),
+        (b"[]", "is damaged: expected an object with format_version, cluster_id, node_id, log_path"),
+        (b'{"format_version": 1}', "is damaged: expected an object with "),
+        (
+            json.dumps({"format_version": 2, "cluster_id": "c", "node_id": "n", "log_path": "/"}).encode(),
+            "has format version 2, this program supports 1 only",
+        ),
+    ],
+)
+def test_unreadable_record_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
+    """The text names the file: guessing could start a node without its log."""
+    (tmp_path / RECORD_FILE).write_bytes(content)
+    with pytest.raises(DataError) as caught:
+        read_record(tmp_path)
+    assert str(caught.value).startswith(f'"{tmp_path / RECORD_FILE}" {reason}')

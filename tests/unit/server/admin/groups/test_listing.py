@@ -8,8 +8,8 @@ import pytest
 from server.admin import data_requests, retries
 from server.admin.groups import listing
 from server.admin.groups.listing import MachineReport, parse_reports, reported_machines, stated_machines
-from server.cluster import machine
-from server.cluster.machine import machine_reply
+from server.cluster import node
+from server.cluster.node import machine_reply
 from server.errors import ServerError
 from server.nats.link import NoRespondersError
 
@@ -141,8 +141,8 @@ def test_only_the_boot_id_identifies_a_machine(reports, expected):
 
 
 def test_system_without_a_boot_id(monkeypatch, tmp_path):
-    monkeypatch.setattr(machine, "BOOT_ID", tmp_path / "missing")
-    reports = parse_reports([b"junk", b"{}", machine.machine_reply("eu", "a")])
+    monkeypatch.setattr(node, "BOOT_ID", tmp_path / "missing")
+    reports = parse_reports([b"junk", b"{}", node.machine_reply("eu", "a")])
     assert list(reports) == [("eu", "a")]
     assert reported_machines(reports.values()) == {}
 

@@ -5,8 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from server.config.sql import SqlOptions
-from server.storage.database import connect
-from server.storage.database_lock import DatabaseLock
+from server.storage.database import DatabaseLock, connect
 from store.errors import DatabaseError, LockLostError
 from store.sql.database import Database
 from store.sql.lock_row import LockRow

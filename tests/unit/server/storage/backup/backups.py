@@ -3,8 +3,7 @@
 from pathlib import Path
 
 from raft.membership import Configuration, Member
-from server.storage.backup.file import seal
-from server.storage.backup.format import Manifest
+from server.storage.backup.file import Manifest, seal
 from store.entries.operations import SetExtensionState
 from store.lmdb.batch import collect
 from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment

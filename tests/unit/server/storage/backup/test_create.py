@@ -15,8 +15,7 @@ from raft.journal.identity import read_identity
 from raft.journal.tail import read_last_index
 from server.errors import DataError, UnavailableError
 from server.storage.backup import create
-from server.storage.backup.commit_index import committed_index, leader_index
-from server.storage.backup.create import make_backup
+from server.storage.backup.create import committed_index, leader_index, make_backup
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from store.errors import CorruptionError, ForeignDirectoryError

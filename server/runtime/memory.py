@@ -1,4 +1,11 @@
-"""Tunes the malloc of glibc for batches of large messages. Other C libraries are left as they are.
+"""Tunes memory management: Python's garbage collector for short pauses, and glibc's malloc for large messages.
+
+A full collection visits every object. That takes 0.2 s with 100,000 subscriptions, during which no message from another
+node is processed. The survivors of each full collection are therefore frozen (`gc.freeze`), and the next one visits
+only newer objects.
+
+A frozen object is freed only by reference counting. Objects that exist in large numbers must therefore leave no
+reference cycles when they are dropped (see tests/unit/server/runtime/test_memory.py).
 
 By default, glibc returns the memory of a freed batch to the kernel, and the next batch faults the same pages in again.
 With higher thresholds the memory is reused. That does not raise the peak, but more stays resident after a burst, so
@@ -6,6 +13,7 @@ free memory is released once the server is idle.
 """
 
 import asyncio
+import gc
 import os
 import sys
 from collections.abc import Callable, Mapping
@@ -15,10 +23,18 @@ from typing import Final
 
 from server.runtime.background import start_in_thread
 
+GC_THRESHOLDS: Final = (5_000, 2, 1)
+"""The arguments of `gc.set_threshold`.
+
+The first is the number of new objects that triggers a collection of the youngest generation. Each of the others is the
+number of collections of one generation that triggers a collection of the next older one.
+"""
+
+
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
 
-THRESHOLDS: Final = {M_MMAP_THRESHOLD: 8 * 1024 * 1024, M_TRIM_THRESHOLD: 32 * 1024 * 1024}
+MALLOC_THRESHOLDS: Final = {M_MMAP_THRESHOLD: 8 * 1024 * 1024, M_TRIM_THRESHOLD: 32 * 1024 * 1024}
 """The arguments of `mallopt`: the size from which an allocation gets its own mapping, which is above that of a full log
 entry, and the amount of free memory at the end of a heap from which it is returned to the kernel."""
 
@@ -38,7 +54,26 @@ WORK_MIN_S: Final = 0.5
 """The busy time, in seconds, that must accumulate while the loop is not idle before memory is released again."""
 
 
-def tune(environment: Mapping[str, str]) -> Callable[[], object] | None:
+def pause_gc() -> None:
+    """Disable garbage collection while modules or the store are loaded, because hardly any new object is garbage."""
+    gc.disable()
+
+
+def resume_gc() -> None:
+    """Freeze all existing objects, and enable garbage collection for new ones."""
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+    if _freeze not in gc.callbacks:
+        gc.callbacks.append(_freeze)
+    gc.enable()
+
+
+def _freeze(phase: str, info: dict[str, int]) -> None:
+    if phase == "stop" and info["generation"] == 2:
+        gc.freeze()
+
+
+def tune_malloc(environment: Mapping[str, str]) -> Callable[[], object] | None:
     """Set the thresholds, and return a function that releases free memory in a thread.
 
     Do nothing and return None if the C library is not glibc, or if `environment` configures the thresholds.
@@ -50,7 +85,7 @@ def tune(environment: Mapping[str, str]) -> Callable[[], object] | None:
                 import ctypes  # noqa: PLC0415  some builds of Python lack it
 
                 library = ctypes.CDLL(None)
-                for parameter, value in THRESHOLDS.items():
+                for parameter, value in MALLOC_THRESHOLDS.items():
                     library.mallopt(parameter, value)
                 return partial(start_in_thread, partial(library.malloc_trim, ctypes.c_size_t(0)))
     return None

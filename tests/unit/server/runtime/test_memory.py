@@ -1,14 +1,16 @@
-"""Objects of clients, channels and subscriptions are freed without a full garbage collection, which never runs."""
+"""Covers server/runtime/memory.py: the garbage collector, reference cycles, and the thresholds of malloc."""
 
 import gc
+import platform
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator
 
 import pytest
 
-from server.runtime import garbage_collection
+from server.runtime import memory
 from tests.support.leader_harness import Client, Leader, leading
+from tests.support.moved_loop import MovedLoop
 
 
 @pytest.fixture(autouse=True)
@@ -23,9 +25,9 @@ def _collector_as_before() -> Iterator[None]:
 
 def test_full_collections_look_at_what_came_since_the_last() -> None:
     """The store is read without any; later old garbage goes, and what stays is not looked at again."""
-    garbage_collection.pause()
+    memory.pause_gc()
     assert not gc.isenabled()
-    garbage_collection.resume()
+    memory.resume_gc()
     assert gc.isenabled()
     before = gc.get_freeze_count()
     kept: list[list[object]] = []
@@ -90,3 +92,37 @@ def test_leadership() -> None:
             return left_in_cycles(lambda: (leader.lose(), leader.loop.move(1)))
 
     assert left(5) == left(50)
+
+
+@pytest.mark.parametrize(
+    "environment", [{"MALLOC_TRIM_THRESHOLD_": "1"}, {"GLIBC_TUNABLES": "glibc.malloc.mmap_threshold=1"}]
+)
+def test_settings_of_the_operator_are_kept(environment):
+    assert memory.tune_malloc(environment) is None
+
+
+def test_glibc_is_recognized(monkeypatch):
+    monkeypatch.setattr(memory, "MALLOC_THRESHOLDS", {})  # they would last for the rest of the tests
+    release = memory.tune_malloc({})
+    assert (release is not None) == (platform.libc_ver()[0] == "glibc")
+    assert release is None or release().result() in (0, 1)
+
+
+def test_memory_is_released_once_after_each_burst():
+    loop, busy, released = MovedLoop(), [0.0], []
+    idle = memory.IdleRelease(lambda: released.append(len(busy) - 1), lambda: sum(busy), loop)
+    for busy_s in (0, 1, 1, 0.01, 0, 0.1, 0, 1, 0, 0):
+        busy.append(busy_s)
+        loop.move(memory.CHECK_S)
+    assert released == [4, 9]
+    idle.stop()
+    assert loop.timers() == []
+
+
+def test_heartbeats_of_a_cluster_neither_prevent_nor_cause_a_release():
+    loop, busy, released = MovedLoop(), [0.0], []
+    memory.IdleRelease(lambda: released.append(len(busy) - 1), lambda: sum(busy), loop)
+    for busy_s in (1, *[0.04] * 50):
+        busy.append(busy_s)
+        loop.move(memory.CHECK_S)
+    assert released == [2]

@@ -1,4 +1,4 @@
-"""Covers server/storage/migrate/nodes.py and raft_directory.py.
+"""Covers server/storage/migrate/source.py.
 
 From a cluster of the original, the import selects the node that has all the data.
 """
@@ -8,8 +8,7 @@ import pytest
 from server.cli.main import main
 from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
-from server.storage.migrate.nodes import opened_latest
-from server.storage.migrate.source import ReadOptions, opened
+from server.storage.migrate.source import ReadOptions, opened, opened_latest
 from tests.support.original_cluster import PUBLISH, OriginalLog, field, msgpack, operation, servers, snapshot
 from tests.support.original_store import OriginalStore, message, protobuf
 from tests.unit.server.storage.migrate.test_importing import QUIET

@@ -4,7 +4,7 @@ import pytest
 
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.shared_storage import check_shared_storage
+from server.storage.file_access import check_shared_storage
 from store.files import volume
 
 

@@ -1,9 +1,8 @@
-"""Covers server/storage/migrate/limits.py: the import reports what the limits would remove at the first start."""
+"""Covers server/storage/migrate/report.py: the import reports what the limits would remove at the first start."""
 
 import pytest
 
-from server.storage.migrate.limits import check_limits
-from server.storage.migrate.report import ChannelReport
+from server.storage.migrate.report import ChannelReport, check_limits
 
 
 def report(name, messages, size):
