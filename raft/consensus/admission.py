@@ -13,12 +13,12 @@ Pending changes are dropped when leadership ends. Rules:
 """
 
 import logging
-import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 
 from raft.membership import Configuration, Member
+from store.rate_limit import RateLimit
 
 from .replica import Replica
 
@@ -36,8 +36,8 @@ APPEARANCE_TIMEOUT_S: Final = 1.0
 LEARNER_TIMEOUT_S: Final = 60.0
 """How long a learner may be unreachable before the leader drops it, in seconds."""
 
-REFUSAL_LOG_INTERVAL_S: Final = 10.0
-"""The minimum interval between log lines about one refused node, in seconds. The node retries every second."""
+REFUSAL_LOG_INTERVAL_NS: Final = 10 * 10**9
+"""The minimum interval between log lines about one refused node. The node retries every second."""
 
 # The reasons for refusing a membership request. They are sent in replies, and other nodes and stan-admin compare some
 # of them. Where the original has a text for the case, it is used unchanged (O431).
@@ -90,7 +90,7 @@ class Admission:
     _learners: dict[Member, float] = field(default_factory=dict)
     """The nodes that are catching up, each with the clock time at which it was last reachable."""
     _changes: list[_Change] = field(default_factory=list)
-    _refusal_logged_s: dict[str, float] = field(default_factory=dict)
+    _refusal_log: RateLimit = field(default_factory=lambda: RateLimit(REFUSAL_LOG_INTERVAL_NS))
     _removed: set[Member] = field(default_factory=set)
     """The members that an operator removed. Their delayed join requests must not add them again."""
 
@@ -116,7 +116,7 @@ class Admission:
         """Drop all learners and fail all pending changes, because leadership has ended."""
         self._is_serving = self.is_self_removed = False
         self._learners.clear()
-        self._refusal_logged_s.clear()
+        self._refusal_log = RateLimit(REFUSAL_LOG_INTERVAL_NS)
         self._removed.clear()
         changes, self._changes = self._changes, []
         for change in changes:
@@ -140,8 +140,7 @@ class Admission:
             rivals.append(known)
         running = next((one for one in rivals if one == self.replica.me or self.peers.is_alive(one)), None)
         if running is not None:
-            if self.clock() - self._refusal_logged_s.get(member.node_id, -math.inf) >= REFUSAL_LOG_INTERVAL_S:
-                self._refusal_logged_s[member.node_id] = self.clock()
+            if self._refusal_log.admit(member.node_id, round(self.clock() * 1e9)) is not None:
                 logger.error(
                     'refused to let node "%s" join with a new journal: a node with that ID is still running',
                     member.node_id,

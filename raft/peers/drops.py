@@ -11,6 +11,8 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
+from store.rate_limit import RateLimit
+
 LOG_INTERVAL_S: Final = 10.0
 """Minimum interval in seconds between two log lines for the same drop reason."""
 
@@ -72,15 +74,11 @@ class Drops:
         """Create empty counters. `clock` returns monotonic time in seconds."""
         self._clock = clock
         self.counts: Counter[DropReason] = Counter()
-        self._logged: dict[DropReason, tuple[float, int]] = {}  # time of the last log line, and drops since then
+        self._log_limit = RateLimit(round(LOG_INTERVAL_S * 1e9))
 
     def note(self, reason: DropReason, message: str) -> None:
         """Count one drop and log it, subject to the rate limit. `message` describes it and must not contain payload."""
         self.counts[reason] += 1
-        now = self._clock()
-        logged_s, suppressed = self._logged.get(reason, (float("-inf"), 0))
-        if now - logged_s < LOG_INTERVAL_S:
-            self._logged[reason] = (logged_s, suppressed + 1)
-            return
-        self._logged[reason] = (now, 0)
-        logger.log(_LEVELS.get(reason, logging.DEBUG), "%s reason=%s suppressed=%d", message, reason, suppressed)
+        suppressed = self._log_limit.admit(reason, round(self._clock() * 1e9))
+        if suppressed is not None:
+            logger.log(_LEVELS.get(reason, logging.DEBUG), "%s reason=%s suppressed=%d", message, reason, suppressed)

@@ -14,6 +14,7 @@ import google_crc32c
 
 from raft.membership import Member
 from raft.messages import SNAPSHOT_ID_BYTES, Message, SnapshotChunk, SnapshotGone, SnapshotRequest
+from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)
 
@@ -95,7 +96,7 @@ class SnapshotServer:
         self._waiting: dict[Member, SnapshotRequest] = {}
         self._first_index = 1
         self._removed_index, self._removed_hold_until = 0, float("-inf")
-        self._log_suppressed_until = float("-inf")
+        self._failure_log = RateLimit(round(LOG_INTERVAL_S * 1e9))
         self._is_closed = False
 
     def handle(self, member: Member, request: SnapshotRequest) -> None:
@@ -190,8 +191,7 @@ class SnapshotServer:
             return
         waiting, self._waiting = self._waiting, {}
         if isinstance(result, BaseException):
-            if self._clock() >= self._log_suppressed_until:
-                self._log_suppressed_until = self._clock() + LOG_INTERVAL_S
+            if self._failure_log.admit("create", round(self._clock() * 1e9)) is not None:
                 trace = None if isinstance(result, OSError) else result
                 logger.error("failed to create a snapshot: %s", result, exc_info=trace)
             self._refuse_all(waiting, f"it could not be made: {result}")
