@@ -79,11 +79,11 @@ class Configuration:
 
     def with_member(self, member: Member) -> "Configuration":
         """Return a copy that includes `member`, in place of any existing member with the same node ID."""
-        others = [one for one in self.members if one.node_id != member.node_id]
+        others = [other for other in self.members if other.node_id != member.node_id]
         return Configuration.of(self.genesis, [*others, member])
 
     def without(self, node_id: str) -> "Configuration":
-        return Configuration.of(self.genesis, [one for one in self.members if one.node_id != node_id])
+        return Configuration.of(self.genesis, [member for member in self.members if member.node_id != node_id])
 
     def encode(self) -> bytes:
         """Serialize the configuration as the command of a log entry, without the type byte."""
@@ -103,7 +103,7 @@ def decode_configuration(data: bytes | memoryview) -> Configuration:
         raise WireError(f"genesis of {len(record.genesis)} bytes; allowed: {GENESIS_BYTES}")
     if not 0 < len(record.members) <= MEMBERS_MAX:
         raise WireError(f"invalid cluster configuration of {len(record.members)} members; allowed: 1 to {MEMBERS_MAX}")
-    members = [Member(one.node_id, one.incarnation) for one in record.members]
+    members = [Member(member.node_id, member.incarnation) for member in record.members]
     for member in members:
         check_member(member)
     if len({member.node_id for member in members}) != len(members):

@@ -46,7 +46,9 @@ def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member,
     `headrooms` holds each reachable member's free space, not counting the space reserved for acks and deletes. The
     result is the smallest value in the best quorum, or PLENTY_MIB if no quorum is reachable.
     """
-    known = sorted((headrooms[one] or PLENTY_MIB for one in configuration.members if one in headrooms), reverse=True)
+    known = sorted(
+        (headrooms[member] or PLENTY_MIB for member in configuration.members if member in headrooms), reverse=True
+    )
     return known[configuration.majority - 1] if len(known) >= configuration.majority else PLENTY_MIB
 
 

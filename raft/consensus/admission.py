@@ -106,7 +106,8 @@ class Admission:
 
     def targets(self) -> list[str]:
         """Return the IDs of the non-members that the leader must keep contacting: learners and nodes being added."""
-        return [member.node_id for member in self._learners] + [one.node_id for one in self._changes if one.is_addition]
+        added = [change.node_id for change in self._changes if change.is_addition]
+        return [learner.node_id for learner in self._learners] + added
 
     def begin(self) -> None:
         """Start accepting requests, because this node has started serving as the leader."""
@@ -135,10 +136,10 @@ class Admission:
             done(REMOVED)
             return
         known = configuration.find(member.node_id)
-        rivals = [one for one in self._learners if one.node_id == member.node_id and one != member]
+        rivals = [learner for learner in self._learners if learner.node_id == member.node_id and learner != member]
         if known is not None and known.incarnation and known != member:
             rivals.append(known)
-        running = next((one for one in rivals if one == self.replica.me or self.peers.is_alive(one)), None)
+        running = next((rival for rival in rivals if rival == self.replica.me or self.peers.is_alive(rival)), None)
         if running is not None:
             if self._refusal_log.admit(member.node_id, round(self.clock() * 1e9)) is not None:
                 logger.error(
@@ -161,7 +162,7 @@ class Admission:
         elif not self._is_serving:
             done(NOT_LEADER)
         else:
-            self._removed = {one for one in self._removed if one.node_id != node_id}
+            self._removed = {member for member in self._removed if member.node_id != node_id}
             self._changes.append(_Change(node_id, is_addition=True, done=done, since_s=self.clock()))
 
     def remove(self, node_id: str, done: MembershipCallback) -> None:
@@ -171,7 +172,8 @@ class Admission:
         elif configuration.node_ids == (node_id,):
             done(ONLY_NODE)
         else:
-            removed = (*self._drop_learners(node_id), *(one for one in configuration.members if one.node_id == node_id))
+            voters = [member for member in configuration.members if member.node_id == node_id]
+            removed = (*self._drop_learners(node_id), *voters)
             self._changes.append(_Change(node_id, is_addition=False, done=done, since_s=self.clock(), members=removed))
 
     def advance(self) -> None:
@@ -191,8 +193,10 @@ class Admission:
             self.replica.flush()
 
     def _complete_changes(self, configuration: Configuration) -> None:
-        done = [one for one in self._changes if (configuration.find(one.node_id) is not None) is one.is_addition]
-        self._changes = [one for one in self._changes if one not in done]
+        done = [
+            change for change in self._changes if (configuration.find(change.node_id) is not None) is change.is_addition
+        ]
+        self._changes = [change for change in self._changes if change not in done]
         for change in done:
             if not change.is_addition:
                 # The node may have requested to join, or connected, before its removal was committed.
@@ -202,7 +206,7 @@ class Admission:
 
     def _drop_learners(self, node_id: str) -> list[Member]:
         """Stop replicating to the learners that have this node ID, and return them."""
-        dropped = [one for one in self._learners if one.node_id == node_id]
+        dropped = [learner for learner in self._learners if learner.node_id == node_id]
         for member in dropped:
             del self._learners[member]
         return dropped
@@ -276,7 +280,9 @@ class Admission:
         """Return the configuration that results from `change`, or None if the change must wait."""
         if not change.is_addition:
             return configuration.without(change.node_id) if len(configuration.members) > 1 else None
-        is_learner = any(one.node_id == change.node_id and self._has_appeared(one) for one in self._learners)
+        is_learner = any(
+            learner.node_id == change.node_id and self._has_appeared(learner) for learner in self._learners
+        )
         if is_learner or self.clock() - change.since_s < APPEARANCE_TIMEOUT_S:
             return None
         return configuration.with_member(Member(change.node_id, ""))

@@ -148,7 +148,7 @@ class Replica:
     def followers(self) -> list[Member]:
         """The nodes to which this node replicates when it is the leader: the other members and the learners."""
         members = () if self.configuration is None else self.configuration.members
-        return [one for one in dict.fromkeys((*members, *self._learners)) if one != self.me]
+        return [member for member in dict.fromkeys((*members, *self._learners)) if member != self.me]
 
     @property
     def lease_until_s(self) -> float:
@@ -373,7 +373,7 @@ class Replica:
             # Applying the entries that the log already has may free disk space.
             sent = [
                 (message.previous_index, message.previous_term),
-                *((one.index, one.term) for one in message.entries),
+                *((entry.index, entry.term) for entry in message.entries),
             ]
             matched = max((index for index, term in sent if self.log_has(index, term)), default=0)
             self.consensus.raise_commit(min(message.commit_index, matched))

@@ -22,8 +22,8 @@ class PeerStatistics:
 def peer_statistics(sender: LogSender | None, is_up: Callable[[Member], bool]) -> tuple[PeerStatistics, ...]:
     """Return the statistics of every follower, or an empty tuple if this node is not the leader."""
     return tuple(
-        PeerStatistics(one.member.node_id, is_up(one.member), one.match_index, one.next_index, one.in_flight_bytes)
-        for one in (() if sender is None else sender.progress())
+        PeerStatistics(peer.member.node_id, is_up(peer.member), peer.match_index, peer.next_index, peer.in_flight_bytes)
+        for peer in (() if sender is None else sender.progress())
     )
 
 

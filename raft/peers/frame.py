@@ -136,7 +136,7 @@ class NodeInfo:
     """Which log entries the node can apply, or 0 if it does not report that. The application defines the numbers."""
 
 
-_INFO_FIELDS: Final = tuple(one.name for one in fields(NodeInfo))
+_INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))
 
 
 def derive_key(secret: bytes, cluster_id: str) -> bytes:

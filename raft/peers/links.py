@@ -386,7 +386,7 @@ class Links:
 
     def _note_hello(self, member: Member, now: float) -> None:
         if member not in self._hello_heard_s and len(self._hello_heard_s) >= PEERS_MAX:
-            living = {one: heard_s for one, heard_s in self._hello_heard_s.items() if heard_s + SILENCE_S > now}
+            living = {sender: heard_s for sender, heard_s in self._hello_heard_s.items() if heard_s + SILENCE_S > now}
             self._hello_heard_s = living if len(living) < PEERS_MAX else {}
         self._hello_heard_s[member] = now
 
@@ -422,10 +422,12 @@ class Links:
         peer = self._peers.get(node_id)
         if peer is None:
             if len(self._peers) >= PEERS_MAX:
-                silent = [one for one in self._peers.values() if not one.is_heard and one.node_id not in self._targets]
+                silent = [
+                    known for known in self._peers.values() if not known.is_heard and known.node_id not in self._targets
+                ]
                 if not silent:
                     return None
-                self._forget(min(silent, key=lambda one: (one.heard_s, one.node_id)).node_id)
+                self._forget(min(silent, key=lambda known: (known.heard_s, known.node_id)).node_id)
             peer = self._add(node_id)
         return peer
 

@@ -155,7 +155,7 @@ class Peers:
         members = () if configuration is None else configuration.members
         self._links.set_members(member for member in members if member.incarnation)
         wanted = dict.fromkeys((*(member.node_id for member in members), *self._peers, *newcomers))
-        self._links.set_targets([one for one in wanted if one != self._me.node_id])
+        self._links.set_targets([node_id for node_id in wanted if node_id != self._me.node_id])
         genesis = b"" if configuration is None else configuration.genesis
         self._info = replace(
             self._info,
@@ -276,5 +276,5 @@ class Peers:
             if self._down_since.setdefault(member, now) + UNREACHABLE_S < now:
                 self._down_since[member] = math.inf
                 logger.warning('node "%s" cannot be reached for %.0f seconds', member.node_id, UNREACHABLE_S)
-        for member in [one for one in self._down_since if one not in members]:
+        for member in [down for down in self._down_since if down not in members]:
             del self._down_since[member]

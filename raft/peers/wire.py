@@ -271,8 +271,8 @@ _NARROWER: Final = {
     (SnapshotChunk, "offset"): (0, "size"),
 }
 _BOUNDS: Final = {
-    one: [(name, *_NARROWER.get((one, name), (0, ""))) for name, hint in get_type_hints(one).items() if hint is int]
-    for one in get_args(Message)
+    kind: [(name, *_NARROWER.get((kind, name), (0, ""))) for name, hint in get_type_hints(kind).items() if hint is int]
+    for kind in get_args(Message)
 }
 """The valid range of each integer field of each message type, for validating messages from other nodes.
 

@@ -179,7 +179,7 @@ class SnapshotServer:
         count, because starting over shows that the snapshot did not help it.
         """
         now = self._clock()
-        is_fetched = any(one != member and at > now - IDLE_S for one, at in current.fetching.items())
+        is_fetched = any(other != member and at > now - IDLE_S for other, at in current.fetching.items())
         return is_fetched or now - current.created_at < REUSE_S
 
     def _created(self, result: OpenSnapshot | BaseException) -> None:

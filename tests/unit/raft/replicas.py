@@ -276,7 +276,7 @@ class Replicas:
     def elect(self, name):
         """Elect `name` by the production rules: all timeouts have expired, and it requests votes first."""
         peer = self[name]
-        self.now = max(one.consensus.election_deadline_s for one in self.peers.values()) + 0.01
+        self.now = max(other.consensus.election_deadline_s for other in self.peers.values()) + 0.01
         for other in self.peers.values():
             if other is not peer:
                 other.consensus.postpone_election()
@@ -293,7 +293,7 @@ class Replicas:
 
 def append(term, new=(), *, after=(2, 0), commit=0, number=1):
     """An append of a leader of `term`."""
-    return AppendEntries(term, commit, after[0], after[1], number, [LogEntry(*one) for one in new])
+    return AppendEntries(term, commit, after[0], after[1], number, [LogEntry(*entry) for entry in new])
 
 
 def success(term, next_index, number):

@@ -36,7 +36,7 @@ class Told:
 def newcomer(nodes, name, *, me=None, log=()):
     """A new node that says hello to everybody."""
     machine = nodes.start(name, log, me=me)
-    machine.node.set_hello_targets([one for one in nodes.machines if one != name])
+    machine.node.set_hello_targets([node_id for node_id in nodes.machines if node_id != name])
     nodes.move(0.6)
     return machine
 
@@ -154,8 +154,8 @@ class TestReplacing:
         leader.node.admit(new.me, told)
         three.move(5)
         commands = [entry.command for entry in leader.node._log]
-        changes = [decode_configuration(one[1:]).members for one in commands if one[:1] == CONFIGURATION]
-        assert [len(one) for one in changes] == [3, 2, 3]
+        changes = [decode_configuration(command[1:]).members for command in commands if command[:1] == CONFIGURATION]
+        assert [len(members) for members in changes] == [3, 2, 3]
         assert told.answers == [None]
         assert changes[-1] == tuple(sorted([*(m for m in changes[0] if m.node_id != name), new.me]))
         for first, second in pairwise(changes):
@@ -516,7 +516,7 @@ class TestRemovedNodeKnows:
         victim, other = three.followers(leader)
         leader.node.remove_node(victim.me.node_id, Told())
         three.loop.run()
-        assert [one.node.statistics().is_member for one in (leader, other, victim)] == [True, True, False]
+        assert [machine.node.statistics().is_member for machine in (leader, other, victim)] == [True, True, False]
         assert victim.node.statistics().leader_id is None
         three.cut(leader.me.node_id)
         three.move(10)
@@ -524,7 +524,7 @@ class TestRemovedNodeKnows:
         three.heal()
         three.leader().node.add_node(victim.me.node_id, Told())
         three.move(2)
-        assert all(one.node.statistics().is_member for one in (leader, other, victim))
+        assert all(machine.node.statistics().is_member for machine in (leader, other, victim))
 
     def test_node_that_was_down_when_it_was_removed(self, three):
         """Its log still lists it, and the leader that tells it may be a later one."""

@@ -8,7 +8,7 @@ def test_membership_is_logged_once_it_is_committed(loop, caplog):
     caplog.set_level("INFO")
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
-    followers = [one for one in nodes.machines.values() if one is not leader]
+    followers = [machine for machine in nodes.machines.values() if machine is not leader]
     new = nodes.start("d", ())
     new.node.set_hello_targets(list("abc"))
     nodes.move(1)

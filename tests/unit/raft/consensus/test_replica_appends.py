@@ -100,7 +100,7 @@ class TestAnswers:
             a.receive("b", success(old, a.consensus.last_index + 1, 1))
             a.receive("c", success(old, a.consensus.last_index + 1, 1))
         assert a.consensus.commit_index == before
-        assert {one.match_index for one in a.replica.sender.progress()} <= set(range(before + 1))
+        assert {progress.match_index for progress in a.replica.sender.progress()} <= set(range(before + 1))
 
     def test_answer_of_a_later_term_is_not_counted(self, three):
         """Nobody can answer a leader in a term it is not in; such an answer is dropped, too."""

@@ -45,10 +45,10 @@ class Bench:
         """What was sent: for an append (round, previous index, indexes), for an offer itself."""
         found, self.sent = [message for name, message in self.sent if name == to], []
         return [
-            (one.round, one.previous_index, [index for _, index, _ in one.entries])
-            if isinstance(one, AppendEntries)
-            else one
-            for one in found
+            (message.round, message.previous_index, [index for _, index, _ in message.entries])
+            if isinstance(message, AppendEntries)
+            else message
+            for message in found
         ]
 
     def heartbeat(self):
@@ -392,7 +392,7 @@ class TestMembers:
         bench = Bench().settled()
         bench.sender.set_members([member("c"), B])
         assert bench.progress.match_index == 10
-        assert [one.member for one in bench.sender.progress()] == [member("c"), B]
+        assert [progress.member for progress in bench.sender.progress()] == [member("c"), B]
         bench.sender.set_members([member("c")])
         assert bench.progress is None
 
@@ -400,7 +400,7 @@ class TestMembers:
         """There is nobody to send to."""
         bench = Bench()
         bench.sender.set_members([B, Member("c", "")])
-        assert [one.member for one in bench.sender.progress()] == [B]
+        assert [progress.member for progress in bench.sender.progress()] == [B]
 
     def test_answers_of_before_a_removal_confirm_nothing_sent_since(self):
         """A member that is added again in the same term: its late answer is none to what it was sent later."""

@@ -145,7 +145,7 @@ class JournalMachine(RuleBasedStateMachine):
             at = sector * FRAME_ALIGNMENT
             image[at : at + size] = new[at : at + size]
         file.write_bytes(image)
-        missing = sum((one ^ other).bit_count() for one, other in zip(image[:end], new[:end], strict=True))
+        missing = sum((byte ^ other).bit_count() for byte, other in zip(image[:end], new[:end], strict=True))
         self.open_and_compare([held] if missing < 2 else [self.synced])  # one bit is put right
 
     def held(self) -> Held:

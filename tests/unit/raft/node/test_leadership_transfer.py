@@ -189,7 +189,7 @@ class TestStaying:
         new.propose("x")
         three.move(0.5)
         assert old.data == ["x"]
-        three.cut(next(one for one in three.followers(new) if one is not old).me.node_id)
+        three.cut(next(follower for follower in three.followers(new) if follower is not old).me.node_id)
         self.hand_over(three, new)
         assert three.leader() is old
         old.propose("y")

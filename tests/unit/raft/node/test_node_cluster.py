@@ -457,7 +457,7 @@ class TestDisk:
         leader.propose("x")
         three.move(0.5)
         followers = three.followers(leader)
-        assert [leader.disk.may_block, *(one.disk.may_block for one in followers)] == [False, True, True]
+        assert [leader.disk.may_block, *(follower.disk.may_block for follower in followers)] == [False, True, True]
         leader.node._replica.resign()
         three.move(3)
         three.leader().propose("y")

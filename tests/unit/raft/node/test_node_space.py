@@ -37,7 +37,7 @@ def test_paused_follower_applies_the_entries_that_it_has(loop):
     leader = nodes.leader()
     full = nodes.followers(leader)[0]
     nodes.move(1)
-    nodes.cuts = {(one.me.node_id, leader.me.node_id) for one in nodes.followers(leader)}  # delays the commit
+    nodes.cuts = {(follower.me.node_id, leader.me.node_id) for follower in nodes.followers(leader)}  # delays the commit
     leader.propose("one")
     loop.run()
     assert (full.log[-1], full.data) == (leader.log[-1], [])

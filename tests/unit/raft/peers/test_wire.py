@@ -162,8 +162,8 @@ def test_bytes_are_those_of_the_first_release():
 
 def test_the_examples_are_all_kinds():
     """The cases below leave out no kind that the format has."""
-    kinds = {pb.MessageHead.FromString(encode(one)[0][4:]).WhichOneof("kind") for one in EXAMPLES}
-    assert kinds == {one.name for one in pb.MessageHead.DESCRIPTOR.oneofs_by_name["kind"].fields}
+    kinds = {pb.MessageHead.FromString(encode(example)[0][4:]).WhichOneof("kind") for example in EXAMPLES}
+    assert kinds == {field.name for field in pb.MessageHead.DESCRIPTOR.oneofs_by_name["kind"].fields}
 
 
 def test_commands_and_data_are_not_copied_out():

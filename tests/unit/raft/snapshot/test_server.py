@@ -98,7 +98,7 @@ def test_piece_that_cannot_be_is_refused(harness, caplog, offset, length, has_id
 @pytest.mark.parametrize("snapshot_id", [b"x", b"x" * 15, b"x" * 17])
 def test_id_of_another_length_is_refused(harness, snapshot_id):
     """Nothing is made for it."""
-    assert [type(one) for one in harness.asked(FOLLOWER, SnapshotRequest(snapshot_id, 0, 1))] == [SnapshotGone]
+    assert [type(reply) for reply in harness.asked(FOLLOWER, SnapshotRequest(snapshot_id, 0, 1))] == [SnapshotGone]
     assert harness.creations == []
 
 
@@ -177,7 +177,9 @@ def test_idle_snapshot_is_closed(harness):
     clock.now += 0.1
     server.tick()
     assert (snapshot.is_closed, server.lowest_index(), server.next_deadline()) == (True, None, None)
-    assert [type(one) for one in harness.asked(FOLLOWER, SnapshotRequest(snapshot.snapshot_id, 0, 4))] == [SnapshotGone]
+    assert [type(reply) for reply in harness.asked(FOLLOWER, SnapshotRequest(snapshot.snapshot_id, 0, 4))] == [
+        SnapshotGone
+    ]
 
 
 def test_log_is_held_while_a_snapshot_is_made_and_fetched(harness):

@@ -72,8 +72,8 @@ class Network:
 
     def move(self, seconds):
         self.clock.now += seconds
-        for one in (self.server, *self.pullers.values()):
-            one.tick()
+        for side in (self.server, *self.pullers.values()):
+            side.tick()
 
     def run(self):
         """From now on nothing is lost: let time pass until nobody pulls."""
