@@ -1,8 +1,8 @@
 """Does a leader's work: starting and ending its service, the lease, membership changes and leadership transfer.
 
-The application's `leading` callback is called when the leader has applied the no-op entry of its term, because only
-then has it applied all earlier commits. When leadership ends, `lost` is the first callback. Every waiting proposal then
-completes as `Unknown`: it may or may not be committed.
+`NodeEvents.on_leading` is called when the leader has applied the no-op entry of its term, because only then has it
+applied all earlier commits. When leadership ends, `on_lost` is called first. Every waiting proposal then completes as
+`Unknown`: it may or may not be committed.
 """
 
 import asyncio
@@ -57,7 +57,7 @@ class LeaderRole:
         self.is_serving = False
         """Whether this node is the leader and ready for proposals, having applied the first entry of its term.
 
-        It is true from the `leading` callback to the application until the `lost` callback.
+        It is true from the `on_leading` callback to the application until the `on_lost` callback.
         """
         self.is_stopped = False
         """Whether proposals are refused because the node is shutting down or transferring leadership."""
@@ -69,7 +69,7 @@ class LeaderRole:
             self.is_serving = True
             self._lease.begin()
             self._admission.begin()
-            self._events.leading(self._consensus.term)
+            self._events.on_leading(self._consensus.term)
             self._lease.update()
 
     def end(self) -> None:
@@ -77,7 +77,7 @@ class LeaderRole:
         self._lease.end()
         if self.is_serving:
             self.is_serving = False
-            self._events.lost()
+            self._events.on_lost()
         self._admission.end()
         self._proposals.abandon()
         if self._transfer is not None:
@@ -103,7 +103,7 @@ class LeaderRole:
         self._lease.update()  # a leader that is now the only member gets no response that would renew its lease
         self._node.configure_peers()
         if self._admission.is_self_removed:
-            self._events.removed()
+            self._events.on_removed()
         self._driver.tick_soon()
 
     async def transfer(self, timeout_s: float, *, keep_running: bool, node_id: str) -> bool:

@@ -52,7 +52,7 @@ class LeaseKeeper:
     def begin(self) -> None:
         """Start tracking the lease, because this node has become the leader.
 
-        Call `update` after the application has been notified of that through its `leading` callback.
+        Call `update` after the application has been notified of that through its `on_leading` callback.
         """
         self._is_serving = True
         self._until_s = self._replica.lease_until_s
@@ -86,10 +86,10 @@ class LeaseKeeper:
             return
         self.is_suspended = not is_confirmed
         if self._is_revoked:
-            self._events.suspended()
+            self._events.on_suspended()
         elif self.is_suspended:
             logger.warning("no majority confirms this leader: not serving clients until quorum is restored")
-            self._events.suspended()
+            self._events.on_suspended()
         else:
             logger.info("a majority confirms this leader again: resuming service to clients")
-            self._events.resumed()
+            self._events.on_resumed()

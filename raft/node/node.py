@@ -10,7 +10,7 @@ through small protocols, which document the `on_` methods. An entry takes this p
 4. In `Consensus.tick`, PySyncObj commits the entry, and applies it to the store through `ReplicatedStore.apply`.
 5. `Proposals._settle` passes the store's result to the proposer's callback.
 
-After the first failure, the node reports the error to `fatal`, and applies, proposes and writes nothing more.
+After the first failure, the node reports the error to `on_fatal`, and applies, proposes and writes nothing more.
 """
 
 import asyncio
@@ -244,7 +244,7 @@ class RaftNode:
         `done` is called once with the outcome, after this method has returned. The last argument is the object that was
         encoded into `parts`, which the state machine receives so that it need not decode the entry.
 
-        May be called from `done` and from `NodeEvents.leading`. Raises NotLeaderError, and logs no entry, unless the
+        May be called from `done` and from `on_leading`. Raises NotLeaderError, and logs no entry, unless the
         node is serving.
         """
         if not self._leader_role.is_serving or self._leader_role.is_stopped:
@@ -347,13 +347,13 @@ class RaftNode:
         self._end()
 
     def fail(self, error: BaseException) -> None:
-        """Stop the node permanently, and call `fatal` once. The journal writer's `on_failure` must call this too."""
+        """Stop the node permanently, and call `on_fatal` once. The journal writer's `on_failure` must call this."""
         if self._driver.is_closed:
             return
         try:
             self._end()
         finally:
-            self._events.fatal(error)
+            self._events.on_fatal(error)
 
     def _end(self) -> None:
         self._leader_role.is_stopped = True
@@ -468,7 +468,7 @@ class RaftNode:
         self._gate.drop(member)
 
     def on_link_changed(self) -> None:
-        self._events.link_changed()
+        self._events.on_link_changed()
 
     def on_excluded(self, term: int) -> None:
         self._replica.excluded(term)

@@ -9,7 +9,7 @@ from typing import Any, Final
 from raft.journal.sizing import trailing_bounds_for
 from raft.journal.trailing import TrailingBounds
 from raft.membership import GENESIS_BYTES, Configuration, Member
-from raft.node import NodeEvents, RaftNode
+from raft.node import RaftNode
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.clock import clock_functions
 from server.cluster.feature_level import FeatureLevel
@@ -93,15 +93,7 @@ class RaftRole:
             log=data.log,
             writer=data.writer,
             state_machine=data.store,
-            events=NodeEvents(
-                leading=self._on_leading,
-                lost=self._on_lost,
-                fatal=shutdown.fail,
-                suspended=self._suspend,
-                resumed=self._resume,
-                removed=lambda: shutdown.request(0),
-                link_changed=self._link_changed,
-            ),
+            events=self,
             network=None if cluster is None else cluster.network,
             snapshots=None if cluster is None else cluster.snapshots,
             trailing=trailing,
@@ -174,12 +166,18 @@ class RaftRole:
         if self._data.archiving is not None:
             self._data.archiving.adopt_limits(self._options())
 
-    def _link_changed(self) -> None:
+    def on_fatal(self, error: BaseException) -> None:
+        self._shutdown.fail(error)
+
+    def on_removed(self) -> None:
+        self._shutdown.request(0)
+
+    def on_link_changed(self) -> None:
         if self._cluster is not None:
             self._cluster.link_changed()
             self.space.update()
 
-    def _on_leading(self, term: int) -> None:
+    def on_leading(self, term: int) -> None:
         """Start the broker, because this node is now the leader and has applied every entry committed before `term`."""
         if self._cluster is not None:
             logger.info("server became leader, performing leader promotion actions term=%d", term)
@@ -234,7 +232,7 @@ class RaftRole:
             logger.info("finished leader promotion actions term=%d", term)
         logger.info("%s", banner.READY_LINE)
 
-    def _on_lost(self) -> None:
+    def on_lost(self) -> None:
         """Stop serving clients because this node is no longer the leader, before any other callback can run (B396)."""
         if self._cluster is not None:
             logger.info("server lost leadership, performing leader stepdown actions")
@@ -246,12 +244,12 @@ class RaftRole:
         if self._cluster is not None:
             logger.info("finished leader stepdown actions")
 
-    def _suspend(self) -> None:
+    def on_suspended(self) -> None:
         """Stop sending replies and deliveries, because no quorum has renewed the leader's lease in time (B401)."""
         if self._router.leadership is not None:
             self._router.leadership.suspend()
 
-    def _resume(self) -> None:
+    def on_resumed(self) -> None:
         """Resume sending replies and deliveries, because a quorum has renewed the leader's lease."""
         if self._router.leadership is not None:
             self._router.leadership.resume()

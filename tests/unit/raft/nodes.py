@@ -3,15 +3,22 @@
 import json
 import random
 from pathlib import Path
+from types import SimpleNamespace
 
 from raft.journal.log import Log
 from raft.membership import Configuration, Member
-from raft.node import NodeEvents, RaftNode
+from raft.node import RaftNode
 from raft.peers.peers import Network
 from tests.unit.raft.replicas import GENESIS, Store, founded, member
 from tests.unit.raft.snapshot.fakes import MemorySink, MemorySnapshot
 
 WIRE_MAX_BYTES = 1024 * 1024
+
+
+def node_events(**handlers):
+    """Return a `NodeEvents` that calls `handlers["lost"]` for `on_lost`, and so on."""
+    ignored = dict.fromkeys(("suspended", "resumed", "removed", "link_changed"), lambda: None)
+    return SimpleNamespace(**{f"on_{name}": handler for name, handler in (ignored | handlers).items()})
 
 
 class HeldWriter:
@@ -68,7 +75,7 @@ class Harness:
             log=log,
             writer=self.writer,
             state_machine=self.store,
-            events=NodeEvents(
+            events=node_events(
                 leading=self._leading,
                 lost=lambda: self.told.append("lost"),
                 fatal=lambda error: self.told.append(("fatal", str(error))),
@@ -210,7 +217,7 @@ class Machine:
             log=log,
             writer=self.disk,
             state_machine=store,
-            events=NodeEvents(
+            events=node_events(
                 leading=lambda term: self.told.append(("leading", term)),
                 lost=lambda: self.told.append("lost"),
                 fatal=lambda error: self.told.append(("fatal", error)),

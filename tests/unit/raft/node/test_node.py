@@ -10,10 +10,10 @@ from raft.engine.consensus import APPLY_SLICE_S
 from raft.errors import NotLeaderError, RecoveryError
 from raft.journal.writer import MemoryWriter
 from raft.membership import Configuration
-from raft.node import NodeEvents, RaftNode
+from raft.node import RaftNode
 from raft.node.proposals import Applied, Unknown
 from tests.support.moved_loop import NS, MovedLoop
-from tests.unit.raft.nodes import Harness, Nodes, begun, result
+from tests.unit.raft.nodes import Harness, Nodes, begun, node_events, result
 from tests.unit.raft.replicas import GENESIS, Store, config_entry, entries, founded, member
 
 
@@ -484,7 +484,7 @@ def test_runs_on_an_asyncio_loop_with_a_journal_in_memory(new_log):
             log=new_log(),
             writer=MemoryWriter(),
             state_machine=Store(),
-            events=NodeEvents(leading=lambda term: leading.set(), lost=leading.clear, fatal=told.append),
+            events=node_events(leading=lambda term: leading.set(), lost=leading.clear, fatal=told.append),
         )
         node.form(Configuration.of(GENESIS, [member("a")]))
         node.start()

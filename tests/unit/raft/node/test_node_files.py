@@ -10,8 +10,9 @@ from raft.errors import SyncFailedError
 from raft.journal.files import open_journal
 from raft.journal.writer import FileWriter
 from raft.membership import Configuration
-from raft.node import NodeEvents, RaftNode
+from raft.node import RaftNode
 from raft.node.proposals import Unknown
+from tests.unit.raft.nodes import node_events
 from tests.unit.raft.replicas import GENESIS, Store, member
 
 
@@ -29,7 +30,7 @@ class FileMember:
             log=journal.log,
             writer=self.writer,
             state_machine=store,
-            events=NodeEvents(
+            events=node_events(
                 leading=lambda term: self.leading.set(), lost=self.leading.clear, fatal=self.fatal.set_result
             ),
         )

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Self
 
 from raft.membership import Member
-from raft.node import NodeEvents, RaftNode
+from raft.node import RaftNode
 from server.cluster.connection import RaftConnection
 from server.cluster.node import ClusterNode
 from server.cluster.step_down import StepDown
@@ -23,6 +23,7 @@ from server.nats.address import Login, parse
 from server.nats.dial import Security
 from server.storage.opening import Data, open_data
 from tests.support.steady_loop import steady_loop
+from tests.unit.raft.nodes import node_events
 
 DEADLINE_S = 20.0
 SECURITY = Security(login=Login(user=None, password="", token=None))
@@ -103,7 +104,7 @@ class Peer:
             log=data.log,
             writer=data.writer,
             state_machine=data.store,
-            events=NodeEvents(
+            events=node_events(
                 leading=self._leading, lost=self._lost, fatal=self._failed, link_changed=cluster.link_changed
             ),
             network=cluster.network,

@@ -9,12 +9,13 @@ import pytest
 from raft.constants import BALLAST_BYTES
 from raft.journal import files
 from raft.membership import GENESIS_BYTES, Configuration, Member
-from raft.node import NodeEvents, RaftNode
+from raft.node import RaftNode
 from server.config.model import Options
 from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.storage.disk_watch import MEASURE_INTERVAL_S
 from server.storage.opening import open_data
 from tests.support.moved_loop import MovedLoop
+from tests.unit.raft.nodes import node_events
 
 SEGMENT_BYTES = 2 * BALLAST_BYTES
 
@@ -33,7 +34,7 @@ async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_s
         is_full=bool,
         apply=lambda entries: [None for _ in entries],
     )
-    events = NodeEvents(leading=lambda _term: leading.set(), lost=lambda: None, fatal=pytest.fail)
+    events = node_events(leading=lambda _term: leading.set(), lost=lambda: None, fatal=pytest.fail)
     node = RaftNode(member=me, log=data.log, writer=data.writer, state_machine=applied, events=events)
     node.form(Configuration.of(bytes(GENESIS_BYTES), [me]))
     await asyncio.wait_for(leading.wait(), 30)
