@@ -45,7 +45,7 @@ class Copier:
         return False
 
     def drain(self, _channel: Channel, _last_seq: int, done: Callable[[], None], /) -> None:
-        """Call `done` once a fresh check finds a channel copied up to a sequence, or fails or times out."""
+        """Check afresh that a channel is copied up to a sequence. Call `done` once it is, or on failure or timeout."""
         done()
 
     def deleting(self, _channel: Channel, _last_seq: int, /) -> None:
@@ -59,7 +59,7 @@ class Copier:
         return ()
 
     async def identity_of(self, _name: str, /) -> str:
-        """Return a text that identifies the other end of a channel's copy, or "". Raises ServerError."""
+        """Return a text that identifies the stream that a channel is copied to or from, or "". Raises ServerError."""
         return ""
 
     async def mismatch(self, name: str, settings: Sequence[str], _identity: str, /) -> str:
@@ -97,14 +97,11 @@ class Channels:
     """Bytes that count towards max_bytes for each message, in addition to its encoded size (O511)."""
     refusal_log: RefusalLog
     group: str = ""
-    """Name of this node's cluster group, one of several Raft clusters that divide the channels among themselves.
-
-    It is empty if the channels are not divided in this way.
-    """
+    """The name of this node's cluster group, or "" if it belongs to none."""
     by_name: dict[str, LiveChannel] = field(default_factory=dict)
     by_folded_name: dict[str, str] = field(default_factory=dict)
     frozen: set[str] = field(default_factory=set)
-    """Names of the channels that are stored but not served: they are being deleted, incomplete or released."""
+    """The names of the frozen channels."""
     feeds: dict[str, Feed] = field(default_factory=dict)
     """The feeds by the names of their channels, which need not exist."""
     unexpiring: set[str] = field(default_factory=set)
@@ -133,18 +130,12 @@ class Channels:
             yield
 
     def clear_in_steps(self) -> Iterator[None]:
-        """Empty the channel registry after this node has lost leadership, in steps that do not block the event loop.
-
-        Results of operations that were already proposed may still arrive.
-        """
+        """Empty the registry in steps after the leadership has ended. Results of proposals may still arrive."""
         for known in (self.by_name, self.by_folded_name, self._limits):
             yield from clear_in_steps(known)
 
     def corrections(self, found: list[tuple[Channel, Limits]]) -> Iterator[None]:
-        """Find the channels whose replicated limits differ from this node's configuration and so need updating.
-
-        Appends (channel, configured limits) pairs to `found`, and yields after each channel.
-        """
+        """Add to `found` each channel whose replicated limits differ from the configured ones, with those, in steps."""
         for channel in tuple(self.state.channels.values()):
             limits = self.stored_limits(channel.name)
             if channel.limits != limits:
@@ -188,10 +179,7 @@ class Channels:
         )
 
     def adopt_limits(self) -> Iterator[None]:
-        """Replicate the new limits of each channel that a configuration reload has affected (O507, O508).
-
-        Yields after each channel, so that the event loop can run.
-        """
+        """Replicate the new limits of the channels that a reload has affected, one channel per step (O507, O508)."""
         for name, channel in tuple(self.by_name.items()):
             if self.by_name.get(name) is channel:
                 before = self.stored_limits(name)  # the limits after all proposed entries are applied
@@ -266,10 +254,7 @@ class Channels:
         self.batches.parser.channel_changed(name)
 
     def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
-        """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result.
-
-        `cost` is the estimated time to apply the deletion, as a multiple of one ordinary request.
-        """
+        """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result."""
         channel = self.by_name[name]
         logger.debug('Channel "%s" is being deleted', name)
         self.close(name)

@@ -79,7 +79,7 @@ class Heartbeats:
         return True
 
     def probe_answered(self, client_id: str) -> None:
-        """Reset the failure count of a client that answered a liveness probe, as a heartbeat reply would (B342)."""
+        """Reset the failure count of a client that answered a probe, as a heartbeat reply would (B342)."""
         session = self.sessions.get(client_id)
         if session is not None:
             session.failures = 0

@@ -33,14 +33,13 @@ class PublishGate:
     parser: IngestParser
     channels: Channels
     publish_prefixes: Sequence[str]
-    """The accepted prefixes of publish subjects: this server's own, then that of the server from which the store was
-    imported, which its clients still use."""
+    """The prefixes of publish subjects: this server's own and, after an import, that of the previous server."""
     unapplied: Unapplied
     refusal_log: RefusalLog
     refusal: str = ""
     """The error returned to every publisher while the disk or the store is nearly full. Otherwise empty."""
     is_full: bool = False
-    """Whether publishes are refused because too many earlier ones are still waiting to be written to the Raft log."""
+    """Whether publishes are refused because the backlog is full."""
 
     def admit(
         self, message: PubMsg, line: Line, _payload: bytes, *, may_be_early: bool = False, was_registered: bool = False
@@ -106,7 +105,7 @@ class PublishGate:
         self.refusal = refusal
 
     def set_full(self, is_full: bool) -> None:
-        """Start or stop refusing publishes because too many are waiting to be written to the Raft log."""
+        """Start or stop refusing publishes because the backlog is full."""
         if is_full and not self.is_full:
             self.parser.publishes_refused()
         self.is_full = is_full
@@ -138,9 +137,9 @@ class Destinations:
     own_channels: ChannelList | None
     """The channels that this server owns. None without partitioning, when it owns all."""
     route: Callable[[str, int], str | None] | None = None
-    """Replaces the default of `resolve`. An extension that reaches the channels of other servers sets it."""
+    """Chooses the local channel for a target channel and a message size. The outbox extension sets it."""
     probe: Callable[[str], Awaitable[str]] | None = None
-    """Replaces the default of `trouble`. It is set together with `route`."""
+    """Returns why messages cannot reach a target channel, or "". The outbox extension sets it."""
 
     async def trouble(self, name: str) -> str:
         """Return why messages cannot reach the channel `name` now, or "". This changes nothing."""
@@ -153,9 +152,9 @@ class Destinations:
         return "" if self.is_local(name) else f"channel {quote(name)} belongs to another server"
 
     def resolve(self, name: str, reply: str, data: bytes) -> str | None:
-        """Return the channel to append to without yielding, or None if the caller must ask again later.
+        """Return the local channel for a message to the channel `name`, or None if the caller must ask again later.
 
-        Raises RequestError if the message cannot reach the channel `name`.
+        The caller must append before it yields. Raises RequestError if the message cannot reach `name`.
         """
         if self.route is not None:
             return self.route(name, len(reply.encode()) + len(data))

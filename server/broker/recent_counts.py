@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from store.machine.state import Group, Subscription
 
 RECENT_NS: Final = 300_000_000_000
-"""The time for which a loss of messages is reported as a current problem, in nanoseconds."""
+"""The time for which a loss of messages is reported as a current problem."""
 
 REFUSALS_MAX: Final = 100
 """The number of distinct refusals whose counts are kept. Clients choose the channel names, so there must be a limit."""
@@ -22,7 +22,7 @@ CONSUMERS_MAX: Final = 10_000
 
 @dataclass(slots=True)
 class RecentCount:
-    """A counter that also knows how much it has grown since it last stayed unchanged for `RECENT_NS`."""
+    """A counter with a total, and a recent part that restarts at 0 after `RECENT_NS` without an increase."""
 
     total: int = 0
     _recent: int = 0
@@ -37,7 +37,7 @@ class RecentCount:
 
 
 class RefusedWrite(NamedTuple):
-    """A cause of refusals. `kind` is the kind of problem as which it is listed."""
+    """Why messages for a channel were refused. `kind` is the problem's name in `stan-admin status`."""
 
     kind: str
     channel: str
@@ -45,7 +45,7 @@ class RefusedWrite(NamedTuple):
 
 
 class RecentRefusals(OrderedDict[RefusedWrite, RecentCount]):
-    """The counts by cause, the most recent last."""
+    """The numbers of refused messages by cause, the most recent cause last."""
 
     def count(self, refusal: RefusedWrite, now_ns: int) -> None:
         self.setdefault(refusal, RecentCount()).add(1, now_ns)

@@ -21,10 +21,10 @@ from store.rate_limit import RateLimit
 logger = logging.getLogger(__name__)
 
 INTERVAL_NS: Final = 1_000_000_000
-"""Minimum interval between two log lines of the same kind, in nanoseconds."""
+"""Minimum interval between two log lines of the same kind."""
 
 FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
-"""Minimum interval between two warnings about publishes to one channel that has a feed, in nanoseconds."""
+"""Minimum interval between two warnings about publishes to one channel that has a feed."""
 
 
 class RefusalLog(Observer):
@@ -95,10 +95,7 @@ class RefusalLog(Observer):
             self._log(f"[Client:{request.clientID}] {description}", suppressed)
 
     def ending(self, message: Message, action: str, text: str) -> None:
-        """Log a refused request to unsubscribe or to close a subscription.
-
-        `action` is the name that the original Go server uses for the request in its log.
-        """
+        """Log a refused unsubscribe or subscription close. `action` is the request's name in the original's log."""
         suppressed = self._admit(action, text)
         if suppressed is not None:
             self._log(_end_line(message, action, text), suppressed)
@@ -120,7 +117,7 @@ class RefusalLog(Observer):
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
 
     def beside_feed(self, message: PubMsg, setting: str) -> None:
-        """Warn of an accepted publish to a channel that `setting` fills. The parser's fast path does not call this."""
+        """Warn that a client publishes to a channel that a JetStream source fills. The fast path does not call this."""
         if self._feed_limit.admit(message.subject, self._monotonic_ns()) is not None:
             logger.warning(
                 "[Client:%s] Publishing to channel %s, which is filled by %s: these messages do not reach the stream."
@@ -134,10 +131,7 @@ class RefusalLog(Observer):
             self._log(f'Creating channel "{name}" failed: {text}', suppressed)
 
     def acked(self, subscription_id: int, channel: str, seq: int) -> None:
-        """Log an error if a subscriber's ack names a channel that does not exist (B110).
-
-        This is called only for acks that need full protobuf decoding, not for those on the parser's fast path.
-        """
+        """Log an error if an ack on the general path names a channel that does not exist (B110)."""
         del subscription_id
         if channel not in self._channels and (suppressed := self._admit("ack", "")) is not None:
             self._log(f"Unable to process ack seq={seq}, channel {channel} not found", suppressed)

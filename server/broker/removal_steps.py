@@ -8,17 +8,10 @@ from store.entries.operations import Limits
 from store.machine.state import Channel
 
 STEP_BYTES: Final = 16 * 1024 * 1024
-"""Approximate bytes of messages that one Raft log entry may remove, so that it does not stall the event loop.
-
-Removing this much (about 250 stored blocks of messages) takes 5 ms (measured).
-"""
+"""The approximate size of the messages that one entry may remove. That is about 250 blocks, and takes 5 ms."""
 
 STEP_MESSAGES: Final = 20_000
-"""Maximum number of messages that one Raft log entry removes, so that applying it does not stall the event loop.
-
-The byte limit alone is not enough: messages that were published one at a time are separate objects in memory, and each
-takes time to remove.
-"""
+"""The most messages that one entry may remove. Messages that were published singly each take time, however small."""
 
 
 def first_seq_steps(channel: Channel, first_seq: int) -> Iterator[int]:
@@ -29,10 +22,7 @@ def first_seq_steps(channel: Channel, first_seq: int) -> Iterator[int]:
 
 
 def steps(channel: Channel, limits: Limits) -> Iterator[Limits]:
-    """Yield progressively tighter channel limits, ending with `limits`, to apply a lowered limit gradually.
-
-    Each goes into its own Raft log entry, so that no entry removes enough messages to stall the event loop.
-    """
+    """Yield progressively tighter channel limits, one for each log entry, ending with `limits`."""
     messages = _messages_per_step(channel)
     count, size = channel.count - messages, channel.total_bytes + limits.message_overhead * channel.count - STEP_BYTES
     while 0 < limits.max_msgs < count or 0 < limits.max_bytes < size:
@@ -47,8 +37,5 @@ def steps(channel: Channel, limits: Limits) -> Iterator[Limits]:
 
 
 def _messages_per_step(channel: Channel) -> int:
-    """Return how many of the channel's messages one Raft log entry may remove without stalling the event loop.
-
-    The number is estimated from the channel's average message size.
-    """
+    """Estimate from their average size how many of the channel's messages one entry may remove."""
     return min(STEP_BYTES * channel.count // max(channel.total_bytes, 1) + 1, STEP_MESSAGES)

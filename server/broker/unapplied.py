@@ -26,13 +26,11 @@ class Unapplied:
     """
 
     state: State
-    """The replicated state (clients, channels and subscriptions) as of the last applied log entry."""
     parser: IngestParser
     _closing: set[str] = field(default_factory=set)
     """IDs of the clients that are being closed. They already count as unregistered (B345)."""
     contested: set[str] = field(default_factory=set)
-    """Client IDs that are in use and that a second client is trying to connect with. An ID stays here while the server
-    checks whether the first client is still alive (B50)."""
+    """The client IDs that a second client is connecting with, while the first is checked for being alive (B50)."""
     unconfirmed: set[str] = field(default_factory=set)
     """IDs of the clients that were registered on the word of another cluster group, until their own connect request
     arrives. A close request with such an ID may be a late one of an earlier connection (O792)."""
@@ -45,8 +43,7 @@ class Unapplied:
     _by_key: dict[DurableKey | GroupKey, list[Subscribe]] = field(default_factory=dict)
     """The unapplied Subscribe operations of each durable and queue group, in order."""
     _ending: dict[str, bool] = field(default_factory=dict)
-    """Ack inboxes of the subscriptions with an unapplied unsubscribe or subscription close. The value is True if the
-    subscription is removed, and False if it stays as an offline durable."""
+    """The ack inboxes of the ending subscriptions. The value is False for one that stays as an offline durable."""
     _next_id: int = 0
 
     # ---- recording changes and their outcomes
@@ -148,7 +145,7 @@ class Unapplied:
         return next((record for record in matches if not self.is_ending(record)), None)
 
     def known_in(self, channel_id: int) -> Iterator[AnySubscription | None]:
-        """Iterate over the channel's current subscriptions, including unapplied and ending ones, in any time slices.
+        """Iterate over the channel's subscriptions, including unapplied and ending ones. The caller may pause.
 
         None stands for a subscription that is offline or removed when it is reached, so that every step is short.
         """
@@ -188,10 +185,7 @@ class Unapplied:
         )
 
     def will_exist(self, key: GroupKey) -> bool:
-        """Return whether the queue group is certain to exist when the next request is applied.
-
-        If so, the start position of that request is ignored (B222).
-        """
+        """Return whether the queue group is sure to exist for the next request, whose start is then ignored (B222)."""
         group = self.state.groups_by_key.get(key)
         return group is not None and (self._keeps_members(group) if group.members else key not in self._by_key)
 

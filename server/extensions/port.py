@@ -132,7 +132,7 @@ class BrokerPort:
 
     @property
     def feeds(self) -> dict[str, Feed]:
-        """The feeds by channel name. An extension adds its own when it is built, before any client request."""
+        """The channels that extensions fill from elsewhere, by name. An extension adds its own when it is built."""
         return self._channels.feeds
 
     @property
@@ -145,7 +145,7 @@ class BrokerPort:
         return self._channels.copier
 
     def set_copier(self, copier: Copier) -> None:
-        """Make the broker consult `copier`. An extension calls this when it is built."""
+        """Make the broker consult `copier` about its channels. An extension calls this when it is built."""
         self._channels.copier = copier
 
     # ---- writing

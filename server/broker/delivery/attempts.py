@@ -1,9 +1,8 @@
-"""Counts how often each pending message was left unacknowledged or lost its subscriber (B453, B454). Pure.
+"""Counts the attempts and interruptions of each pending message, for `triage` (B453, B454). Pure.
 
-The two counts, *attempts* and *interruptions*, are used to enforce `max_deliveries` and to find *suspects*, messages
-that may be crashing their subscribers (see `triage`). They are replicated as one integer, the *tally*. A message gets a
-`History`, which starts from the replicated tally, when it is first due or interrupted, so messages that are
-acknowledged in time cost nothing.
+The two counts are replicated as one integer, the *tally*. A message gets a `History`, which starts from the replicated
+tally, when it is first due or interrupted, so messages that are acknowledged in time cost nothing. It is *idle* from
+the time that a delivery is known to have failed until it is redelivered.
 """
 
 from collections import Counter
@@ -13,12 +12,10 @@ from itertools import islice
 from typing import Final
 
 SUSPECT_AT: Final = 2
-"""The number of times that a message must lose its subscriber while in flight to be suspected of crashing it. After one
-loss it is redelivered as usual, because most crashes are unrelated to any message."""
+"""The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
 
 TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
-"""The largest number of failed delivery attempts that is replicated for a message. It is stored in 14 bits, next to 2
-bits that count lost subscribers. After a failover, larger counts continue from this value."""
+"""The most attempts that fit into a tally, beside 2 bits of interruptions. A failover reduces larger counts to it."""
 
 IN_FLIGHT: Final = -1
 """Sentinel for `History.idle_at`: the message was sent, and it is not yet known whether that delivery failed."""
@@ -31,9 +28,7 @@ class History:
     attempts: int
     """The number of deliveries that a subscriber could have processed but did not acknowledge."""
     interruptions: int
-    """The number of times that a subscriber crashed or disconnected while processing this message, capped at
-    SUSPECT_AT. It is used to detect messages that crash their subscribers, and is reset when a subscriber stays
-    reachable for a whole ack wait after receiving the message."""
+    """The number of interruptions, up to SUSPECT_AT. It is reset when a subscriber survives a whole ack wait."""
     sent_ns: int
     followed_by: int
     """The lowest sequence that was first sent after the latest delivery. A subscriber that acknowledges it, or a higher
@@ -41,38 +36,29 @@ class History:
     excused: int = 0
     """The number of deliveries that did not count because they may have been in a stalled subscriber's buffer."""
     idle_at: int = IN_FLIGHT
-    """The subscriber that the message is assigned to while it awaits redelivery: a queue member's number, or 0 outside
-    a queue group. It is IN_FLIGHT while the outcome of the latest delivery is unknown."""
+    """The slot that holds the message while it is idle, and otherwise IN_FLIGHT."""
     is_parked: bool = False
-    """True while the message's redelivery is postponed by `Triage`, which isolates messages that may be crashing their
-    subscribers. The message then has no redelivery deadline."""
+    """True while `Triage` holds the message back. It then has no redelivery deadline."""
 
     @property
     def is_suspect(self) -> bool:
-        """Whether so many subscribers died while processing this message that it may be what crashes them."""
         return self.interruptions >= SUSPECT_AT
 
 
 class Attempts:
-    """Counts the failed deliveries of each unacknowledged message of one subscription or queue group.
-
-    Invariant: `idle` and `idle_suspects` count the histories that are not in flight.
-    """
+    """The histories of one dispatcher's pending messages. `idle` and `idle_suspects` count the idle ones."""
 
     __slots__ = ("_changed", "_counts", "_tally_of", "histories", "idle", "idle_suspects")
 
     def __init__(self, tally_of: Callable[[int], int], counts: dict[int, int]) -> None:
-        """Start without delivery histories.
-
-        `tally_of` returns a message's replicated counts of failed attempts and lost subscribers as one integer.
+        """Start without histories. `tally_of` returns the replicated tally of a sequence.
 
         `counts` maps sequences to the redelivery counts that clients see. Every message with a history is added to it,
         because an ack discards the message's history only if `counts` is not empty.
         """
         self.histories: dict[int, History] = {}
         self.idle: Counter[int] = Counter()
-        """The number of messages that await redelivery, by the number of the queue member that they are assigned to (0
-        outside a queue group). Messages in flight are not counted."""
+        """The number of idle messages that each slot holds."""
         self.idle_suspects = 0
         self._tally_of = tally_of
         self._counts = counts
@@ -93,11 +79,7 @@ class Attempts:
         return history is not None and history.idle_at == IN_FLIGHT
 
     def settle(self, seq: int, slot: int, *, attempts: int = 0, interruptions: int = 0) -> None:
-        """Record that a delivery of `seq` ended without an ack, so that the message now awaits redelivery.
-
-        `attempts` and `interruptions` (lost subscribers) are added to the message's counts. `slot` is the number of the
-        queue member that it is assigned to, or 0 outside a queue group.
-        """
+        """Mark a message as idle in `slot`, and add `attempts` and `interruptions` to its counts."""
         history = self.histories[seq]
         self._uncount(history)
         before = (history.attempts, history.interruptions)
@@ -130,14 +112,11 @@ class Attempts:
 
     @property
     def unreported(self) -> int:
-        """The number of messages whose attempt or interruption count has changed and has yet to be replicated."""
+        """The number of messages whose tally has changed and has yet to be replicated."""
         return len(self._changed)
 
     def take_tallies(self, limit: int) -> tuple[tuple[int, int], ...]:
-        """Return up to `limit` messages whose failure counts have yet to be replicated, and clear their changed flag.
-
-        Each is a `(sequence, tally)` pair. A tally packs a message's counts of failed attempts and of lost subscribers
-        into one integer.
+        """Return up to `limit` changed `(sequence, tally)` pairs for replication, and mark them as unchanged.
 
         The most recent changes come first, because a subscription that is closing gets only one more update in the log.
         """

@@ -17,8 +17,7 @@ from store.machine.state import Channel
 from store.store import Store
 
 FLUSH_BYTES: Final = 4 * 1024 * 1024
-"""Number of bytes of buffered deliveries after which they are written to the NATS connection, so that a slow connection
-can apply backpressure."""
+"""The size at which buffered deliveries are written to NATS early, so that a slow connection can pause delivery."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,7 +47,7 @@ class DeliveryContext:
     dropped: int = 0
     """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
     given_up: GivenUpCounts = field(default_factory=GivenUpCounts)
-    """The previous two counts for each consumer."""
+    """The numbers of dead-lettered and dropped messages of each subscription and queue group."""
     unflushed_bytes: int = 0
     sent_bytes: int = 0
     """The total size of all delivered and redelivered messages, in bytes."""
@@ -59,10 +58,7 @@ class DeliveryContext:
         return self.store.read_messages(channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes))
 
     def sent(self, size: int) -> None:
-        """Count `size` bytes of deliveries added to the NATS output buffer, and flush it once FLUSH_BYTES accumulate.
-
-        A smaller amount is flushed at the end of the loop iteration.
-        """
+        """Count `size` bytes of deliveries in the output buffer, and flush it whenever FLUSH_BYTES have accumulated."""
         self.sent_bytes += size
         self.unflushed_bytes += size
         if self.unflushed_bytes >= FLUSH_BYTES:

@@ -18,7 +18,7 @@ from store.rate_limit import RateLimit
 logger = logging.getLogger(__name__)
 
 LOG_INTERVAL_NS: Final = 60_000_000_000
-"""The minimum interval between similar log lines about the dead letters of one channel, in nanoseconds."""
+"""The minimum interval between similar log lines about the dead letters of one channel."""
 
 
 @dataclass(slots=True)
@@ -33,10 +33,7 @@ class DeadLetterChannels:
 
     @property
     def has_capacity(self) -> bool:
-        """Return whether the backlog of input waiting for the Raft log has room for more dead letters.
-
-        Dead letters may fill only half of the backlog, so that the rest remains available to publishers.
-        """
+        """Whether the backlog has room for dead letters. They may fill only half, so that publishers keep the rest."""
         return self.batches.waiting_bytes < WAITING_MAX_BYTES // 2
 
     def append(self, name: str, letter: DeadLetter, data: bytes) -> bool | None:

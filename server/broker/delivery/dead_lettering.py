@@ -1,6 +1,6 @@
 """Drops messages that have reached `max_deliveries`, or moves them to a dead-letter channel (B276 to B278).
 
-A move is one Raft log entry, which both appends the message to the dead-letter channel and acknowledges it for the
+A move is one log entry, which both appends the message to the dead-letter channel and acknowledges it for the
 subscription. The message counts as unacknowledged until that entry is applied. Otherwise the leader's periodic
 recording of acks could put the ack into an earlier or later entry, and the move would not be atomic.
 """
@@ -19,18 +19,14 @@ from store.entries.operations import GroupProgress, Progress
 from store.machine.state import Channel, Group, Refusal, Result, Subscription
 
 GIVE_UP_MAX: Final = 128
-"""The maximum number of messages that are dropped or dead-lettered without yielding to the event loop. That many take
-about 4 ms."""
+"""The maximum number of messages that are dropped or dead-lettered in one step. That many take about 4 ms."""
 
 GIVE_UP_RETRY_NS: Final = 1_000_000_000
-"""The delay before retrying a message that could not be dropped or dead-lettered yet, in nanoseconds."""
+"""The delay before retrying a message that could not be dropped or dead-lettered yet."""
 
 
 class DeadLetterOrigin(Protocol):
-    """The interface through which dead-lettering reads and acknowledges a subscription's unacknowledged messages.
-
-    The subscription's dispatcher implements it. See `dispatcher.py` for the details.
-    """
+    """The part of `Dispatcher` that dead-lettering uses. The methods are documented there."""
 
     key: int
     record: Subscription | Group
@@ -51,10 +47,7 @@ class DeadLetterOrigin(Protocol):
 
 @dataclass(slots=True)
 class DeadLettering:
-    """Drops the messages that reached `max_deliveries`, or moves them to a dead-letter channel.
-
-    An instance serves one subscription or queue group.
-    """
+    """Drops or dead-letters the messages of one dispatcher that have reached `max_deliveries`."""
 
     dispatcher: DeadLetterOrigin
     attempts: Attempts
@@ -80,8 +73,7 @@ class DeadLettering:
     def _give_up_one(self, seq: int, message: bytes, moved: list[int]) -> bool:
         """Try to drop or dead-letter one message. Return False if it must be redelivered instead.
 
-        If the message's copy for the dead-letter channel was queued for the next Raft log entry, `seq` is appended to
-        `moved`.
+        If its dead letter was added to the open batch, `seq` is appended to `moved`.
         """
         context, name = self.dispatcher.context, self.dispatcher.channel.name
         target = self.dispatcher.limits.dead_letter_channel(name)
@@ -107,10 +99,7 @@ class DeadLettering:
         return is_accepted is not False  # None: the channel's owner has not answered yet, so the message waits
 
     def _acknowledge(self, moved: list[int]) -> None:
-        """Acknowledge the dead-lettered messages `moved` on behalf of their subscriber.
-
-        The acks go into the Raft log entry that appends the messages to the dead-letter channel, so the move is atomic.
-        """
+        """Acknowledge the messages `moved` for their subscriber, in the log entry that stores their dead letters."""
         if moved:
             self._moving.update(moved)
             self.dispatcher.context.batches.add(
@@ -118,7 +107,7 @@ class DeadLettering:
             )
 
     def _on_applied(self, seqs: list[int], result: Result) -> None:
-        """Finish dead-lettering `seqs` once its Raft log entry has a result: record the messages as acknowledged.
+        """Finish dead-lettering `seqs` once its log entry has a result: record the messages as acknowledged.
 
         Nothing is recorded if the entry was refused, because the subscription or the leadership ended first.
         """

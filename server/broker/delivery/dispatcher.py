@@ -38,19 +38,17 @@ STEP_MAX_MESSAGES: Final = 2048
 """The maximum number of new messages that a dispatcher sends before it lets other dispatchers run."""
 
 READ_MIN_BYTES: Final = 16 * 1024
-"""The minimum cost, in bytes, that one store read for redelivery counts towards a dispatcher's read budget
-(STEP_MAX_BYTES). Even a small message may require reading the whole block of messages that it is stored in."""
+"""The least that a store read for redelivery counts towards STEP_MAX_BYTES, because it may read a whole block."""
 
 UNREPORTED_MAX: Final = 4096
 """The maximum number of dropped or reassigned messages that may await replication. At this number a dispatcher pauses
 redelivery until the Raft log has recorded them, because they are encoded and applied without yielding (B442)."""
 
 TALLIES_MAX: Final = 1024
-"""The maximum number of messages whose failed-delivery counts are replicated in one Raft log operation. The limit keeps
-the time to apply the operation at about 2 ms."""
+"""The maximum number of messages whose attempts one operation replicates. Applying that many takes about 2 ms."""
 
 READ_RETRY_NS: Final = 1_000_000_000
-"""The delay before a failed read of a new message is retried, in nanoseconds (B238)."""
+"""The delay before a failed read of a new message is retried (B238)."""
 
 COUNT_MAX: Final = 2**32 - 1
 """The largest redeliveryCount, which is a uint32. The count wraps to 1, never to 0 (B271)."""
@@ -69,16 +67,15 @@ class Dispatcher(ABC):
         self.context = context
         self.limits = context.channels.limits_of(channel.name)
         self.subscribers: dict[int, Subscriber] = {}
-        """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
+        """The online subscribers by slot."""
         self.triage: Triage | None = None
         """Enforces `max_deliveries`. It is created on first use, and only on channels with that limit."""
         self.has_acks = False
         """Whether any subscriber has sent an ack while the channel had `max_deliveries`."""
         self.in_first_pass = False
-        """True after a durable resumes (B284) or a restart (B363), while new messages wait for older ones'
-        redelivery."""
+        """True after a durable resumes (B284) or a restart (B363), while new messages wait for redeliveries."""
         self.resent = 0
-        """The number of redeliveries so far."""
+        """The number of messages that this dispatcher has redelivered."""
         self.lost = self._reported_lost = lost
         """The number of messages that channel limits removed before they were acknowledged."""
         self.replicated_last = last_sent
@@ -88,9 +85,8 @@ class Dispatcher(ABC):
         """The last sequence that was sent before this dispatcher began to count delivery attempts. Those earlier
         deliveries do not count towards `max_deliveries` (B279)."""
         self.inherited_interruptions = 0
-        """The number of subscriber crashes to assume for each pending message up to `last_inherited_seq`, to detect
-        poison messages. It is nonzero if the subscription that received the message has ended, and 0 after a
-        failover."""
+        """The number of interruptions to assume for the messages that were already pending when this dispatcher
+        started. It is nonzero if the subscription that received them has ended, and 0 after a failover."""
         self.unreported = 0
         """The number of pending messages that were dropped or reassigned, which the Raft log has yet to record."""
         self.alarm = Alarm(context.scheduler.alarms, partial(context.scheduler.wake, self))
@@ -121,7 +117,7 @@ class Dispatcher(ABC):
 
     @abstractmethod
     def held(self, slot: int) -> int:
-        """Return the number of pending messages of the subscriber in `slot` (its queue member number, or 0)."""
+        """Return the number of pending messages of the subscriber in `slot`."""
 
     @abstractmethod
     def has_available(self) -> bool:
@@ -168,7 +164,7 @@ class Dispatcher(ABC):
 
     @abstractmethod
     def progress(self) -> Progress | GroupProgress | None:
-        """Return a Raft log operation with the deliveries and acks since the last call, or None if none (B381)."""
+        """Return an operation with the progress since the last call, or None if there is none (B381)."""
 
     @abstractmethod
     def acknowledgement(self, seqs: list[int]) -> Progress | GroupProgress:
@@ -181,7 +177,7 @@ class Dispatcher(ABC):
 
     @abstractmethod
     def statistics(self) -> tuple[int, int]:
-        """Return the number of unacknowledged messages, and of subscriptions that are stalled at MaxInflight."""
+        """Return the number of pending messages, and of subscriptions that are stalled at MaxInflight."""
 
     def is_stuck(self) -> bool:
         """Return whether delivery has hung: messages could be sent, but the dispatcher is not scheduled to run."""
@@ -226,7 +222,7 @@ class Dispatcher(ABC):
             self.context.scheduler.wake(self)
 
     def reconsider(self, subscriber: Subscriber) -> None:
-        """Adjust delivery after the subscriber's client has answered a liveness probe or has become unreachable."""
+        """Adjust delivery after the subscriber's client has answered a probe or has become unreachable."""
         if subscriber.contact.is_silent and self.limits.max_deliveries:
             self.context.probes.request_probe(subscriber)  # no delivery would prompt a probe
         self.refresh(subscriber)
@@ -266,7 +262,7 @@ class Dispatcher(ABC):
         return self.triage
 
     def _take_report_fields(self) -> tuple[tuple[tuple[int, int], ...], int]:
-        """Return the unreplicated failed-delivery counts, and the total of messages lost to limits (0 if unchanged)."""
+        """Return the changed failure counts, and the total lost to limits (0 if unchanged), for `progress`."""
         lost, self._reported_lost = (self.lost if self.lost != self._reported_lost else 0), self.lost
         if self.triage is None:
             return (), lost
@@ -511,7 +507,7 @@ class Dispatcher(ABC):
         return max(wait_ns, ack_wait_ns) if history.attempts + 1 == self.limits.max_deliveries else wait_ns
 
     def note_redelivered(self, frames: list[bytes]) -> None:
-        """Add the redelivered messages `frames`, which were just queued for sending, to the delivery statistics."""
+        """Count redeliveries that were just added to the output buffer."""
         self.context.redelivered += len(frames)
         self.resent += len(frames)
         self.context.sent(sum(map(len, frames)))
@@ -527,7 +523,7 @@ class Dispatcher(ABC):
         return True
 
     def publish_times(self, pending: list[int], now_ns: int, wall_ns: int) -> Iterator[list[tuple[int, int]]]:
-        """Yield the publish times of unacknowledged messages, to rebuild their redelivery deadlines after a restart.
+        """Yield the publish times of pending messages, to rebuild their redelivery deadlines after a restart.
 
         Each list holds the `(sequence, monotonic time)` pairs of one read. `now_ns` and `wall_ns` are the current time.
         A message is due one ack wait after its timestamp (B363, B364), or immediately if it is unreadable.

@@ -17,8 +17,7 @@ from typing import Final, Generic, TypeVar
 from store.entries.holders import SLOT_MAX
 
 FAILING_LEVEL: Final = 2**32
-"""The artificial pending count of queue members that miss heartbeats, which makes them the last choice. It exceeds any
-real count, as MaxInflight is an int32."""
+"""The pending count that makes members that miss heartbeats the last choice. It exceeds any MaxInflight, an int32."""
 
 NO_KEY: Final = -1
 
@@ -38,10 +37,7 @@ STALE_MIN: Final = 32
 
 @dataclass(slots=True, eq=False)
 class Candidate:
-    """A queue member that may be chosen to receive a message.
-
-    The caller sets the fields without defaults. The others are internal to `MemberChoice`, which does the choosing.
-    """
+    """A queue member that may receive a message. The fields with defaults are internal to `MemberChoice`."""
 
     slot: int
     max_in_flight: int
@@ -50,8 +46,7 @@ class Candidate:
     capacity: int = field(default=0, init=False)
     is_failing: bool = field(default=False, init=False)
     key: int = field(default=NO_KEY, init=False)
-    """The queue member's current sort key in the heap: its pending count, round-robin rank and slot (member number),
-    packed into one integer. It is NO_KEY while the member is at MaxInflight."""
+    """The member's heap entry: its pending count, rank and slot in one integer. It is NO_KEY at MaxInflight."""
 
 
 C = TypeVar("C", bound=Candidate)
@@ -63,26 +58,20 @@ class MemberChoice(Generic[C]):
     __slots__ = ("_capacity", "_changed", "_common_max", "_heap", "_held", "_is_balanced", "_rank", "members")
 
     def __init__(self, held: MutableMapping[int, int], changed: set[int]) -> None:
-        """Create a chooser of queue members that shares its message counts with the caller.
+        """Share `held`, the pending count of each slot (0 by default), with the caller.
 
-        `held` maps each member's slot (its number) to its count of unacknowledged messages, 0 by default. Other code
-        that changes a count must add the slot to `changed`, so that the member's load is reevaluated.
+        Other code that changes a count must add the slot to `changed`.
         """
         self.members: OrderedDict[int, C] = OrderedDict()
-        """The queue members by slot (member number), in round-robin order."""
+        """The available queue members by slot, in round-robin order."""
         self._held = held
         self._changed = changed
         self._heap: list[int] = []
         self._rank = 0
         self._capacity = [0, 0]
-        """How many more messages the queue members can accept before they reach MaxInflight.
-
-        There are two totals: one for the healthy members, and one for those that miss heartbeats. Each is the sum of
-        its members' `capacity`, and so is never negative.
-        """
+        """The sum of `Candidate.capacity` for the healthy members, and for those that miss heartbeats."""
         self._common_max = 0
-        """The MaxInflight that all members share. It is 0 if they differ, if any member misses heartbeats, or if there
-        are more than BALANCED_MAX members."""
+        """The MaxInflight of all members, or 0 if it differs, one misses heartbeats, or they exceed BALANCED_MAX."""
         self._is_balanced = False
         """True if the pending counts ascend in round-robin order, differ by at most 1 and are within `_common_max`.
 
@@ -108,7 +97,6 @@ class MemberChoice(Generic[C]):
             self._compare_members()
 
     def remove(self, slot: int) -> None:
-        """Stop choosing the queue member with the number `slot` as a recipient of messages."""
         self._use_heap()
         member = self.members.pop(slot)
         self._capacity[member.is_failing] -= member.capacity
@@ -128,10 +116,7 @@ class MemberChoice(Generic[C]):
         return self._capacity[False] or self._capacity[True]
 
     def distribute(self, count: int) -> list[C]:
-        """Choose the queue member that receives each of `count` new messages, and update the members' pending counts.
-
-        `count` must not exceed `capacity()`, the number of messages that the members can accept now.
-        """
+        """Choose a member for each of `count` new messages, at most `capacity()`, and update the pending counts."""
         if self._changed:
             self._refresh()
         if not self._is_balanced:
@@ -195,9 +180,7 @@ class MemberChoice(Generic[C]):
         return ready * rounds
 
     def redistribute(self, slots: Iterable[int]) -> list[C]:
-        """Choose a queue member for each message to redeliver, and update the members' pending counts.
-
-        `slots` gives the number of the member that currently holds each message.
+        """Choose a member for each message to redeliver, given the slot that holds it, and update the pending counts.
 
         Members are chosen as for new messages. If all members are full or miss heartbeats, the first is chosen (B309).
         """

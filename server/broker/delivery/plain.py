@@ -19,12 +19,11 @@ from store.machine.state import Channel, Subscription
 logger = logging.getLogger(__name__)
 
 ENTRY_MIN: Final = 4
-"""The minimum work, in messages, that is counted for redelivering one range of sequences. It keeps a `redeliver` call
-short when there are many tiny ranges, each of which needs its own store read."""
+"""The least number of messages that a redelivered range counts as in a step, because each needs a store read."""
 
 
 class PlainDispatcher(Dispatcher):
-    """The dispatcher of one online plain subscription. It tracks unacknowledged messages and their deadlines."""
+    """The dispatcher of one online plain subscription. It tracks pending messages and their deadlines."""
 
     record: Subscription
     window: AckWindow
@@ -41,8 +40,7 @@ class PlainDispatcher(Dispatcher):
             window.recover_acked(first, last)
         self.schedule = Schedule(record.ack_wait_s * 1_000_000_000)
         self.reported = (record.last_sent, record.floor)
-        """The delivery position that was last submitted for replication: the last sent sequence, and the sequence up to
-        which all messages are acknowledged. Neither ever decreases."""
+        """The last sent sequence and the ack floor, as last submitted for replication. Neither ever decreases."""
 
     @property
     def next_seq(self) -> int:
@@ -76,14 +74,14 @@ class PlainDispatcher(Dispatcher):
             self.schedule.add(past_ns, self.window.floor, self.window.next_seq - 1)
 
     def adopt_pending(self) -> None:
-        """Start the ack wait of all unacknowledged messages now, after their channel has moved from another cluster."""
+        """Restart the ack wait of all pending messages, after their channel has moved here."""
         self.last_inherited_seq = self.window.next_seq - 1
         if self.window.pending_count():
             self.schedule.sent(self.window.floor, self.window.next_seq - 1, self.context.monotonic_ns())
             self.alarm.set(self.schedule.next_due_ns)
 
     def recover(self) -> None:
-        """Rebuild the redelivery schedule of the unacknowledged messages after this node has become the leader.
+        """Rebuild the redelivery schedule of the pending messages after this node has become the leader.
 
         Messages that are already overdue are sent before new ones (B363). The deadlines depend on the timestamps of the
         messages, which are read incrementally after this call.
@@ -123,11 +121,9 @@ class PlainDispatcher(Dispatcher):
             context.trace.delivered(self.record, self.channel.name, range(first, last + 1), is_redelivery=False)
 
     def is_paused(self) -> bool:
-        """Return whether redelivery is paused.
+        """Return whether redelivery waits, because the client is unreachable or in another subscription's trial.
 
-        It is paused while the client is unreachable, and while another of the client's subscriptions is testing, in
-        isolation, a message that is suspected of crashing it. A resumed durable receives its unacknowledged messages
-        once even if its client misses heartbeats.
+        A resumed durable receives its pending messages once even if its client misses heartbeats.
         """
         contact = self.subscriber.contact
         is_paused = contact.is_absent or (contact.is_silent and not self.in_first_pass)
@@ -230,10 +226,7 @@ class PlainDispatcher(Dispatcher):
 
 
 def _ranges(sequences: list[int], skipped: list[tuple[int, int]], floor: int) -> tuple[tuple[int, int], ...]:
-    """Return acknowledged sequences in compact form: `sequences` and `skipped` merged into disjoint ascending ranges.
-
-    Sequences up to `floor` are omitted, because all of them are known to be acknowledged.
-    """
+    """Merge the acked `sequences` and the `skipped` ranges into disjoint ascending ranges above the ack floor."""
     if not sequences and not skipped:
         return ()
     ranges = [(seq, seq) for seq in sequences] + [

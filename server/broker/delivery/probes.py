@@ -23,34 +23,26 @@ from server.runtime.time_slices import clear_in_steps, run_slice
 from store.machine.state import Client, Subscription
 
 QUIET_NS: Final = 500_000_000
-"""The time after a delivery, in nanoseconds, within which a subscriber must send an ack to avoid a liveness probe. It
-is also the interval between repeated probes."""
+"""The time after a delivery at which a subscriber that has sent no ack is probed, and the interval between probes."""
 
 TICK_NS: Final = 100_000_000
-"""The interval between checks for subscribers that need a probe, in nanoseconds. No check runs while idle."""
+"""The interval between checks for subscribers that need a probe. No check runs while idle."""
 
 REPEATS_PER_TICK: Final = 200
-"""The maximum number of unanswered liveness probes that are repeated per TICK_NS, which bounds the cost of unreachable
-clients. With more than 1000 such clients, each is probed less often."""
+"""The most unanswered probes that are repeated per TICK_NS. Beyond 1000 unreachable clients, probes become rarer."""
 
 ANSWER_COST: Final = 2
-"""The cost of handling one reply to a liveness probe, in units of the work budget that limits each socket read.
-
-It is lower than the cost of a client request. Otherwise 10,000 replies would delay the publishes that follow them by
-seconds.
-"""
+"""The work budget that one reply to a probe uses. At a request's cost, 10,000 would delay publishes by seconds."""
 
 CHECKS_PER_STEP: Final = 128
-"""The maximum number of a client's subscriptions that are checked for messages in flight at a time, before a message
-suspected of crashing the client is sent to it alone. It bounds the time that `Probes.reserve` takes."""
+"""The most subscriptions of a client that one call of `Probes.reserve` checks for messages in flight."""
 
 PROBE, RECEIPT = b"p", b"d"
-"""The letters that begin the last token of a reply subject. They show whether a reply concerns a liveness probe or is a
-"no responders" status for a delivered message."""
+"""The first letter of a reply subject's last token, for a probe and for a delivered message respectively."""
 
 
 class Dispatchers(Protocol):
-    """The interface through which liveness probing queries and notifies dispatchers. `DeliveryRouter` implements it."""
+    """Passes queries and notifications to a subscriber's dispatcher. `DeliveryRouter` implements it."""
 
     def is_holding(self, subscriber: Subscriber) -> bool:
         """Return whether the subscriber has pending messages."""
@@ -59,15 +51,12 @@ class Dispatchers(Protocol):
         """Return the number of messages that the subscriber may still be processing."""
 
     def reconsider(self, subscriber: Subscriber) -> None:
-        """Make the dispatcher re-evaluate whether to deliver messages to `subscriber`.
-
-        It is called when, for example, the client has answered a liveness probe or become unreachable.
-        """
+        """Decide again whether to deliver to `subscriber`, for example because its client has become unreachable."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Probes:
-    """Tracks whether online subscribers are reachable, by sending liveness probes (extra heartbeats) to clients."""
+    """Tracks whether the online subscribers are reachable, and probes their clients."""
 
     shell: Shell
     parser: IngestParser
@@ -84,11 +73,9 @@ class Probes:
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
     _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
-    """The subscribers that get a liveness probe unless they ack in time, grouped by the TICK_NS interval in which they
-    were sent a message. Each item holds the end time of the interval and its subscribers."""
+    """The subscribers to probe unless they ack in time, by the end of the TICK_NS interval of their delivery."""
     _unanswered: OrderedDict[int, tuple[Contact, int]] = field(default_factory=OrderedDict)
-    """The clients with unanswered liveness probes, each with the time of its next probe, earliest first. The key is
-    `Contact.number`."""
+    """The clients with unanswered probes by `Contact.number`, each with the time of its next probe, earliest first."""
     _notices: deque[Subscriber] = field(default_factory=deque)
     _alarm: Alarm = field(init=False)
     _is_stopped: bool = False
@@ -156,7 +143,7 @@ class Probes:
     # ---- calls from dispatchers
 
     def note_sent(self, subscriber: Subscriber, next_seq: int, now_ns: int) -> None:
-        """Record a delivery, so that the client gets a liveness probe unless an ack follows.
+        """Record a delivery, so that the client gets a probe unless an ack follows.
 
         `next_seq` is the lowest sequence that the subscription or queue group had never been sent before this delivery.
         """
@@ -172,7 +159,7 @@ class Probes:
             listed.append(subscriber)
 
     def request_probe(self, subscriber: Subscriber) -> None:
-        """Send the client a liveness probe unless one is outstanding. The dispatcher is notified of the outcome."""
+        """Send the client a probe unless one is outstanding. The dispatcher is notified of the outcome."""
         contact = subscriber.contact
         contact.waiting[subscriber.record.subscription_id] = subscriber
         if not contact.first_unanswered and not self._is_stopped:
@@ -180,10 +167,9 @@ class Probes:
             self._send(contact)
 
     def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Pause the client's other subscriptions on channels with `max_deliveries`, to isolate a suspect message.
+        """Pause the client's other subscriptions on channels with `max_deliveries`, for a trial on `subscriber`.
 
-        If the client crashes after `subscriber` receives that message, the message is to blame. Return whether the
-        paused subscriptions are known to have no messages in flight.
+        Return whether the paused subscriptions are known to have no messages in flight.
         """
         contact = subscriber.contact
         if contact.reserved_by is None:
@@ -205,10 +191,7 @@ class Probes:
         return not contact.unchecked
 
     def release(self, subscriber: Subscriber) -> None:
-        """Resume deliveries to the client's other subscriptions, if they were paused on behalf of `subscriber`.
-
-        `reserve` pauses them to isolate a message that is suspected of crashing the client.
-        """
+        """Resume the client's other subscriptions, if they were paused for a trial on `subscriber`."""
         contact = subscriber.contact
         if contact.reserved_by is subscriber:
             contact.reserved_by, contact.unchecked = None, []
@@ -217,10 +200,7 @@ class Probes:
     # ---- answers
 
     def handle(self, token: bytes, *, is_no_responders: bool) -> None:
-        """Process a reply to a liveness probe, or a NATS "no responders" status, given its subject's last token.
-
-        Ignore other tokens.
-        """
+        """Process a probe's reply or a "no responders" status, given its subject's last token. Ignore other tokens."""
         self.parser.charge(ANSWER_COST - REQUEST_WORK)
         first, _, second = token[1:].partition(b"-")
         if not first.isdigit() or len(token) > 64:
@@ -257,8 +237,8 @@ class Probes:
     def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None:
         """Update the client's reachability according to whether it answered a regular heartbeat.
 
-        If a liveness probe (an extra, numbered heartbeat) is outstanding, an answer only triggers another probe,
-        because only a skipped probe reveals that deliveries were lost.
+        If a probe is outstanding, an answer only triggers another, because only a skipped probe reveals lost
+        deliveries.
         """
         contact = self._contacts.get(client_id)
         if contact is None or self._is_stopped:

@@ -27,23 +27,20 @@ from store.entries.operations import GroupProgress
 from store.machine.state import Channel, Group
 
 TRANSFER_NS: Final = 100_000_000
-"""The delay before the pending messages of a departed queue member are redelivered, in nanoseconds (B312, B425)."""
+"""The delay before the pending messages of a departed queue member are redelivered (B312, B425)."""
 
 REASSIGNED_PER_REQUEST: Final = 1000
-"""Converts reassignment work into request units: handing this many unacknowledged messages of a departing queue member
-to other members takes about as long as applying one client request."""
+"""The number of pending messages whose reassignment takes about as long to apply as one client request."""
 
 REASSIGNED_MAX: Final = 40_000
-"""The most unacknowledged messages that one log entry may reassign to other queue members when it closes a client with
+"""The most pending messages that one log entry may reassign to other queue members when it closes a client with
 several members in a queue group. Reassigning that many takes about 50 ms (B445)."""
 
 PAGES_PER_REPORT: Final = 256
-"""Limits how long a search for departed queue members' messages blocks the event loop: each step scans at most this
-many pages of 256 sequences (about 3 ms), and its reassignments are replicated together."""
+"""The most pages of 256 sequences that one step searches for departed members' messages. They take about 3 ms."""
 
 SetDeadlines = Callable[[list[int], list[int]], Iterator[None]]
-"""The type of a generator function that sets redelivery deadlines for the messages still unacknowledged when a queue
-group's delivery starts. It takes their sequences and the numbers of the members that they were sent to."""
+"""A generator function that schedules the messages pending at a dispatcher's start, given their sequences and slots."""
 
 
 @dataclass(slots=True, eq=False)
@@ -53,7 +50,7 @@ class QueueMember(Candidate):
     subscriber: Subscriber
     ack_wait_ns: int
     resent: set[int] = field(default_factory=set)
-    """The sequences that were redelivered to the queue member since it last acked or answered a liveness probe."""
+    """The sequences that were redelivered to the queue member since it last acked or answered a probe."""
 
 
 class QueueGroupDispatcher(Dispatcher):
@@ -71,28 +68,23 @@ class QueueGroupDispatcher(Dispatcher):
         self.window = GroupWindow(live_channel, record.holders.copy())
         self._schedule = QueueGroupSchedule(self.window.holders)
         self._members: dict[int, QueueMember] = {}
-        """The active queue members by slot (member number). It has the same keys as `subscribers`, and none of those in
-        `_joining`. It includes `_present`, which includes `_choice`, the members that can be sent messages."""
+        """The active members by slot, with the same keys as `subscribers` and none of those in `_joining`. They include
+        the reachable members (`_present`), which include those that can be sent messages (`_choice`)."""
         self._choice: MemberChoice[QueueMember] = MemberChoice(self.window.held, self.window.changed)
         self._present: set[int] = set()
-        """The numbers of the reachable queue members, including any that is being tested with a single message
-        suspected of crashing subscribers. Redelivery pauses while the set is empty."""
+        """The slots of the reachable members, including any in a trial. Redelivery pauses while there are none."""
         self._recalled: dict[int, range] = {}
-        """For each disconnected queue member, by member number, the range of sequences that has yet to be searched for
-        its unacknowledged messages, which never arrived and must be redelivered."""
+        """For each slot whose deliveries NATS could not deliver, the sequences still to be searched for them."""
         self._ack_waits: Counter[int] = Counter()
         """For each ack wait in use, in nanoseconds, the number of active queue members that have it."""
         self._owners = {slot: member.subscription_id for slot, member in record.members.items()}
-        """The subscription ID of the queue member in each slot (member number), in the leader's view. A departed member
-        stays until its messages are reassigned."""
+        """The subscription ID of the member in each slot. A departed member stays until its messages are reassigned."""
         self._transfer_due_ns: int | None = None
-        """The time at which the messages of removed queue members are to be redelivered. It is set only between
-        applying a removal and starting to reassign those messages."""
+        """When the messages of removed members are to be redelivered. It is set until their reassignment starts."""
         self._vacating: set[int] = set()
-        """The slots (numbers) of removed queue members whose messages are being reassigned to other members."""
+        """The slots of the removed members whose messages are being reassigned."""
         self._joining: dict[int, QueueMember] = {}
-        """The queue members that have joined but receive nothing yet, by slot (member number). Each becomes active once
-        the messages of the slot's previous owner are reassigned and all earlier joiners are active."""
+        """The new members that wait, in order, until the messages of their slot's previous owner are reassigned."""
 
     @property
     def next_seq(self) -> int:
@@ -125,7 +117,7 @@ class QueueGroupDispatcher(Dispatcher):
         self._load(schedule)
 
     def recover(self) -> None:
-        """Schedule redelivery of the unacknowledged messages after this node has become the leader (B363).
+        """Schedule redelivery of the pending messages after this node has become the leader (B363).
 
         Each goes to the queue member that it was last sent to. Messages that are already due precede new ones.
         """
@@ -152,7 +144,7 @@ class QueueGroupDispatcher(Dispatcher):
             self._bookkeeping = self._count_and_schedule(self.window.holders.copy(), schedule)
 
     def _count_and_schedule(self, pending: Holders, schedule: SetDeadlines) -> Iterator[None]:
-        """On starting, count each queue member's unacknowledged messages and schedule their redelivery, in steps.
+        """On starting, count each queue member's pending messages and schedule their redelivery, in steps.
 
         `pending` must be a copy, because acks that arrive between the steps are subtracted from the counts.
         """
@@ -178,10 +170,7 @@ class QueueGroupDispatcher(Dispatcher):
         return window
 
     def _activate_joining(self) -> None:
-        """Start delivering to new queue members in order of joining.
-
-        Stop at the first whose slot (member number) still holds the messages of a departed member.
-        """
+        """Start delivering to new members in order, up to the first whose slot still holds a predecessor's messages."""
         while self._joining:
             slot, member = next(iter(self._joining.items()))
             number = member.subscriber.record.subscription_id
@@ -228,10 +217,7 @@ class QueueGroupDispatcher(Dispatcher):
         return (held + size // 64) // REASSIGNED_PER_REQUEST
 
     def orphaned_count(self, leaving: Collection[int] = ()) -> int:
-        """Return how many messages need reassignment if the queue members numbered `leaving` also depart.
-
-        The result is 0 if no member would remain to take them.
-        """
+        """Return how many messages need a new holder if the slots `leaving` also depart, or 0 if no member remains."""
         staying = self._members.keys() - leaving
         if not staying:
             return 0
@@ -282,7 +268,7 @@ class QueueGroupDispatcher(Dispatcher):
         self.alarm.set(due_ns)
 
     def _successors(self, closing: Collection[str]) -> list[int]:
-        """Return the numbers of the queue members that should take over departing members' unacknowledged messages.
+        """Return the slots that should take over the pending messages of departing members.
 
         So that no message moves twice, these are the members of clients not in `closing`, or else of the last to close.
         """
@@ -294,7 +280,7 @@ class QueueGroupDispatcher(Dispatcher):
         return [slot for slot, rank in ranks.items() if rank == last]
 
     def remove(self, slot: int) -> None:
-        """Stop delivering to queue member number `slot`. Its unacked messages move once its removal is applied."""
+        """Stop delivering to the member in `slot`. Its pending messages move once its removal is applied."""
         if self._joining.pop(slot, None) is not None:
             return
         assert self.in_first_pass or self.window.held[slot] >= 0
@@ -315,14 +301,14 @@ class QueueGroupDispatcher(Dispatcher):
         return not (self._members or self._joining or any(map(known.__contains__, self._owners.values())))
 
     def members_ended(self) -> None:
-        """React to the removal of queue members: start handing their unacknowledged messages to the others (B312)."""
+        """React to the removal of queue members: start handing their pending messages to the others (B312)."""
         if self._transfer_due_ns is None:  # start the delay now: steps wait while the write buffer is full
             self._transfer_due_ns = self.context.monotonic_ns() + TRANSFER_NS
         if self._bookkeeping is None:
             self._bookkeeping = self._vacate()
 
     def _vacate(self) -> Iterator[None]:
-        """Give the unacknowledged messages of removed queue members to the remaining members, in small steps."""
+        """Give the pending messages of removed queue members to the remaining members, in small steps."""
         known, held = self.context.store.state.subscriptions, self.window.held
         while (due_ns := self._transfer_due_ns) is not None:
             self._transfer_due_ns = None
@@ -369,7 +355,6 @@ class QueueGroupDispatcher(Dispatcher):
     # ---- new messages
 
     def capacity(self) -> int:
-        """Return the number of new messages that the available members can accept in total (B307)."""
         return 0 if self.triage is not None and self.triage.blocks_new else self._choice.capacity()
 
     def skip_to(self, seq: int) -> None:
@@ -448,7 +433,7 @@ class QueueGroupDispatcher(Dispatcher):
         super().reconsider(subscriber)
 
     def _recall(self, subscriber: Subscriber) -> None:
-        """Redeliver the messages sent to a queue member since it last responded, all of which NATS bounced (B452).
+        """Redeliver what a member was sent since its last sign of life, as NATS found no responder for any (B452).
 
         A failed probe alone is no reason to do so, because the member may have received them and be processing them.
         Members that fail at the same time share one scan of the pending messages.

@@ -1,7 +1,7 @@
 """Tracks the redelivery deadlines of a queue group's pending messages. Pure.
 
 The whole queue group has one schedule, so due messages are found and read in sequence order, however many members share
-them (B441). An entry lists messages with the slots (queue member numbers) that held them when it was created. Acks and
+them (B441). An entry lists messages with the slots that held them when it was created. Acks and
 departures do not modify entries. Instead, a message is skipped if it is acknowledged, or if its slot was vacated after
 the entry was created, which a counter called the *epoch* detects. Each pending message thus has one valid deadline.
 """
@@ -18,19 +18,13 @@ from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS
 from store.entries.holders import Holders
 
 Entry = tuple[int, int, int, int, Sequence[int], Sequence[int]]
-"""A heap entry for messages that share a redelivery deadline: the deadline, the first sequence, a tie-breaking serial
-number, the schedule's epoch (version) at creation, the ascending sequences, and the slots (numbers) of the queue
-members that hold them."""
+"""A heap entry: the deadline, first sequence, tie-breaking number, epoch, ascending sequences, and their slots."""
 
 Deadline = tuple[int, int, int]
-"""A message's sequence, the slot (queue member number) that holds it, and its redelivery time (monotonic clock,
-nanoseconds)."""
+"""A message's sequence, the slot that holds it, and its redelivery time in monotonic nanoseconds."""
 
 FIRST_EPOCH: Final = 0
-"""The initial value of the epoch, a counter that the redelivery schedule increments to invalidate older deadlines.
-
-Messages that were already unacknowledged when the schedule was created get this epoch.
-"""
+"""The initial epoch, which the messages get that were already pending when the schedule was created."""
 
 
 class QueueGroupSchedule:
@@ -53,17 +47,13 @@ class QueueGroupSchedule:
         self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, holders))
         self._number = 0
         self.floor = 0
-        """The argument of the last `forget_below` call that left nothing to drop. Repeating that call is needless."""
+        """The ack floor at which `forget_below` last dropped all that it could, so that callers can skip a repeat."""
         self._epoch = FIRST_EPOCH
         self._valid_from: dict[int, int] = {}
-        """For each slot (queue member number) whose member has left, the epoch (schedule version) from which its
-        deadlines are valid. Deadlines that were added earlier are ignored."""
+        """For each slot whose member has left, the first epoch whose deadlines are valid."""
         self._cancelled: dict[int, int] = {}
-        """For each message whose redelivery deadline was cancelled, the epoch (a counter) of the cancellation.
-
-        Deadlines with a lower epoch stay in the heap but are ignored. The items are needed until `_cancelled_until_ns`,
-        when all such deadlines have passed.
-        """
+        """For each sequence whose deadline was cancelled, the first epoch whose deadlines are valid. The items are
+        needed until `_cancelled_until_ns`, when all cancelled deadlines have passed."""
         self._cancelled_until_ns = self._latest_ns = -NEVER_NS
 
     def add(self, due_ns: int, seqs: Sequence[int], slots: Sequence[int], epoch: int | None = None) -> None:
@@ -83,14 +73,11 @@ class QueueGroupSchedule:
             self.add(due_ns, array("Q", seqs), array("H", slots), epoch)
 
     def suspend(self, slot: int) -> None:
-        """Stop redelivering the messages of a queue member that is leaving, until `reset` discards its deadlines.
-
-        `slot` is the member's number in the queue group.
-        """
+        """Ignore all deadlines of a slot whose member is leaving, until `reset` discards them."""
         self._valid_from[slot] = NEVER_NS
 
     def reset(self, slots: Iterable[int]) -> None:
-        """Drop the redelivery deadlines of departed queue members, so that their numbers (`slots`) can be reused."""
+        """Discard the deadlines of slots whose members have left, so that the slots can be reused."""
         self._epoch += 1
         self._valid_from.update(dict.fromkeys(slots, self._epoch))
 
@@ -101,10 +88,7 @@ class QueueGroupSchedule:
         self._cancelled_until_ns = self._latest_ns
 
     def cap(self, due_ns: int) -> Iterator[None]:
-        """Bring every redelivery deadline that is later than `due_ns` forward to `due_ns`.
-
-        This generator yields after each batch, so that the caller can let other work run.
-        """
+        """Bring every deadline that is later than `due_ns` forward to `due_ns`, in steps."""
         entries, self._entries = self._entries, PrunedHeap(partial(_is_pending, self._holders))
         while entries:
             for _ in range(min(len(entries), RANGE_MAX)):
@@ -136,10 +120,7 @@ class QueueGroupSchedule:
         return due
 
     def forget_below(self, floor: int) -> None:
-        """Drop up to RANGE_MAX of the earliest deadlines whose messages are all acknowledged, to avoid wakeups.
-
-        `floor` is the sequence below which every message is acknowledged.
-        """
+        """Drop up to RANGE_MAX of the earliest entries whose messages are all below `floor`, and so acknowledged."""
         for _ in range(RANGE_MAX):
             entry = self._entries.peek()
             if entry is None or entry[4][-1] >= floor:

@@ -1,8 +1,7 @@
-"""Manages message delivery on the leader: sending to online subscriptions, processing acks and redelivering.
+"""Keeps a dispatcher for each online plain subscription and queue group, and routes new messages and acks to it.
 
-Each subscription or queue group has a dispatcher (see `plain` and `queue_group`). All state here is volatile: it is
-rebuilt from the store when this node becomes leader, and discarded when it steps down. Deliveries and acks that must
-survive are replicated through the Raft log. The router never sends a message directly, but queues work for `scheduler`.
+All state here is rebuilt from the store for each leadership. What must survive is replicated as progress. The router
+never sends a message directly, but queues work for `scheduler`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -39,10 +38,7 @@ class DeliveryStatistics:
     redelivered: int
     stalled: int
     waiting: int
-    """The number of subscriptions and queue groups whose delivery is stuck. It is 0 in a healthy server.
-
-    Stuck means that messages could be sent, but sending is not scheduled.
-    """
+    """The number of dispatchers that could send messages but are not scheduled to. It is 0 in a healthy server."""
 
 
 class DeliveryRouter:
@@ -92,15 +88,9 @@ class DeliveryRouter:
         self._groups: dict[GroupKey, QueueGroupDispatcher] = {}
         self._by_channel: dict[int, dict[int, Dispatcher]] = {}
         self._reporting: list[Dispatcher] = []
-        """The subscriptions and queue groups whose deliveries and acks are next in line to be replicated.
-
-        `take_progress` removes them from the end of the list.
-        """
+        """The dispatchers whose progress is next to be replicated. They are taken from the end of the list."""
         self._losing_members: dict[int, Dispatcher] = {}
-        """The queue groups from which a member is being removed.
-
-        Their deliveries and acks are always replicated in the next log entry, so that they precede the removal.
-        """
+        """The queue groups that are losing a member. Their progress goes into the next entry, before the removal."""
         shell.at_end(self.stop_all)
 
     # ---- subscription life cycle
@@ -160,10 +150,9 @@ class DeliveryRouter:
             yield
 
     def detach_channel(self, channel: Channel) -> list[AnyProgress]:
-        """Stop delivering a channel that is being released to another cluster group.
+        """Stop delivering a channel that is moving to another cluster group, and return its final progress.
 
-        Return the operations that replicate its remaining deliveries and acks. The subscriptions stay online, and the
-        other cluster continues them.
+        The subscriptions stay online, and the recipient continues them.
         """
         dispatchers = tuple(self._by_channel.get(channel.channel_id, {}).values())
         progress: list[AnyProgress] = []
@@ -200,7 +189,7 @@ class DeliveryRouter:
     def overloaded_by(self, subscription_ids: Iterable[int]) -> list[QueueGroupDispatcher]:
         """Return the queue groups for which removing all these subscriptions in one log entry would be too much work.
 
-        Removing a queue member reassigns its unacknowledged messages to the other members. If the queue groups that
+        Removing a queue member reassigns its pending messages to the other members. If the queue groups that
         lose several members would reassign more than REASSIGNED_MAX messages in total, they are returned, so that the
         caller can reassign in advance. Call this before `stop`.
         """
@@ -214,7 +203,7 @@ class DeliveryRouter:
     def reassign_early(
         self, dispatchers: list[QueueGroupDispatcher], closing: Collection[str]
     ) -> Iterator[GroupProgress]:
-        """Reassign departing queue members' unacknowledged messages in steps, before the members are removed (B445).
+        """Reassign departing queue members' pending messages in steps, before the members are removed (B445).
 
         This keeps the log entry that removes them cheap to apply. `closing` contains the clients whose close is not
         proposed yet. After each step, this yields an empty operation for the caller to propose. Continue only when that
@@ -230,10 +219,9 @@ class DeliveryRouter:
                 yield dispatcher.acknowledgement([])
 
     def stop(self, subscription_id: int) -> AnyProgress | None:
-        """Stop delivering to a subscription (B239), and return any final deliveries and acks that must be replicated.
+        """Stop delivering to a subscription (B239). If it is a plain durable, return its final progress.
 
-        They are returned only for a durable outside a queue group. Those of a queue group go into the same log entry as
-        the member's removal, ahead of it.
+        A queue group's progress goes into the same log entry as the member's removal, ahead of it.
         """
         known = self._by_subscription.pop(subscription_id, None)
         if known is None:
@@ -256,7 +244,7 @@ class DeliveryRouter:
     def ended(self, subscription: Subscription | Subscribe, *, is_removed: bool) -> None:
         """Update the delivery state after a subscription's close or unsubscribe has been applied to the store.
 
-        For a queue member, this starts reassigning its unacknowledged messages. For any other subscription,
+        For a queue member, this starts reassigning its pending messages. For any other subscription,
         `is_removed` means that it was deleted permanently, so its saved redelivery counts are discarded (B271).
         """
         if self.context.scheduler.is_stopped:
@@ -268,10 +256,7 @@ class DeliveryRouter:
         self.members_ended([group_key(subscription)])
 
     def members_ended(self, groups: Iterable[GroupKey]) -> None:
-        """Reassign the unacknowledged messages of members that were just removed from these queue groups.
-
-        If a queue group has no members left, its delivery state is discarded instead.
-        """
+        """Reassign the pending messages of members that have left these queue groups, and drop empty queue groups."""
         for key in groups:
             dispatcher = self._groups.get(key)
             if dispatcher is None or self.context.scheduler.is_stopped:
@@ -287,10 +272,7 @@ class DeliveryRouter:
         self.offline_counts.pop(key, None)
 
     def stop_all(self) -> None:
-        """Stop all deliveries and timers because this node's leadership is ending (B395, B396).
-
-        Deliveries and acks that are not replicated yet remain available from `take_progress`.
-        """
+        """Stop all deliveries and timers as the leadership ends (B395, B396). `take_progress` still works."""
         self.context.probes.stop()
         self.context.scheduler.stop()
 
@@ -354,10 +336,7 @@ class DeliveryRouter:
                 budget -= size
 
     def take_acks(self, touched: dict[AckWindow, list[int]]) -> None:
-        """React to newly received acks: schedule their replication, and further deliveries (B232, B249).
-
-        `touched` has the acknowledged sequences of each subscription that received acks.
-        """
+        """Schedule progress and further deliveries, given the newly acked sequences of each ack window (B232, B249)."""
         scheduler, subscribers = self.context.scheduler, self.context.probes.subscribers
         now_ns = self.context.monotonic_ns()
         acked: dict[int, Dispatcher] = {}
@@ -372,10 +351,9 @@ class DeliveryRouter:
                 scheduler.wake_acked(dispatcher)
 
     def take_progress(self, max_count: int) -> list[AnyProgress]:
-        """Return operations that record new deliveries and acks, to be replicated in the next Raft log entry.
+        """Return the progress of the `max_count` dispatchers that have waited longest, for the next log entry.
 
-        They cover the `max_count` subscriptions and queue groups that have waited longest. Queue groups that are losing
-        a member are always included, in addition to that count.
+        Queue groups that are losing a member are always included, in addition to that count.
         """
         if not self.has_progress:
             return []
@@ -393,14 +371,11 @@ class DeliveryRouter:
 
     @property
     def has_progress(self) -> bool:
-        """Whether any subscription or queue group has deliveries or acks that are not in a Raft log entry yet."""
+        """Whether any dispatcher has progress that is not in a log entry yet."""
         return bool(self._reporting or self._losing_members or self.context.scheduler.changed)
 
     def progress_applied(self, operations: Iterable[AnyProgress]) -> None:
-        """Notify subscriptions and queue groups that their deliveries and acks have been replicated and applied.
-
-        They may send only a limited number of messages beyond the replicated position, so this lets them continue.
-        """
+        """Notify dispatchers that their progress is applied, because they may send only so far beyond it (B394)."""
         for operation in operations:
             key = operation.group_id if isinstance(operation, GroupProgress) else operation.subscription_id
             dispatcher = self.dispatchers.get(key)
@@ -415,10 +390,7 @@ class DeliveryRouter:
     # ---- dispatchers
 
     def _add(self, record: Subscription, channel: LiveChannel) -> tuple[PlainDispatcher | QueueGroupDispatcher, bool]:
-        """Set up delivery and ack handling for a subscription, and schedule its first delivery.
-
-        Return its dispatcher and whether that was just created. A queue member shares its queue group's dispatcher.
-        """
+        """Start delivery and ack handling for a subscription. Return its dispatcher, and whether that is new."""
         dispatcher: PlainDispatcher | QueueGroupDispatcher
         window: AckWindow
         assert record.subscription_id not in self._by_subscription

@@ -17,10 +17,7 @@ SLACK_NS: Final = 15_000_000
 """Messages that are due within this many nanoseconds are redelivered together, slightly early (B261)."""
 
 MERGE_NS: Final = 5_000_000
-"""Messages sent within this many nanoseconds of each other share one redelivery deadline, the later one.
-
-This limits a subscription's redelivery schedule to 200 entries per second of ack wait.
-"""
+"""Messages sent within this time share the later deadline, so a schedule has at most 200 entries per second."""
 
 RANGE_MAX: Final = 256
 """The maximum number of messages redelivered to one subscription before other work may run. They take about 2 ms."""
@@ -39,10 +36,7 @@ class Due(NamedTuple):
 
 
 BACKOFF_MIN_NS: Final = 2 * SLACK_NS
-"""The minimum redelivery backoff delay, in nanoseconds.
-
-Redeliveries may be sent up to SLACK_NS early, so with a shorter delay than that a message would be due again at once.
-"""
+"""The minimum backoff. Redeliveries may be SLACK_NS early, so a shorter one could make a message due again at once."""
 
 
 def backoff_ns(backoff: Sequence[int], count: int) -> int:
@@ -107,10 +101,7 @@ class Schedule:
         heappush(self._others, Due(due_ns, first, last))
 
     def cap(self, due_ns: int) -> Iterator[None]:
-        """Shorten redelivery backoff delays, so that no message in a backoff is due later than `due_ns`.
-
-        This generator yields after each batch, so that the caller can let other work run.
-        """
+        """Shorten the backoffs that end after `due_ns` so that they end then, in steps."""
         waiting, self._others = self._others, []
         while waiting:
             for _ in range(min(len(waiting), RANGE_MAX)):
@@ -119,10 +110,7 @@ class Schedule:
             yield
 
     def pop_due(self, now_ns: int) -> Due | None:
-        """Remove and return the next range of messages that is due for redelivery at `now_ns`, or None.
-
-        The range has at most RANGE_MAX sequences. Any remainder stays in the schedule.
-        """
+        """Remove and return the next due range, or None. Any part beyond RANGE_MAX sequences stays scheduled."""
         earliest = self._earliest()
         if not earliest or earliest[0].due_ns > now_ns + SLACK_NS:
             return None
@@ -134,18 +122,12 @@ class Schedule:
         return Due(entry.due_ns, entry.first, end - 1)
 
     def _earliest(self) -> list[Due]:
-        """Return whichever of the two collections of deadlines holds the next redelivery (B262).
-
-        `_entries` has the ordinary ack wait deadlines, and `_others` the rest. The lower sequence wins a tie.
-        """
+        """Return the sorted list or the heap, whichever has the next deadline. The lower sequence wins a tie (B262)."""
         entries, others = self._entries, self._others
         return others if others and not (entries and entries[0] < others[0]) else entries
 
     def forget_below(self, floor: int) -> None:
-        """Drop the earliest deadlines while all their messages are acknowledged, to avoid needless wakeups.
-
-        `floor` is the sequence below which every message is acknowledged.
-        """
+        """Drop the earliest entries while their messages are all below `floor`, and so acknowledged."""
         count = 0
         for entry in self._entries:
             if entry.last >= floor:
@@ -159,10 +141,7 @@ class Schedule:
             left -= 1
 
     def prune(self, is_pending: Callable[[int, int], bool]) -> None:
-        """Free memory by dropping the redelivery deadlines of message ranges that are fully acknowledged.
-
-        To amortise the cost, this does nothing until the schedule has doubled in size since it was last pruned.
-        """
+        """Drop the fully acknowledged entries, if the schedule has doubled in size since this was last done."""
         if len(self._entries) + len(self._others) >= self._prune_at:
             self._entries = [entry for entry in self._entries if is_pending(entry.first, entry.last)]
             self._others = [entry for entry in self._others if is_pending(entry.first, entry.last)]

@@ -1,8 +1,9 @@
 """Runs all delivery work in time slices, so that no amount of it can stall the event loop (B440).
 
-Applied entries, acks, requests and timers only queue work here. The work is done in steps of bounded size, from three
-queues. Every queue gets one time slice per loop iteration, so a redelivery storm delays neither PubAcks nor the
-subscribers that keep up.
+Applied entries, acks, requests and timers only queue work here. There are three queues: the *jobs* that deliver applied
+entries, the *priority queue* of dispatchers that acks have brought below MaxInflight, and the *backlog queue* of those
+that are catching up or redelivering. Each gets one time slice per loop iteration, so a redelivery storm delays neither
+PubAcks nor the subscribers that keep up.
 """
 
 from collections import OrderedDict, deque
@@ -17,17 +18,14 @@ from server.runtime.time_slices import TIME_SLICE_NS, run_jobs, run_slice
 from store.errors import Load
 
 BACKLOG_MIN_NS: Final = 1_000_000
-"""The minimum time per event loop iteration that is given to the backlog queue (dispatchers that are catching up or
-redelivering), in nanoseconds. The slice is otherwise as long as the rest of the loop iteration took. A commit needs
-several loop iterations, so short slices keep the latency of other clients low, while under load the backlog still gets
-its share."""
+"""The shortest time slice of the backlog queue, which otherwise gets as long as the rest of the loop iteration took.
+
+Short slices keep commits fast, as they need several loop iterations, while under load the queue still gets its share.
+"""
 
 
 class Schedulable(Protocol):
-    """The scheduler's interface to a dispatcher, the object that sends messages to one subscription or queue group.
-
-    Each call does a bounded amount of work, and queues the dispatcher again if more remains.
-    """
+    """The part of `Dispatcher` that the scheduler uses. Each call is one step, and requeues it if work remains."""
 
     key: int
 
@@ -48,29 +46,20 @@ class Scheduler(Generic[S]):
     shell: Shell
     alarms: Alarms = field(init=False)
     changed: dict[int, S] = field(default_factory=dict)
-    """The dispatchers with deliveries or acks not yet recorded in the Raft log, by subscription or queue group ID."""
+    """The dispatchers with progress that is not in a log entry yet, by subscription or queue group ID."""
     is_stopped: bool = False
     _is_started: bool = False
     _jobs: deque[Iterator[None]] = field(default_factory=deque)
-    """The queue of delivery work caused by applied Raft entries, in log order. It runs even if sending is blocked."""
+    """The jobs of applied entries, in log order. They run even if sending is blocked."""
     _acked: OrderedDict[int, S] = field(default_factory=OrderedDict)
-    """The priority queue: subscriptions that can be sent more messages because acks brought them below MaxInflight.
-
-    It holds their dispatchers, except those that already wait in `_backlog`.
-    """
+    """The priority queue. It has no dispatcher that is also in the backlog queue."""
     _backlog: OrderedDict[int, S] = field(default_factory=OrderedDict)
-    """The backlog queue: the dispatchers of subscriptions that are catching up or have redeliveries due.
-
-    It holds every dispatcher with work that is not in `_acked`, and is served round robin.
-    """
+    """The backlog queue, which is served round robin."""
     _loading: dict[int, S] = field(default_factory=dict)
     """The dispatchers that wait for an SQL store to read messages. They join the backlog queue afterwards."""
     _is_scheduled: bool = False
     _backlog_paused_ns: int = 0
-    """The monotonic time at which the scheduler last did catch-up or redelivery work, in nanoseconds.
-
-    The time since then sets the length of the next time slice for that work.
-    """
+    """When the backlog queue was last served. The time since then is the length of its next time slice."""
     _serve_now_until_ns: int | None = None
     """The end of the time slice that all calls of `serve_now` share until the next `run`."""
 
@@ -87,20 +76,14 @@ class Scheduler(Generic[S]):
             self.shell.follow_up(self._run_scheduled)
 
     def wake(self, dispatcher: S) -> None:
-        """Schedule the dispatcher to redeliver and send its subscription's messages, as soon as sending is possible.
-
-        It joins the backlog queue, which is served round robin.
-        """
+        """Put the dispatcher into the backlog queue, so that it redelivers and sends as soon as that is possible."""
         if not self.is_stopped and dispatcher.key not in self._loading:
             self._backlog[dispatcher.key] = dispatcher
             self._acked.pop(dispatcher.key, None)
             self._run_soon()
 
     def wake_acked(self, dispatcher: S) -> None:
-        """Queue a subscription's dispatcher to send more messages, because acks brought it below MaxInflight.
-
-        It goes into the priority queue, unless it already waits in the queue for catching up and redelivery.
-        """
+        """Put the dispatcher into the priority queue, unless it is in the backlog queue or waits for the store."""
         if not self.is_stopped and dispatcher.key not in self._backlog and dispatcher.key not in self._loading:
             self._acked[dispatcher.key] = dispatcher
             self._run_soon()
@@ -119,7 +102,7 @@ class Scheduler(Generic[S]):
             after_load(self.shell, load, wake)
 
     def note_change(self, dispatcher: S) -> None:
-        """Note that the dispatcher has new deliveries or acks, which must be recorded in the Raft log."""
+        """Note that the dispatcher has progress to replicate."""
         self.changed[dispatcher.key] = dispatcher
 
     def forget(self, dispatcher: S) -> None:
@@ -133,7 +116,7 @@ class Scheduler(Generic[S]):
         return bool(self._jobs)
 
     def is_waiting(self, dispatcher: S) -> bool:
-        """Return whether the dispatcher, which sends one subscription's or queue group's messages, is queued to run."""
+        """Return whether the dispatcher is queued to run, or will be once the store has read its messages."""
         return dispatcher.key in self._backlog or dispatcher.key in self._acked or dispatcher.key in self._loading
 
     # ---- running it
@@ -160,9 +143,9 @@ class Scheduler(Generic[S]):
         self._backlog.clear()
 
     def serve_now(self, dispatcher: S) -> None:
-        """Serve a dispatcher ahead of the backlog queue until it has sent something, so that this joins the next write.
+        """Run a new subscription's dispatcher at once, so that its first messages are written with the reply.
 
-        Once the shared time slice is over, the dispatcher waits for its place in the queue instead.
+        All such calls share one time slice. Once that is over, the dispatcher waits in the backlog queue instead.
         """
         clock, output = self.shell.monotonic_ns, self.shell.output
         if self._serve_now_until_ns is None:

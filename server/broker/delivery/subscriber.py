@@ -1,7 +1,6 @@
 """The leader's records of whether online subscriptions and their clients are reachable. Pure.
 
-A *sign of life* is an ack, a subscribe request, or the answer to a liveness probe (an extra heartbeat). All times are
-in nanoseconds on the monotonic clock.
+All times are on the monotonic clock.
 """
 
 from bisect import bisect_left
@@ -13,18 +12,15 @@ from store.machine.state import Subscription
 LONG_AGO_NS: Final = -(2**62)
 
 ACK_SLOTS: Final = 16
-"""The number of time slots per ack wait in which a subscriber's acks are summarised."""
+"""The number of periods into which an ack wait is divided. One record of a subscriber's acks is kept per period."""
 
 
 @dataclass(slots=True, eq=False)
 class Contact:
-    """Tracks whether one client that has online subscriptions is reachable, and the liveness probes sent to it."""
+    """Tracks whether one client that has online subscriptions is reachable, and the probes sent to it."""
 
     number: int
-    """A serial number that identifies the client in the reply subjects of liveness probes.
-
-    Unlike a client ID, it is never reused while this node is the leader.
-    """
+    """The number that identifies the client in the reply subjects of probes. A leadership never reuses one."""
     client_id: str
     heartbeat_inbox: str
     is_silent: bool
@@ -32,35 +28,26 @@ class Contact:
     is_absent: bool = False
     """True if NATS reported no responders on the client's heartbeat inbox. It may be dead, or reconnecting."""
     last_seen_ns: int = LONG_AGO_NS
-    """The time at which the client last answered a liveness probe."""
+    """The time at which the client last answered a probe."""
     returned_ns: int = LONG_AGO_NS
     """The time at which the client last answered after an outage. Earlier deliveries may have been lost."""
     probes: int = 0
-    """The serial number of the latest liveness probe sent to the client."""
+    """The serial number of the latest probe sent to the client."""
     first_unanswered: int = 0
-    """The serial number of the oldest liveness probe sent since the client's last answer, or 0 if there is none."""
+    """The serial number of the oldest probe sent since the client's last answer, or 0 if there is none."""
     probed_ns: int = 0
-    """The time from which the wait for an answer to the client's oldest unanswered liveness probe is measured."""
+    """The time from which the wait for an answer to the client's oldest unanswered probe is measured."""
     subscribers: "dict[int, Subscriber]" = field(default_factory=dict)
     waiting: "dict[int, Subscriber]" = field(default_factory=dict)
-    """The subscribers to notify when the client answers a liveness probe, by subscription ID."""
+    """The subscribers to notify when the client answers a probe, by subscription ID."""
 
     reserved_by: "Subscriber | None" = None
-    """The subscriber that has exclusive use of this client, to test whether a suspect message crashes it (see
-    `triage`).
-
-    The client's other subscribers on channels with `max_deliveries` receive nothing meanwhile (B455).
-    """
+    """The subscriber in a trial. The client's others on channels with `max_deliveries` receive nothing (B455)."""
     unchecked: "list[Subscriber]" = field(default_factory=list)
-    """The client's subscribers that may still have unacknowledged messages.
-
-    A message suspected of crashing clients is only redelivered to this client once they are idle, so that a crash can
-    be attributed to that message.
-    """
+    """The client's subscribers that may still have messages in flight. A trial begins only once there are none."""
 
     @property
     def is_reachable(self) -> bool:
-        """False while the client's probes or heartbeats time out, or NATS reports no responders for it."""
         return not (self.is_silent or self.is_absent)
 
 
@@ -76,34 +63,29 @@ class Subscriber:
     active_ns: int = LONG_AGO_NS
     """The time at which the subscriber last acknowledged a message, or subscribed."""
     subscribed_ns: int = LONG_AGO_NS
-    """The time at which it subscribed, if that was during this leadership."""
+    """The time of the subscribe request, if that was during this leadership."""
     highest_acked: int = 0
     """The highest sequence that the subscriber has acknowledged since its attempts have been counted, or 0."""
     recent_acks: tuple[tuple[int, int], ...] = ()
-    """The lowest acknowledged sequence and the last ack's time in each of the latest time slots. Both ascend."""
+    """For each recent sixteenth of an ack wait, the lowest acked sequence and the time of the last ack. Both ascend."""
     stalled_before: int = 0
     """The next new sequence when the subscriber was last found stalled. Until it acknowledges that one, its buffer may
     start with duplicates, so the server does not know which message it is processing."""
     has_limit: bool = False
-    """Whether its channel has `max_deliveries`."""
+    """Whether the subscriber's channel has `max_deliveries`."""
     bounced_ns: int = LONG_AGO_NS
     """The time at which NATS last reported no responders for a delivery to the subscriber."""
     quiet_since_ns: int | None = None
-    """The time of the first delivery since the subscriber last acked or answered a liveness probe, or None if there was
-    none."""
+    """The time of the first delivery since the subscriber's last sign of life, or None if there was none."""
     quiet_from_seq: int = 0
-    """The sequence of the first new message sent since the subscriber last acked or answered a liveness probe."""
+    """The sequence of the first new message sent since the subscriber's last sign of life."""
     quiet_tick_ns: int = LONG_AGO_NS
-    """The end of the latest interval in which the subscriber was listed for a liveness probe (see `Probes._quiet`)."""
+    """Until this time the subscriber is already queued for a probe, so that further deliveries need not queue it."""
     unbounced: int = 0
-    """For a queue member, the number of deliveries since its last sign of life that NATS did not report as
-    undeliverable.
-
-    If there are none, the member has missed all of those messages.
-    """
+    """The number of deliveries to a queue member since its last sign of life for which NATS did not report "no
+    responders". If it is 0, the member has missed all of them."""
     trial: int = 0
-    """The sequence of the message that is being delivered to this subscriber in isolation, to test whether it crashes
-    the client, or 0 if there is none (B455)."""
+    """The sequence of the suspect whose trial is running on this subscriber, or 0 (B455)."""
     frame_head: bytes = b""
 
     def note_acks(self, seqs: list[int], next_seq: int, now_ns: int) -> None:
@@ -117,21 +99,21 @@ class Subscriber:
         self.recent_acks = (*recent[: bisect_left(recent, (lowest,))][-ACK_SLOTS:], (lowest, now_ns))
 
     def acked_below_ns(self, seq: int) -> int:
-        """Return when it last acknowledged a sequence below `seq`. The result may be up to one time slot late."""
+        """Return when the subscriber last acked a sequence below `seq`, up to a sixteenth of an ack wait too late."""
         index = bisect_left(self.recent_acks, (seq,))
         return self.recent_acks[index - 1][1] if index else LONG_AGO_NS
 
     @property
     def must_yield(self) -> bool:
-        """Whether deliveries are paused to test if a message sent to another subscription crashes the same client."""
+        """Whether deliveries are paused because another subscription of the same client is in a trial."""
         return self.has_limit and self.contact.reserved_by not in (None, self)
 
     @property
     def busy_until_ns(self) -> int:
-        """The time until which it may be processing a message: one ack wait after its latest delivery or ack."""
+        """The time until which the subscriber may be busy: one ack wait after its latest delivery or ack."""
         return max(self.sent_ns, self.active_ns) + self.ack_wait_ns
 
     @property
     def last_seen_ns(self) -> int:
-        """The time of the subscriber's latest ack, subscribe request, or reply to a liveness probe."""
+        """The time of the subscriber's latest sign of life."""
         return max(self.active_ns, self.contact.last_seen_ns)

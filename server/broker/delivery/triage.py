@@ -24,29 +24,28 @@ from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 
 WIDEN_INTERVAL_NS: Final = 1_000_000_000
-"""The interval, in nanoseconds, at which a subscriber's allowance of suspected poison messages doubles. Messages
-suspected of crashing subscribers are first sent one at a time, and then in growing numbers while no crash occurs."""
+"""The interval at which the number of suspects that a subscriber may have in flight doubles, while none crashes."""
 
 DRAIN_POLL_NS: Final = 50_000_000
-"""The interval, in nanoseconds, between checks of whether a client's other subscriptions have become idle, so that a
-message suspected of crashing subscribers can be sent to it in isolation."""
+"""The interval between checks of whether a client's other subscriptions are idle, so that a trial can begin."""
 
 UNPROVEN_ROUNDS: Final = 10
-"""The most ack waits that a subscriber is given to reach a message in its buffer if nothing was ever acknowledged."""
+"""If no subscriber has ever sent an ack, the most ack waits before a delivery counts as having left the buffer."""
 
 ROUNDS_PER_COPY: Final = 5
-"""The number of ack waits that a handler may spend on each copy of a poison message before later ones count."""
+"""The number of ack waits that a subscriber may spend on each delivery of a message on which it is stuck.
+
+Until all those have passed, the messages behind it in the subscriber's buffer collect no attempts.
+"""
 
 WIDTH_MAX: Final = 2**31
-"""A value above every possible MaxInflight. It removes the limit on how many messages that are suspected of crashing
-subscribers may be in flight at once."""
+"""A value above every possible MaxInflight, which lifts the limit on the number of suspects in flight."""
 
 
 class TriageTarget(DeadLetterOrigin, Protocol):
     """The part of `Dispatcher` that `Triage` needs to enforce `max_deliveries`. The methods are documented there."""
 
     subscribers: dict[int, Subscriber]
-    """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
     has_acks: bool
     last_inherited_seq: int
     inherited_interruptions: int
@@ -68,10 +67,7 @@ class TriageTarget(DeadLetterOrigin, Protocol):
 
 
 class Triage:
-    """Enforces `max_deliveries` for one dispatcher, and isolates messages that may be crashing subscribers.
-
-    Each call does a bounded amount of work.
-    """
+    """Enforces `max_deliveries` for one dispatcher, and runs its trials. Each call does a bounded amount of work."""
 
     def __init__(self, dispatcher: TriageTarget, attempts: Attempts, probes: Probes) -> None:
         self._dead_lettering = DeadLettering(dispatcher, attempts)
@@ -79,42 +75,32 @@ class Triage:
         self._dispatcher = dispatcher
         self._probes = probes
         self._unconfirmed: dict[Subscriber, list[int]] = {}
-        """The sequences of overdue messages, by subscriber, that wait for a liveness probe to show whether the
-        subscriber ignored them or was lost."""
+        """The overdue sequences that are parked until a probe shows whether their subscriber is alive."""
         self._confirmed: deque[tuple[int, list[int]]] = deque()
-        """Overdue messages whose redelivery was delayed to check whether their subscriber is alive. The check has
-        finished, so they can be rescheduled. Each item is a deadline and its sequences."""
+        """The parked sequences whose probe has ended, each list with the deadline at which to reschedule it."""
         self._suspects: list[int] = []
-        """A heap of the sequences of messages that are suspected of crashing subscribers. They wait for an idle
-        subscriber."""
+        """A heap of the sequences of the suspects that wait for an idle subscriber."""
         self._deferred: list[int] = []
-        """A heap of the sequences of due messages that are held back while no subscriber is available, or while
-        messages suspected of crashing subscribers wait to be sent."""
+        """A heap of the due sequences that are parked while suspects are waiting or no subscriber is available."""
         self._candidates: dict[Subscriber, None] = {}
-        """An ordered set of the subscribers to check next, because they may be ready for, or may have finished, the
-        isolated delivery of a message suspected of crashing subscribers."""
+        """An ordered set of the subscribers that may have finished a trial or become ready for one."""
         self._trials: dict[int, Subscriber] = {}
-        """The subscriber to which each message suspected of crashing subscribers was sent in isolation, by sequence."""
+        """The subscriber of each running trial, by the suspect's sequence."""
         self._recheck_ns = NEVER_NS
-        """The time at which busy subscribers are checked again for whether they can receive a message that is suspected
-        of crashing subscribers."""
+        """The time at which busy subscribers are next checked for whether they can receive a suspect."""
         self._width = 1
-        """How many messages that are suspected of crashing subscribers one subscriber may have in flight. Only when
-        this is 1 can a crash be blamed on one message and counted towards its `max_deliveries`."""
+        """How many suspects a subscriber may have in flight. Only if it is 1 does a crash count as an attempt."""
         self._widen_ns = NEVER_NS
 
     @property
     def blocks_new(self) -> bool:
-        """Whether new messages must wait until delayed redeliveries, such as of suspected poison messages, are sent."""
+        """Whether new messages must wait until the suspects, and the messages parked behind them, are sent."""
         return bool(self.attempts.idle_suspects or self._deferred)
 
     # ---- due messages
 
     def classify(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
-        """Count the failed deliveries of overdue messages, and return the messages to redeliver now.
-
-        The other messages are held back for later, dropped or dead-lettered.
-        """
+        """Count the failures of overdue messages. Return those to redeliver now, and park or give up the others."""
         dispatcher, histories = self._dispatcher, self.attempts.histories
         due = [deadline for deadline in self._postpone_buffered(due, now_ns) if self._settle(*deadline)]
         max_deliveries = dispatcher.limits.max_deliveries
@@ -155,7 +141,8 @@ class Triage:
     def _is_passed(self, seq: int, history: History, subscriber: Subscriber) -> bool:
         """Return whether the subscriber has acknowledged a message that was behind this one in its buffer.
 
-        An excused delivery is still in the buffer, unless another queue member may have received it.
+        If no delivery of the message has counted as an attempt, its first copy is the one that matters, unless another
+        queue member may have received that copy.
         """
         has_first_copy = history.excused and not history.attempts and len(self._dispatcher.subscribers) == 1
         return subscriber.highest_acked >= (seq + 1 if has_first_copy else history.followed_by)
@@ -179,10 +166,9 @@ class Triage:
         return history.excused + 1 >= (max(held, least) if self._dispatcher.has_acks else min(held, UNPROVEN_ROUNDS))
 
     def _settle(self, seq: int, slot: int, due_ns: int) -> bool:
-        """Determine why a message missed its ack deadline, and update its failure counts for `max_deliveries`.
+        """Record whether an overdue delivery was an attempt, was interrupted, or never arrived.
 
-        Either the subscriber ignored it, it never arrived, or the subscriber was lost. Return False if the cause is not
-        known yet. Redelivery then waits until a heartbeat request has shown whether the subscriber is alive.
+        Return False if that is not known yet. The message is then parked until a probe of its subscriber has ended.
         """
         dispatcher, attempts = self._dispatcher, self.attempts
         subscriber = dispatcher.subscribers.get(slot)
@@ -215,9 +201,9 @@ class Triage:
         return True
 
     def _is_last_attempt(self, seq: int) -> bool:
-        """Return whether one more failure gives the message up.
+        """Return whether one more failed attempt brings the message to `max_deliveries`.
 
-        To keep dead letters in order, such a message does not overtake those that wait for a probe, and is settled
+        To keep dead letters in order, such a message does not overtake those that wait for a probe, and is handled
         before any other once the probe has been answered.
         """
         return self.attempts.histories[seq].attempts + 1 == self._dispatcher.limits.max_deliveries
@@ -228,10 +214,7 @@ class Triage:
             self._candidates[subscriber] = None
 
     def forget(self, seq: int) -> None:
-        """Discard the failure counts of a message that was acknowledged or dropped.
-
-        If it was being sent on its own to test whether it crashes its subscriber, that test ends.
-        """
+        """Discard the history of a message that was acknowledged or dropped, and end its trial."""
         self.attempts.forget(seq)
         self._end_trial(seq)
 
@@ -256,10 +239,9 @@ class Triage:
     # ---- calls from the dispatcher
 
     def left(self, subscriber: Subscriber) -> None:
-        """Handle the end of a subscription, which may mean that a message has crashed the subscriber.
+        """Handle the end of a subscription. If it was in a trial, count that against the suspect now.
 
-        If a message was being tested on it in isolation, the loss is counted against that message now. It is counted
-        against the other messages when they are reassigned, or when the subscription resumes.
+        Its other messages count as interrupted when they are reassigned, or when the subscription resumes.
         """
         self._unconfirmed.pop(subscriber, None)
         self._candidates.pop(subscriber, None)
@@ -268,11 +250,7 @@ class Triage:
         self._trials.pop(seq, None)
 
     def reassigned(self, seqs: Iterable[int], slots: Iterable[int]) -> None:
-        """Record that unacknowledged messages of departed queue members were reassigned to the remaining members.
-
-        `slots` holds the new member's number for each of `seqs`. Each message that was in flight is counted as having
-        lost its subscriber, because it may have crashed it.
-        """
+        """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.attempts.history_of(seq, LONG_AGO_NS)
             self._end(seq, slot, history, interruptions=history.idle_at == IN_FLIGHT)
@@ -284,19 +262,13 @@ class Triage:
         self._end_trial(seq)
 
     def clear_suspicion(self, seq: int) -> None:
-        """Stop suspecting a message of crashing subscribers, by resetting its count of lost subscribers.
-
-        This has no effect while the message is in flight.
-        """
+        """Reset a message's interruptions, so that it is no longer a suspect, unless it is in flight."""
         history = self.attempts.histories.get(seq)
         if history is not None and history.idle_at != IN_FLIGHT:
             self.attempts.settle(seq, history.idle_at, interruptions=-SUSPECT_AT)
 
     def unpark(self, seqs: Iterable[int]) -> list[int]:
-        """Clear the flag that delays the redelivery of each of `seqs`, and return the sequences that had it set.
-
-        The caller must send the returned messages or schedule their redelivery.
-        """
+        """Unpark those of `seqs` that are parked, and return them. The caller must send or schedule them."""
         found = []
         for seq in seqs:
             history = self.attempts.histories.get(seq)
@@ -306,26 +278,20 @@ class Triage:
         return found
 
     def reconsider(self, subscriber: Subscriber, now_ns: int) -> None:
-        """Requeue the messages that awaited a liveness probe, now that the client has answered or is unreachable."""
+        """Requeue the messages that awaited a probe, now that the client has answered or is unreachable."""
         if subscriber in self._unconfirmed:
             due_ns = subscriber.last_seen_ns if subscriber.contact.is_reachable else now_ns
             self._confirmed.append((due_ns, self._unconfirmed.pop(subscriber)))
         self.consider(subscriber)
 
     def consider(self, subscriber: Subscriber) -> bool:
-        """Queue the subscriber as a possible recipient of a message suspected of crashing subscribers, if needed.
-
-        Return whether `step` has work to do.
-        """
+        """Make `step` check the subscriber for a trial, if one is needed. Return whether `step` has work to do."""
         if self._suspects or subscriber.contact.reserved_by is subscriber:
             self._candidates[subscriber] = None
         return bool(self._candidates or self._deferred)
 
     def acked(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Handle acks from a subscriber, which may now be able to receive a message suspected of causing crashes.
-
-        Return whether `step` should be called to send delayed messages.
-        """
+        """Handle acks from a subscriber, which may now be ready for a suspect. Return whether `step` has work to do."""
         if now_ns >= self._widen_ns and self._suspects:
             self._width, self._widen_ns = min(2 * self._width, WIDTH_MAX), now_ns + WIDEN_INTERVAL_NS
         return self.consider(subscriber)
@@ -333,11 +299,7 @@ class Triage:
     # ---- parked messages
 
     def step(self, now_ns: int) -> None:
-        """Process a bounded number of the overdue messages whose redelivery was delayed.
-
-        Messages suspected of crashing subscribers are sent to a subscriber that is ready for them. The others return to
-        the dispatcher's redelivery schedule once the reason for the delay has passed.
-        """
+        """Send suspects to a subscriber that is ready, and reschedule some parked messages whose wait is over."""
         dispatcher = self._dispatcher
         if self._confirmed:
             due_ns, seqs = self._confirmed[0]
@@ -357,7 +319,7 @@ class Triage:
             dispatcher.postpone(self._take(self._deferred, RANGE_MAX), now_ns)
 
     def next_step_ns(self, now_ns: int) -> int:
-        """Return when delayed redeliveries next need processing by `step`, unless an event occurs earlier."""
+        """Return when `step` must next process the parked messages, unless an event occurs earlier."""
         if self._confirmed or self._candidates or self._can_release():
             return now_ns
         return self._recheck_ns
@@ -370,10 +332,7 @@ class Triage:
         self._recheck_ns = NEVER_NS
 
     def _try_suspects(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Send the oldest messages suspected of crashing subscribers to this subscriber, if it is ready for them.
-
-        Return whether it was ready, in which case `step` must try no other subscriber in this call.
-        """
+        """Send the oldest suspects to the subscriber if it is ready for them, and return whether it was."""
         dispatcher = self._dispatcher
         if self.attempts.is_in_flight(subscriber.trial):
             return False
@@ -401,11 +360,10 @@ class Triage:
         return True
 
     def _is_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Return whether the subscriber can be sent a message on its own, to test whether that message crashes it.
+        """Return whether a trial can begin on the subscriber. If not, schedule another check.
 
         Its client must have nothing in flight on channels with `max_deliveries`, and must have responded recently.
-        Other channels are never paused, so it must first have survived their redeliveries at its start. If it is not
-        ready, another check is scheduled.
+        Other channels are never paused, so a new subscriber must first have survived their initial redeliveries.
         """
         if not self._probes.reserve(subscriber, now_ns) or now_ns < subscriber.subscribed_ns + QUIET_NS:
             self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
@@ -416,10 +374,7 @@ class Triage:
         return True
 
     def _take(self, heap: list[int], count: int) -> list[int]:
-        """Pop up to `count` of the lowest sequences from a heap of messages whose redelivery was delayed.
-
-        Entries whose message is no longer waiting are skipped. At most RANGE_MAX entries are examined.
-        """
+        """Unpark and return up to `count` of the lowest sequences in `heap`, examining at most RANGE_MAX entries."""
         taken: list[int] = []
         for _ in range(min(len(heap), RANGE_MAX)):
             taken += self.unpark([heappop(heap)])

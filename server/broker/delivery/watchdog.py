@@ -1,8 +1,7 @@
-"""Detects subscriptions whose delivery is stuck: messages are waiting and MaxInflight allows more, but none is sent.
+"""Detects dispatchers that are *stuck*: messages are waiting and MaxInflight allows more, but none is sent.
 
-This happens if the dispatcher, which sends a subscription's messages, is not scheduled to run, and is always a bug in
-this server. The watchdog logs an error, counts it and wakes the dispatcher. Each check covers a bounded number of
-dispatchers, so its cost does not grow with the number of subscriptions.
+That is always a bug in this server. The watchdog logs an error, counts it and wakes the dispatcher. Each check covers a
+bounded number of dispatchers, so a *pass* over all of them can take several checks.
 """
 
 import logging
@@ -19,13 +18,10 @@ STUCK_TEXT: Final = "Delivery to a subscription is stuck although it has capacit
 """The start of the log line about a stuck dispatcher. Tests search the logs of their servers for it."""
 
 INTERVAL_S: Final = 1.0
-"""The interval between checks for stuck deliveries, in seconds.
-
-It is longer than any normal delay in delivery, so that such a delay is not reported.
-"""
+"""The interval between checks. It is longer than any normal delay in delivery, so that none is reported."""
 
 CHECK_MAX: Final = 2000
-"""The maximum number of dispatchers (per-subscription senders) that one periodic check examines for being stuck."""
+"""The maximum number of dispatchers that one check examines."""
 
 
 @dataclass(slots=True)
@@ -37,33 +33,23 @@ class Watchdog:
     found: int = 0
     """The number of times so far that delivery to a subscription was found stuck and had to be woken."""
     pending: int = 0
-    """The number of delivered but unacknowledged messages, as last counted over all subscriptions."""
+    """The number of delivered but pending messages, as last counted over all subscriptions."""
     stalled: int = 0
     """The number of subscriptions at their MaxInflight limit, as last counted over all subscriptions."""
     waiting: int = 0
-    """The number of dispatchers (per-subscription senders) that seemed stuck when all were last examined."""
+    """The number of dispatchers that seemed stuck in the last complete pass."""
     _keys: list[int] = field(default_factory=list)
-    """The IDs of the dispatchers (per-subscription senders) not yet examined in the current pass over all of them."""
+    """The IDs of the dispatchers that the current pass has yet to examine."""
     _suspects: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The dispatchers (per-subscription senders) that seemed stuck in the last check, by ID.
-
-    The values are the next sequence and the redelivery count at that time. If the next check finds both unchanged, it
-    reports the dispatcher as stuck.
-    """
+    """The next sequence and the number of redeliveries of each dispatcher that seemed stuck in the last check."""
     _sums: tuple[int, int, int] = (0, 0, 0)
-    """The partial sums for the statistics `pending`, `stalled` and `waiting`.
-
-    Subscriptions are counted a few at a time, and the sums are published when all have been counted.
-    """
+    """The totals of `pending`, `stalled` and `waiting` so far in the current pass."""
 
     def start(self) -> None:
         self.shell.set_timeout(INTERVAL_S, self._check)
 
     def _check(self) -> None:
-        """Check the next batch of dispatchers (per-subscription senders) for being stuck.
-
-        One that was also stuck in the previous check, and has sent nothing since, is logged as an error and woken.
-        """
+        """Examine the next dispatchers. Report and wake any that has been stuck since the previous check."""
         self.start()
         dispatchers = self.delivery.dispatchers
         suspects, self._suspects = self._suspects, {}
@@ -90,10 +76,7 @@ class Watchdog:
                 self._suspects[key] = position
 
     def _count(self, seen: list[Dispatcher], *, is_behind: bool) -> None:
-        """Add the delivery statistics of the dispatchers (per-subscription senders) in `seen` to the running totals.
-
-        The totals are built over several calls, because visiting all dispatchers at once would take too long (O311).
-        """
+        """Add the statistics of `seen` to the totals, and publish the totals if the pass is complete (O311)."""
         pending, stalled, waiting = self._sums
         for dispatcher in seen:
             held, full = dispatcher.statistics()

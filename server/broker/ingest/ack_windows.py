@@ -13,14 +13,11 @@ from store.entries.holders import Holders
 
 
 def forget_nothing(_seq: int) -> None:
-    """Do nothing. This is the default callback for an acked sequence, used when no redelivery history is kept."""
+    """Stand in for `Triage.forget` in an ack window whose messages have no counts of failed attempts."""
 
 
 class AckWindow:
-    """Tracks which messages a subscription outside a queue group was sent and has acked, in the leader's memory.
-
-    Acks change a window for every message, so its invariants are asserted only once per batch, by `check`.
-    """
+    """The ack window of a plain subscription. For speed, its invariants are asserted only by `check`."""
 
     def __init__(self, channel: LiveChannel, subscription_id: int, max_in_flight: int, next_seq: int) -> None:
         self.channel: LiveChannel = channel
@@ -39,12 +36,11 @@ class AckWindow:
         self.counts: dict[int, int] = {}
         """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
-        """Callback that drops the redelivery history of an acked sequence. To keep acks cheap, it is called only while
-        some pending message has a redelivery count in `counts`."""
+        """Drops the failure counts of an acked sequence. To keep acks cheap, it is not called if `counts` is empty."""
         self.acked_ahead: list[int] = []
         """The out-of-order acks that have yet to be written to the Raft log."""
         self.skipped: list[tuple[int, int]] = []
-        """The skipped ranges, inclusive, that have yet to be written to the Raft log."""
+        """The inclusive ranges that limits removed before they were sent, until they are replicated as acked."""
 
     def check(self) -> None:
         """Assert the invariants between the fields, in constant time."""
@@ -117,10 +113,7 @@ class AckWindow:
         self.floor = self.base + end
 
     def trim(self) -> None:
-        """Free memory by dropping the per-message ack flags below the lowest unacknowledged sequence.
-
-        To amortize the cost, this happens only once they number more than 4096 and more than half of all flags.
-        """
+        """Drop the ack flags below `floor`, once they are so many that the cost of moving the others is amortized."""
         dead = self.floor - self.base
         if dead > 4096 and dead * 2 > len(self.is_acked):
             del self.is_acked[:dead]
@@ -146,10 +139,7 @@ class AckWindow:
 
 
 class MemberWindow(AckWindow):
-    """The per-member ack tracker of an online queue member, which forwards acks to the queue group's shared record.
-
-    That record is a `GroupWindow`. The inherited per-message flags (`is_acked`) are unused and stay empty.
-    """
+    """The ack window of a queue member. It records acks in the shared `GroupWindow`, and leaves `is_acked` empty."""
 
     def __init__(
         self,
@@ -193,17 +183,14 @@ class MemberWindow(AckWindow):
 
 
 class GroupWindow:
-    """Tracks which queue member each unacknowledged message was sent to. Exists only in the leader's memory.
-
-    A slot is the number that identifies a queue member in `holders`.
-    """
+    """The ack window of a queue group, which also records the slot that holds each pending message."""
 
     def __init__(self, channel: LiveChannel, holders: Holders) -> None:
         self.channel: LiveChannel = channel
         self.holders: Holders = holders
         self.held: defaultdict[int, int] = defaultdict(int)
-        """The number of pending messages of each slot, including slots whose member has left. It agrees with `holders`
-        except during the dispatcher's first pass, when it is still being counted and may be negative."""
+        """The number of pending messages of each slot, including slots whose member has left. It agrees with `holders`,
+        except that it may be too low, even negative, while a new dispatcher is still counting."""
         self.changed: set[int] = set()
         """The slots whose count has changed since the dispatcher last updated its choice of member."""
         self.counts: dict[int, int] = {}
@@ -216,13 +203,10 @@ class GroupWindow:
         self.acked: list[int] = []
         """The sequences that were acked since the last proposal."""
         self.moved: set[int] = set()
-        """The sequences up to `reported_last` that were reassigned since the last proposal."""
+        """The sequences that were reassigned to another queue member after their holder was proposed to the log."""
 
     def gone(self, seq: int) -> bool:
-        """Treat `seq` as acked because a limit removed it (B267) or its redelivery was abandoned.
-
-        Returns whether the message was pending.
-        """
+        """Treat `seq` as acked, because it was removed (B267) or given up. Return whether it was pending."""
         if slot := self.holders.take(seq):
             self.count(slot, -1)
             self.counts.pop(seq, None)
@@ -231,7 +215,7 @@ class GroupWindow:
         return bool(slot)
 
     def count(self, slot: int, difference: int) -> None:
-        """Add `difference` to the number of pending messages of the queue member with the number `slot`."""
+        """Add `difference` to the number of pending messages of `slot`."""
         self.held[slot] += difference
         self.changed.add(slot)
 

@@ -13,12 +13,10 @@ from enum import Enum
 from typing import Final
 
 WAITING_MAX_BYTES: Final = 64 * 1024 * 1024
-"""Maximum backlog (client input that is not yet in a log entry), in bytes. It equals the amount that a NATS server
-buffers per client by default. The backlog can exceed it by one socket read."""
+"""The maximum backlog, which one socket read may exceed. By default, NATS buffers the same amount for each client."""
 
 PAUSE_MAX_NS: Final = 1_000_000_000
-"""Maximum duration of a pause in reading, in nanoseconds. It is longer than an ordinary disk stall, and a tenth of what
-a NATS server tolerates by default."""
+"""The longest pause in reading. It exceeds an ordinary disk stall, and is a tenth of what NATS tolerates by default."""
 
 
 class Intake(Enum):
@@ -31,10 +29,7 @@ class Intake(Enum):
 
 @dataclass(slots=True)
 class BackpressurePolicy:
-    """Decides whether to pause reading or refuse publishes when the backlog of client input is full.
-
-    It tracks when the backlog became full, and how much has drained since then.
-    """
+    """Decides which input to accept, from when the backlog became full and how much has drained since then."""
 
     _full_since_ns: int | None = None
     _waiting_bytes: int = 0

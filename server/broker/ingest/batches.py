@@ -22,40 +22,33 @@ from store.entries.operations import CloseClient, ConnectClient, CreateChannel, 
 from store.machine.state import Refusal, Result
 
 PROGRESS_INTERVAL_S: Final = 0.02
-"""Maximum delay before subscriptions' deliveries and acks are proposed to the Raft log, in seconds (B253). It bounds
-the duplicate deliveries after a failover (R11)."""
+"""The maximum delay before progress is proposed (B253). It bounds the duplicate deliveries after a failover (R11)."""
 
 BATCH_MAX_BYTES: Final = 4 * 1024 * 1024
-"""Size at which a batch is full, in bytes. It bounds the latency and the memory use of one entry."""
+"""Size at which a batch is full. It bounds the latency and the memory use of one entry."""
 
 assert BATCH_MAX_BYTES <= WAITING_MAX_BYTES  # backpressure is updated only when the full batches change
 
 CHANNELS_MAX: Final = 1024
-"""Maximum number of channels that receive messages in one log entry. Applying an entry blocks the event loop, and each
-channel adds to that time."""
+"""The most channels that receive messages in one entry. Each adds to the time for which applying it blocks the loop."""
 
 REQUESTS_MAX: Final = 125
-"""Maximum number of client requests and channel creations in one log entry. They have a limit of their own because they
-take longer to apply than messages."""
+"""The total cost of operations and channel creations at which a batch is full. They apply more slowly than messages."""
 
 OPERATION_BYTES: Final = 2048
-"""Estimated size of a connect or subscribe operation, in bytes. The lengths of its inboxes and names are bounded
-(server/protocol/names.py)."""
+"""The estimated size of a connect or subscribe operation. server/protocol/names.py bounds its inboxes and names."""
 
 SMALL_OPERATION_BYTES: Final = 256
-"""Estimated size in a log entry of an operation other than a connect or subscribe, in bytes. The estimate is low
-because limit changes and expiry add one operation for each of many channels."""
+"""The estimated size of most operations. It is low because limits and expiry add one for each of many channels."""
 
 REQUESTS_MAX_BYTES: Final = 16 * 1024 * 1024
-"""Extra bytes of unproposed client input that are allowed for requests once publishes are being refused.
+"""How far the backlog may exceed WAITING_MAX_BYTES before connects and subscribes are refused like publishes.
 
-Publishes are refused when the backlog reaches WAITING_MAX_BYTES, and connects and subscribes when it has grown by this
-much more. Other requests are bounded by the number of existing clients and subscriptions.
+Other requests are bounded by the number of existing clients and subscriptions.
 """
 
 Done = Callable[[Result], None]
-"""Callback that receives the result of an operation, exactly once. The result is a Refusal if the operation was
-rejected, or if leadership ended before it was applied."""
+"""Receives an operation's result, exactly once. It is a Refusal if the operation is rejected or the leadership ends."""
 
 
 Creation = CreateChannel | ReceiveChannel
@@ -81,10 +74,7 @@ class PendingOperation:
 
 @dataclass(slots=True)
 class EntryBatch:
-    """The messages and operations that become one Raft log entry.
-
-    The messages already have their sequence numbers, so batches must be proposed in order.
-    """
+    """A closed batch. Its messages already have their sequences, so batches must be proposed in order."""
 
     size: int
     creations: list[Creation]
@@ -95,7 +85,7 @@ class EntryBatch:
 
 @dataclass(slots=True)
 class Batches:
-    """Collects the leader's messages and operations into batches, each of which is proposed as one Raft log entry."""
+    """The open batch of a leadership, and the full batches that wait to be proposed."""
 
     parser: IngestParser
     shell: Shell
@@ -103,15 +93,13 @@ class Batches:
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
-    """Estimated time to apply the channel creations and operations collected for the next log entry, as a multiple of
-    the time for one ordinary client request."""
+    """The total cost of the operations and channel creations in the open batch."""
     full: deque[EntryBatch] = field(default_factory=deque)
     """The full batches that wait to be proposed, oldest first. If there are none, the backlog is the open batch."""
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
     _confirmed_acks: int = 0
-    """Number of leading items in the next log entry's PubAck buffer whose publishes arrived while the leader's lease
-    was valid. No other leader can have received these publishes, so they get a reply even if leadership is lost."""
+    """The number of leading items in the open batch's PubAcks whose publishes arrived under a valid lease."""
     is_stopped: bool = False
     is_failed: bool = False
     """Whether a fatal error stopped the batches. If so, no callback is called any more."""
@@ -139,7 +127,7 @@ class Batches:
     def add(
         self, operation: Operation, done: Done | None = None, *, wait_max_s: float = math.inf, cost: int = 1
     ) -> None:
-        """Queue `operation` for the next Raft log entry, after that entry's messages and earlier operations.
+        """Queue `operation` for the next log entry, after that entry's messages and earlier operations.
 
         `cost` is the time that it takes to apply, measured in ordinary requests.
 
@@ -184,10 +172,7 @@ class Batches:
         add_next()
 
     def keep(self, operation: Operation) -> None:
-        """Cancel the timeout of an operation that is waiting to be proposed to Raft.
-
-        Otherwise it could be dropped for waiting too long, although a later operation depends on it.
-        """
+        """Prevent a queued operation from being dropped for waiting too long, because a later one depends on it."""
         for pending in chain(self._operations, *(batch.operations for batch in self.full)):
             if pending.operation is operation:
                 pending.deadline = math.inf
@@ -201,10 +186,7 @@ class Batches:
         self.shell.finish_soon()
 
     def want_progress(self, *, at_once: bool = False) -> None:
-        """Schedule the replication of subscriptions' delivery positions and acks to the Raft log.
-
-        They are proposed within PROGRESS_INTERVAL_S, or as soon as possible if `at_once`.
-        """
+        """Have the subscriptions' progress proposed within PROGRESS_INTERVAL_S, or as soon as possible if `at_once`."""
         if at_once:
             self._progress_wanted = True
             self.shell.finish_soon()
@@ -215,7 +197,7 @@ class Batches:
 
     @property
     def waiting_bytes(self) -> int:
-        """The approximate size of the backlog: client input that is not yet in a log entry."""
+        """The approximate size of the backlog."""
         return self.parser.batch.size + (sum(batch.size for batch in self.full) if self.full else 0)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
@@ -251,10 +233,9 @@ class Batches:
         return self.full.popleft() if self.full else self._close()
 
     def includes_progress(self, batch: EntryBatch) -> bool:
-        """Return whether the log entry for `batch` should also carry subscriptions' delivery positions and acks.
+        """Return whether the entry for `batch` should also carry progress, and if so, clear the request for it.
 
-        It should if their replication is due, or if the batch needs an entry anyway and no timer for their replication
-        is running. If so, the request made with `want_progress` is cleared.
+        It should if progress is due, or if the batch needs an entry anyway and no timer for progress is running.
         """
         has_content = bool(batch.messages or batch.operations)
         is_taken = self._progress_wanted or (self._progress_timer is None and has_content)
@@ -264,7 +245,7 @@ class Batches:
 
     @property
     def has_operations(self) -> bool:
-        """Whether the batch being collected for the next log entry contains any operation, apart from messages."""
+        """Whether the open batch contains any operation, apart from messages."""
         return bool(self._operations)
 
     def confirm_received(self) -> None:
@@ -291,7 +272,7 @@ class Batches:
         return batches
 
     def _close(self) -> EntryBatch:
-        """Return the messages and operations collected so far as the batch for one log entry, and start a new batch."""
+        """Return the contents of the open batch, and start a new one."""
         size = self.parser.batch.size
         messages, acks = self.parser.batch.take()
         batch = EntryBatch(size, self._creations, messages, self._operations, acks)

@@ -42,9 +42,9 @@ class Line:
         self.header_bytes: int = header_bytes
         self.window: AckWindow = NO_WINDOW
         self.key: bytes = b""
-        """The line's key in `Routes`. It is empty if the line did not come from NATS; nothing is cached then."""
+        """The key under which decisions about this line are cached. It is empty if the line did not come from NATS."""
         self.is_diverted: bool = False
-        """Set by the `admit` callback if the outcome of a publish to this channel may differ between clients."""
+        """Whether the publish's channel has a diversion, which may treat clients differently. `Partition` sets it."""
 
 
 class Routes(NamedTuple):
@@ -142,7 +142,7 @@ class LineParser:
             self._routes.ignored.discard(key)
 
     def publishes_refused(self) -> None:
-        """Check the next publishes of every client again."""
+        """Drop the cached acceptance of all clients, because the server has begun to refuse publishes."""
         self._invalidations += 1
         for publishers in (self._publishers, *self._diverted_publishers.values()):
             publishers.clear()
@@ -167,7 +167,7 @@ class LineParser:
             self._routes.channels[line.key] = channel, publishers
 
     def _register_key(self, line: Line, channel: str) -> bool:
-        """Make a change of `channel` drop the key of a publish. Return False if the key must not be cached."""
+        """File a publish's cache key under `channel`, for later invalidation. Return False if it must not be cached."""
         if not line.key or line.sid not in self._publish_sids:  # a held publish can outlive its NATS subscription
             return False
         keys = self._channel_keys.get(channel, ())

@@ -10,8 +10,7 @@ from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint
 
 ENCODING_MARGIN_BYTES: Final = 40
-"""Upper bound on how much longer a MsgProto is than its PubMsg, in bytes. It covers the sequence, the timestamp and the
-redelivery fields."""
+"""The most by which a MsgProto, with its sequence, timestamp and redelivery fields, is longer than its PubMsg."""
 
 TIMESTAMP_FIELD_BYTES: Final = 10
 """Size of the MsgProto timestamp (field 5): a tag plus nine bytes, until the year 2262."""
@@ -23,8 +22,7 @@ REDELIVERY_FIELDS_BYTES: Final = 8
 class LiveChannel:
     """The leader's view of a channel, including messages that have a sequence number but are not applied yet.
 
-    Invariant: `messages` holds the channel's encoded messages for the next Raft log entry, with the sequences from `seq
-    - len(messages) + 1` to `seq`.
+    Invariant: `messages` holds the channel's encoded messages in the open batch, whose sequences end with `seq`.
     """
 
     def __init__(self, name: str, channel_id: int, last_seq: int, timestamp_ns: int = 0) -> None:
@@ -38,7 +36,7 @@ class LiveChannel:
         self.timestamp_ns: int = timestamp_ns
         """The timestamp of the message `seq`, in Unix nanoseconds. No later message gets an earlier one (B203)."""
         self.settled_guids: AbstractSet[bytes] = frozenset()
-        """The guids of publishes that were handled already, but may arrive again. They take the general path."""
+        """The guids of publishes that a channel move has handled, but that may arrive again. `scan` stops at them."""
 
     def fields(self, reply: str, data: bytes) -> tuple[bytes, bytes]:
         """Encode the fields of a MsgProto that lie between its sequence and its timestamp, as a head and a body.

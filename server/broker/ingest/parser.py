@@ -34,22 +34,14 @@ else:
 CRLF: Final = b"\r\n"
 
 WORK_BUDGET: Final = 1536
-"""Limits how long the processing of one socket read may block the event loop, in units of about 20 µs.
-
-One unit is the cost of storing a batch's messages in one channel, up to the point where they are applied.
-"""
+"""The work budget of one socket read. One unit is about 20 µs, the cost of one channel in a batch."""
 
 REQUEST_WORK: Final = 24
-"""Estimated CPU cost of one client request, or of one publish that needs full protobuf decoding, in units of about 20
-µs. It counts against `WORK_BUDGET`, which limits how long one socket read may block the event loop."""
+"""The work budget that one client request uses, or one publish on the general path."""
 
 
 class Observer:
-    """An interface for tracing the publishes and acks that the server receives.
-
-    It sees only the messages that are fully decoded by protobuf rather than by the optimised parser. With tracing
-    enabled, that is all of them.
-    """
+    """Logs the publishes and acks on the general path. This base class does nothing; see `RefusalLog` and `Trace`."""
 
     def published(self, message: PubMsg) -> None:
         """Observe a publish for tracing, after it has been decoded and before it is validated."""
@@ -86,7 +78,7 @@ class _NotLeader:
 
 
 class IngestParser(LineParser):
-    """Parses the bytes that arrive from NATS, and accumulates the publishes in them for the next Raft log entry.
+    """Parses the bytes that arrive from NATS, and accumulates the publishes in them for the next log entry.
 
     It also holds the other results of the last `feed` call, such as replies to send, for the caller to take. Code
     outside this package may read the public fields, but changes them only through methods.
@@ -117,15 +109,12 @@ class IngestParser(LineParser):
         self.work_left: int = 0
 
     def observe(self, observer: Observer, *, is_traced: bool = False) -> None:
-        """Set the object that is notified of publishes and acks, for logging.
-
-        With `is_traced`, the fast path is disabled so that the observer sees every publish and ack.
-        """
+        """Set the observer of publishes and acks. `is_traced` disables the fast path, so that it sees all of them."""
         self._observer = observer
         self._is_traced = is_traced
 
     def set_max_payload(self, max_payload: int) -> None:
-        """Change the size limit of a publish. The cache stays valid, because the fast path compares each size."""
+        """Change the size limit of a publish. The cached decisions stay valid, because `scan` checks each size."""
         self.max_payload = max_payload
 
     def reset_connection(self) -> None:
@@ -261,10 +250,7 @@ class IngestParser(LineParser):
         return stop + 2
 
     def general_publish(self, line: Line, payload: bytes) -> None:
-        """Decode and process one publish with the protobuf runtime, which is the slow path.
-
-        If it is accepted, later publishes of its client and to its channel may take the fast path.
-        """
+        """Process a publish on the general path. If it is accepted, its client and channel may use the fast path."""
         self.work_left -= REQUEST_WORK
         try:
             message = PubMsg.FromString(payload)

@@ -50,7 +50,7 @@ class Administration:
         self._sweeper = self._delivery.sweeper
         self._shell = self._batches.shell
         self._unproposed: dict[str, Done] = {}
-        """The callback of each channel deletion that still waits for a copy, or is stopping subscriptions."""
+        """The result callbacks of the channel deletions that still wait for a mirror, or are stopping subscriptions."""
         self._shell.at_end(self._refuse_unproposed)
 
     def _refuse_unproposed(self) -> None:
@@ -149,9 +149,9 @@ class Administration:
             self.close_client(client, lambda _result: None)
 
     def close_subscribers(self, name: str, digests: list[bytes], done: Done) -> None:
-        """Disconnect the clients that subscribe to a frozen channel, and add their connections to `digests`.
+        """Disconnect the clients that subscribe to a frozen channel, and call `done` once all are closed.
 
-        `done` is called once all closes have ended.
+        The digest that identifies each of their connections is appended to `digests`.
         """
         live, open_closes = self._channels.by_name.get(name), 1
 

@@ -20,10 +20,10 @@ from store.machine.state import Client, Refusal, Result, State
 DIGESTS_PER_ENTRY: Final = 2048
 
 CONTEST_S: Final = 4.0
-"""Time in which one of two connections with the same client ID must reply to a heartbeat, in seconds."""
+"""Time in which one of two connections with the same client ID must reply to a heartbeat."""
 
 CONNECT_POLL_S: Final = 0.01
-"""Interval at which a merge checks whether a connect with the same client ID is still in progress, in seconds."""
+"""Interval at which a merge checks whether a connect with the same client ID is still in progress."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +34,10 @@ class ClientMerge:
     _shell: Shell
     _clients: Clients
     is_move: bool = True
-    """Whether the merge is part of a channel move, as opposed to a lookup.
+    """Whether the merge is part of a channel move, as opposed to a lookup of one client.
 
-    Only a move records their connection as closed if ours keeps the client ID, because that uses feature level 4, which
-    prevents a rollback. Only a move can bring connections that are older than this cluster group's last restore.
+    If two connections have one client ID and the local one wins, only a move records the other as closed, because that
+    uses feature level 4 and prevents a rollback. Only a move can bring connections from before the last restore.
     """
 
     def merge(self, view: bytes, done: Done) -> None:
@@ -70,7 +70,7 @@ class ClientMerge:
         self._register_next(live, done)
 
     def _register_next(self, live: Iterator[Client], done: Done) -> None:
-        """Settle as many connections as fit into one log entry, and then continue with the others."""
+        """Register as many of the other cluster group's connections as fit into one entry, and then the rest."""
         clients = list(islice(live, REQUESTS_MAX))
         results: list[Result] = []
 
@@ -106,7 +106,7 @@ class ClientMerge:
             self._contest(ours, theirs, done)
 
     def _contest(self, ours: Client, theirs: Client, done: Done) -> None:
-        """Keep the connection that replies to a heartbeat first, or the other cluster group's if ours does not reply.
+        """Choose between two connections with one client ID: the first to answer a heartbeat, or else `theirs`.
 
         A missing reply from theirs proves nothing, because its subscription may not have reached our NATS server yet.
         """

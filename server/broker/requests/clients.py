@@ -1,4 +1,8 @@
-"""Handles the connect, close and ping requests of clients (B40 to B77, B105, B345)."""
+"""Handles the connect, close and ping requests of clients (B40 to B77, B105, B345).
+
+With partitioning, a client proceeds as soon as any server has answered its connect request. A *missed* request is one
+that this leader may not have received. A separate NATS connection records those, and the leader replays them.
+"""
 
 import logging
 from collections.abc import Iterator
@@ -34,10 +38,10 @@ from store.machine.state import Client, Refusal, Result
 logger = logging.getLogger(__name__)
 
 DUPLICATE_PROBE_S: Final = 0.5
-"""Time in which a registered client must reply when another client connects with its ID, in seconds (B50)."""
+"""Time in which a registered client must reply when another client connects with its ID (B50)."""
 
 LATE_CONNECT_S: Final = 5.0
-"""Time after an ambiguous close request at which the registered connection is checked, in seconds (O792).
+"""The delay before a client is checked for being alive, after a close that may be an earlier connection's (O792).
 
 Until then, the connection's subscription to heartbeats may not have reached this server's NATS server.
 """
@@ -47,26 +51,20 @@ SERVER_PROTOCOL: Final = 1
 
 
 class MissedConnectSource(Protocol):
-    """The record of client connect requests that this leader may have missed and should replay.
-
-    With channel partitioning, another Raft cluster may have answered them. Each is a (payload, reply subject) pair.
-    """
+    """The missed connect requests, as (payload, reply subject) pairs. `MissedConnects` implements it."""
 
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
-        """Remove and return the recorded connect request of `client_id` that this leader may have missed, if any."""
+        """Remove and return the missed connect request of `client_id`, if there is one."""
 
     def take_first(self) -> tuple[bytes, bytes] | None:
-        """Remove and return the oldest recorded connect request that this leader may have missed, if there is one."""
+        """Remove and return the oldest missed connect request, if there is one."""
 
     def answered(self, client_id: str, reply: bytes) -> None:
         """Discard the recorded copy of a client's connect request, which needs no replay: this leader has replied."""
 
 
 class Clients:
-    """Handles the connect, close and ping requests of clients on the leader.
-
-    It tracks only the connects in progress. Registered clients are part of the replicated state.
-    """
+    """Handles requests and heartbeats. It tracks the connects in progress; registered clients are in the store."""
 
     def __init__(
         self,
@@ -92,10 +90,7 @@ class Clients:
         self.connecting: dict[str, bytes] = {}
         """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
         self._probing: dict[str, bytes] = {}
-        """The reply subjects of connect requests whose client ID is already in use, by client ID.
-
-        Each request waits while the server checks whether the client that has the ID is still alive.
-        """
+        """The reply subjects of the connects that wait to learn whether their client ID's current owner is alive."""
         self.marks = Marks(self.unapplied.state, self.batches)
         self.requests.shell.at_end(self._refuse_probing)
 
@@ -154,7 +149,7 @@ class Clients:
     def _connect_next(self, message: Message, request: ConnectRequest) -> None:
         """Handle a connect request whose client ID is that of a connect in progress.
 
-        A cluster group lets it wait, because another may have served the earlier connection to its end already.
+        In a cluster group it waits, because the earlier connection may have been opened and closed through another one.
         """
 
         def refuse() -> None:
@@ -205,30 +200,23 @@ class Clients:
         self.disconnects.connect_after_close(client_id, lambda: self.batches.add(operation, registered))
 
     def connect_missed(self) -> Iterator[None]:
-        """Register the clients whose connect requests this leader may have missed (O475), yielding after each.
-
-        With channel partitioning, another Raft cluster may have answered those requests.
-        """
+        """Register the clients whose connect requests this leader has missed, one per step (O475)."""
         while self.missed is not None and (found := self.missed.take_first()):
             payload, reply = found
             self._replay_connect(Message(0, b"", reply, b"", payload))
             yield
 
     def connect_if_missed(self, client_id: str) -> None:
-        """Register the client before its subscribe request is handled, if this leader missed its connect request.
-
-        With channel partitioning, another Raft cluster may have answered the connect. The client may even have closed
-        and reconnected without this leader noticing.
-        """
+        """Replay the client's missed connect request, if any. It may have reconnected without this leader noticing."""
         found = None if self.missed is None else self.missed.take_one(client_id)
         if found is not None:
             self._replay_connect(Message(0, b"", found[1], b"", found[0]))
 
     def _replay_connect(self, message: Message) -> None:
-        """Register a client from a recorded connect request that this leader may have missed.
+        """Handle a missed connect request, unless its connection is registered or the client is connecting.
 
-        Nothing happens if that connection is already registered, or if the client's connect is in progress. Nor is a
-        connection registered whose subscription an earlier leader may have given to its predecessor (O786).
+        It is also dropped if an earlier leader may have attached this connection's subscription to the client's
+        previous connection (O786).
         """
         try:
             request = ConnectRequest.FromString(message.payload)

@@ -27,9 +27,7 @@ from store.machine.state import Client, Refusal, Result, State, group_key
 logger = logging.getLogger(__name__)
 
 SUBSCRIPTIONS_PER_REQUEST: Final = 20
-"""The number of subscriptions whose removal takes about as long to apply as one ordinary request. It is used to
-estimate the cost of closing a client, so that a log entry stays quick to apply: a client with 2500 subscriptions fills
-an entry."""
+"""The number of subscriptions whose removal takes as long to apply as one request. Removing 2500 fills an entry."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -45,18 +43,15 @@ class Disconnects:
     is_recording: bool = False
     """Whether closed connections are recorded, which is the case in a cluster group (O790)."""
     steps: Iterator[None] = field(default=iter(()))
-    """A generator that does the remaining work of stopping the queued clients' subscriptions and proposing their
-    closes."""
+    """The remaining steps of stopping the queued clients' subscriptions and proposing their closes."""
     _waiting: dict[str, Callable[[Result], None]] = field(default_factory=dict)
     """The result callbacks of the closes that are not proposed yet, by client ID."""
     _deferred_connects: dict[str, Callable[[], None]] = field(default_factory=dict)
-    """The postponed connect requests, by client ID. Each callback runs once the close of the previous client with that
-    ID has been proposed to Raft."""
+    """The connects that wait until the close of the previous client with their ID is proposed, by client ID."""
     _queue: deque[str] = field(default_factory=deque)
     """The IDs of the closing clients whose subscriptions have not been stopped yet."""
     _postponed: list[str] | None = None
-    """The IDs of closing clients that wait for their turn to have their unacknowledged messages reassigned to other
-    queue members. Only one client's messages are reassigned at a time. None if no reassignment is in progress."""
+    """The IDs of the closing clients that wait for another's reassignment to finish. None if none is in progress."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self._abort)
@@ -139,11 +134,7 @@ class Disconnects:
         return ending, cost
 
     def _reassigned(self, client_id: str, ending: list[AnySubscription], cost: int, _result: Result) -> None:
-        """Continue closing a client once the unacknowledged messages of its queue subscriptions have been reassigned.
-
-        The close is proposed to Raft even if the reassignment failed, because applying it reassigns any remaining
-        messages.
-        """
+        """Propose a client's close after its messages were reassigned. If that failed, the close reassigns the rest."""
         postponed, self._postponed = self._postponed, None
         if postponed is not None:  # otherwise the leadership has ended and the close was refused
             self._propose(client_id, ending, cost=cost)
@@ -154,7 +145,7 @@ class Disconnects:
 
         def applied(result: Result) -> None:
             self.unapplied.finish_client_close(client_id)
-            self.delivery.members_ended(dict.fromkeys(group_key(one) for one in ending if one.queue_group))
+            self.delivery.members_ended(dict.fromkeys(group_key(member) for member in ending if member.queue_group))
             if not isinstance(result, Refusal):
                 subscription_log.ended(self.state, ending, is_unsubscribe=False)
             done(result)

@@ -16,21 +16,19 @@ from typing import Final
 from server.broker.shell import Cancellable, Shell
 
 CONNECT_WAIT_NS: Final = 1_000_000_000
-"""Maximum time that a request waits for its client's connect, in nanoseconds (B143, B425)."""
+"""Maximum time that a request waits for its client's connect (B143, B425)."""
 
 REFUSED_MAX: Final = 256
-"""Maximum number of clients that are remembered after a request of theirs timed out waiting for their connect. Further
-requests of these clients fail immediately instead of waiting again (B143)."""
+"""The most clients that are remembered as having timed out, so that their requests fail without waiting (B143)."""
 
 REFUSED_KEY_MAX: Final = 256
-"""Maximum length of a client ID or connection ID that is added to the list of clients whose requests timed out waiting
-for their connect. It bounds the memory that the list uses."""
+"""The longest client ID or connection ID that is remembered as having timed out. It bounds the memory use."""
 
 HELD_MAX_BYTES: Final = 16 * 1024 * 1024
-"""Maximum total size of the buffered requests, in bytes. A request that does not fit is refused immediately."""
+"""Maximum total size of the buffered requests. A request that does not fit is refused immediately."""
 
 REQUEST_BYTES: Final = 1024
-"""Overhead that is counted for each buffered request in addition to its payload, in bytes."""
+"""Overhead that is counted for each buffered request in addition to its payload."""
 
 Key = str | bytes
 """The identifier by which a request refers to its client: a client ID (str) or a connection ID (bytes)."""
@@ -111,7 +109,7 @@ class EarlyRequests:
             held.retry()
 
     def is_wanted(self, key: Key) -> bool:
-        """Return whether requests with this key are waiting, or have waited in vain."""
+        """Return whether requests with this client ID or connection ID are waiting, or have timed out."""
         return key in self._numbers or key in self._refused
 
     def refuse(self, key: Key) -> None:

@@ -97,12 +97,9 @@ class Partition:
         self.abandoned = AbandonedInboxes()
         self._diversions: dict[str, Diversion] = {}
         self._sids: dict[str, int] = {}
-        """The IDs of the NATS subscriptions that receive publishes, by channel name or wildcard pattern.
-
-        There is one for each entry in this server's channel list, and one for each channel that `open_one` added.
-        """
+        """The NATS subscription IDs for publishes, by entry of the channel list or channel that `open_one` added."""
         self._settled: dict[str, set[bytes]] = {}
-        """For each channel that has arrived under this leader, the guids of the publishes to drop."""
+        """For each channel that has moved here, the guids of the publishes that the move has already handled."""
         self._is_handed_back: bool = False
         """Whether the current request comes from a diversion, so that it must not be diverted again."""
         self.was_registered: bool = False
@@ -146,18 +143,15 @@ class Partition:
         self.parser.channel_changed(channel)
 
     def drop_settled(self, channel: str, guids: set[bytes]) -> None:
-        """Drop each publish to an arriving channel whose guid is in `guids`, and remove that guid from the set."""
+        """Drop the next publish with each of `guids`, because the move that brings the channel here has handled it."""
         self._settled[channel] = guids
 
     def has_arrived(self, channel: str) -> bool:
-        """Return whether the channel has arrived under this leader, so that a request may have been served before."""
+        """Return whether the channel has moved here under this leader, so that the donor may have served a request."""
         return channel in self._settled
 
     def close_one(self, channel: str, unsubscribe: Callable[[int], None]) -> None:
-        """Stop receiving publishes for a channel that is not served here.
-
-        Any that still arrive through a wildcard subscription are ignored.
-        """
+        """Unsubscribe from the publishes of a channel that is not served here. Those from a wildcard are ignored."""
         self._settled.pop(channel, None)
         sid = self._sids.pop(channel, 0)
         if sid:

@@ -26,16 +26,16 @@ from store.machine import subscribers_pb2 as pb
 from store.machine.state import Client
 
 FRESH_NS: Final = 1_000_000_000
-"""How long a connection that has connected or answered a heartbeat counts as current, in nanoseconds.
+"""How long a connection that has connected or answered a heartbeat counts as current.
 
 A NATS server waits at least this long before it restores a route, which is an outage that this server cannot see.
 """
 
 SILENCE_S: Final = 0.5
-"""Time after which a client that has not answered is assumed to be busy, in seconds. See `is_current`."""
+"""The time after which a client that has not answered the heartbeat is assumed to be busy, and still connected."""
 
 LOOKUP_DELAY_S: Final = 0.2
-"""Time that a request waits before other cluster groups are asked, in seconds. Most connects are applied sooner."""
+"""Time that a request waits before other cluster groups are asked. Most connects are applied sooner."""
 
 LOOKUP_TIMEOUT_S: Final = 4.0
 
@@ -60,7 +60,7 @@ class RegistrationCheck:
         self.group = group
         """The name of this cluster group. If it is empty, no lookups are sent."""
         self._probing: set[int] = set()
-        """The numbers of the clients whose heartbeat reply is awaited."""
+        """The registration numbers of the clients whose heartbeat reply is awaited."""
         self._wanted: set[Key] = set()
 
     def is_current(self, client: Client) -> bool:

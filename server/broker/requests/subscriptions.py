@@ -31,13 +31,13 @@ SEARCHED_PER_WORK: Final = 200
 """Number of subscriptions that a search by delivery inbox examines in one unit of a socket read's work budget."""
 
 WAIT_MAX_S: Final = 2.0
-"""Maximum time that a subscribe request waits to be proposed, in seconds. By then its client has timed out (B81)."""
+"""Maximum time that a subscribe request waits to be proposed. By then its client has timed out (B81)."""
 
 _START_POSITIONS = frozenset(stan_pb2.StartPosition.values())
 
 
 class Subscriptions:
-    """Handles subscription requests. The store and the delivery router hold the subscriptions themselves."""
+    """Handles subscription requests. The store and `DeliveryRouter` hold the subscriptions themselves."""
 
     def __init__(
         self, delivery: DeliveryRouter, unapplied: Unapplied, partition: Partition | None, *, replace_durable: bool
@@ -167,8 +167,7 @@ class Subscriptions:
     def _offline_durable(self, key: DurableKey) -> AnySubscription | None:
         """Return the durable to resume, or None if it does not exist.
 
-        If the durable is online, the request is refused (B290), or with `replace_durable` the durable is closed first
-        (B292).
+        If it is online, the request is refused (B290), or with `replace_durable` the durable is closed first (B292).
         """
         durable = self.unapplied.durable(key)
         if durable is None:
@@ -372,10 +371,7 @@ class Subscriptions:
 
 
 def _exists(request: SubscriptionRequest, state: State) -> bool:
-    """Return whether the requested durable or queue group exists.
-
-    If it does, its name is accepted even if it is too long, as an imported name may be.
-    """
+    """Return whether the requested durable or queue group exists. If it was imported, its name may be too long."""
     channel = state.channels.get(request.subject)
     if channel is None:
         return False

@@ -118,7 +118,7 @@ class ChannelTransfer:
         self._partition.divert(name, diversion)
 
     def sender_of(self, request: ChannelRequest) -> Sender:
-        """Identify the client of a request other than an ack. A contested client ID identifies no connection."""
+        """Identify the client of a request other than an ack. It is unknown while two connections claim its ID."""
         unapplied = self._subscriptions.unapplied
         try:
             if request.kind != PUBLISH:
@@ -159,7 +159,7 @@ class ChannelTransfer:
         self._partition.open_one(name, partial(self._listener.subscribe, only_new=True))
 
     def drop_settled(self, name: str, guids: set[bytes]) -> None:
-        """Drop each publish whose guid is in `guids` when it arrives, until the channel leaves."""
+        """Drop the next publish with each of `guids`, because the move that brings the channel here has handled it."""
         self._partition.drop_settled(name, guids)
 
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
@@ -220,7 +220,10 @@ class ChannelTransfer:
         self._partition.early_requests.retry_channel(channel.name)  # they must precede their clients' later requests
 
     def encode(self, channel: Channel) -> tuple[int, bytes]:
-        """Call `channel_moves.encode`, and include the redelivery counts once the channel is released."""
+        """Serialize a channel's subscriptions for a move. Return the number of IDs that they need, and the bytes.
+
+        The redelivery counts are included once the channel is released.
+        """
         return channel_moves.encode(self._state, channel, self._delivery.offline_counts)
 
     def disown(self, name: str) -> None:
@@ -239,7 +242,7 @@ class ChannelTransfer:
     # ---- taking a channel over
 
     def creation_refusal(self, name: str) -> str:
-        """Return the error that `create` would raise, or ""."""
+        """Return the error with which the creation of the channel would be refused, or ""."""
         return self._channels.creation_refusal(name)
 
     def create(self, name: str, first_seq: int, origin: str, epoch: int) -> int:

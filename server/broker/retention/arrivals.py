@@ -3,8 +3,10 @@
 Timestamps never decrease within a channel (B203). After one message was stored while the clock was ahead, all later
 ones repeat its timestamp, which then says nothing about their age. The leader therefore records when the channel had
 reached which sequence. It uses the monotonic clock, because the fault may be a wall clock that is behind and is about
-to be corrected. The records are not replicated, so a new leader counts from its own start. They can only understate
-the age of a message.
+to be corrected. The records are not replicated, so a new leader counts from its own start. They can only understate the
+age of a message.
+
+Each record is called a *mark*.
 """
 
 import logging
@@ -25,7 +27,7 @@ AHEAD_MAX_NS: Final = 10 * SECOND_NS
 """How far a timestamp may be ahead of the clock before it counts as lying in the future. Node clocks always differ."""
 
 MARKS_MAX: Final = 256
-"""The maximum number of marks per channel. Beyond it, their resolution is halved."""
+"""The most records of a time and a sequence that are kept per channel. Beyond it, their resolution is halved."""
 
 WARNING_INTERVAL_NS: Final = 60 * SECOND_NS
 """The minimum interval between two warnings, because a clock that steps back affects all channels at once."""

@@ -15,10 +15,7 @@ from store.machine.state import Channel
 
 @dataclass(slots=True)
 class LimitWarnings:
-    """Decides when to warn that a channel has reached its size limits and is dropping its oldest messages.
-
-    It tracks each channel's first sequence, to distinguish such drops from expiry.
-    """
+    """Decides when to warn that size limits drop messages. It tracks first sequences to tell that from expiry."""
 
     _first_seqs: dict[int, int] = field(default_factory=dict)
     _warned: set[int] = field(default_factory=set)

@@ -29,15 +29,14 @@ from store.store import Store
 logger = logging.getLogger(__name__)
 
 ROUND_S: Final = 0.1
-"""Interval between sweeps, in seconds. Messages that expire within one interval are removed together, which limits the
-number of Raft log entries. A slightly late removal is allowed (B328)."""
+"""The interval between sweeps. Messages that expire within it share a log entry, as removal may be late (B328)."""
 
 RETRY_NS: Final = 10_000_000_000
-"""Delay before a channel is checked again after a message could not be read, in nanoseconds."""
+"""Delay before a channel is checked again after a message could not be read."""
 
 RECOVERY_POLL_S: Final = 0.01
 RECOVERY_WAIT_NS: Final = 5_000_000_000
-"""Maximum time for which a new leader delays serving until it has found the expired messages, in nanoseconds."""
+"""Maximum time for which a new leader delays serving until it has found the expired messages."""
 
 SEARCH_MAX_COUNT: Final = 500
 SEARCH_MAX_BYTES: Final = 256 * 1024
@@ -113,10 +112,7 @@ class Sweeper:
         self._search = DeadLetterSearch(self.store)
 
     def recover(self) -> Iterator[None]:
-        """Start a leadership: remove expired messages (B328) and restart the inactivity timers (B338).
-
-        Yields after each channel.
-        """
+        """On a new leader, remove expired messages (B328) and restart the inactivity timers (B338), in steps."""
         for channel in tuple(self.store.state.channels.values()):
             self.limit_warnings.note_first_seq(channel)
             self.note_messages(channel.channel_id)
@@ -166,10 +162,7 @@ class Sweeper:
                 self._start_timer()
 
     def adopt_limits(self) -> Iterator[None]:
-        """Recompute when each channel is checked for max_age and max_inactivity, after the limits have changed.
-
-        The generator yields after each channel. Inactivity that has already elapsed still counts (O509).
-        """
+        """Reschedule every channel's checks after a reload, in steps. Earlier inactivity still counts (O509)."""
         now_ns = self.shell.monotonic_ns()
         for channel in tuple(self.store.state.channels.values()):
             if self.shell.is_stopping:
@@ -266,7 +259,7 @@ class Sweeper:
         after_load(self.shell, load, repeat)
 
     def remove(self, channel: Channel, ends: Iterator[int], done: Callable[[Result], None]) -> None:
-        """Remove the channel's oldest messages in steps, so that no Raft log entry stalls the event loop.
+        """Remove the channel's oldest messages in steps, so that no log entry stalls the event loop.
 
         `ends` yields the channel's new first sequence for each step, and each step is one entry. The remaining steps
         are skipped if this node stops being the leader.

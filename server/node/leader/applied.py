@@ -22,16 +22,13 @@ from store.store import Store
 logger = logging.getLogger(__name__)
 
 BEHIND_MAX: Final = 4
-"""Maximum number of applied log entries awaiting delivery to subscribers before the leader pauses proposals.
-
-Such entries hold their messages in memory.
-"""
+"""The most applied entries that may await delivery before proposals pause. They hold their messages in memory."""
 
 CHANNELS_PER_STEP: Final = 64
-"""The number of channels without subscriptions whose new messages are noted in one step of the scheduler."""
+"""The number of an entry's channels that one step handles if they have no subscriptions to deliver to."""
 
 STORE_PENDING_MAX_BYTES: Final = 64 * 1024 * 1024
-"""Maximum size of applied data not yet written to the database before the leader pauses proposals, in bytes."""
+"""Maximum size of applied data not yet written to the database before the leader pauses proposals."""
 
 
 @dataclass(slots=True)
@@ -88,10 +85,7 @@ class AppliedEntries:
         self.shell.answer()
 
     def _deliver_and_answer(self, batch: AppliedBatch) -> Iterator[None]:
-        """Deliver the oldest log entry's messages, and then acknowledge them to their publishers.
-
-        The generator yields after each subscription or queue group, so that the work can be time-sliced.
-        """
+        """Deliver the oldest entry's messages, one dispatcher per step, and then write its PubAcks."""
         try:
             for operation in batch.creations:
                 self.sweeper.note_activity(operation.channel_id)

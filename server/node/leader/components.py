@@ -68,10 +68,7 @@ class NodeServices:
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
     missed: MissedConnects | None = None
-    """A record of clients' connect requests, so that the leader can register clients whose request it missed.
-
-    With partitioning, another cluster group may have answered such a request.
-    """
+    """With partitioning, the record of connect requests that only another cluster group may have answered."""
     lobby: Lobby | None = None
     """The temporary NATS connection that holds the client requests that arrived while the server was starting."""
     limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)

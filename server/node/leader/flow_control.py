@@ -14,15 +14,12 @@ from server.broker.publish_gate import PublishGate
 from server.node.leader.shell import LeaderShell
 
 RECHECK_S: Final = 0.1
-"""The interval between checks of whether paused reading should resume, in seconds."""
+"""The interval between checks of whether paused reading should resume."""
 
 
 @dataclass(slots=True)
 class FlowControl:
-    """Applies backpressure on the leader by pausing and resuming reads from the NATS connection.
-
-    When this node stops being the leader, any pause is lifted.
-    """
+    """Pauses and resumes reads from the NATS connection. The end of the leadership lifts any pause."""
 
     shell: LeaderShell
     batches: Batches
@@ -36,11 +33,7 @@ class FlowControl:
         self.shell.at_end(self._resume)
 
     def update(self) -> None:
-        """Apply or lift backpressure: pause or resume reading from NATS, and refuse or accept publishes.
-
-        This is called when the amount of data waiting to be proposed or the validity of the leader lease (B401)
-        changes.
-        """
+        """Apply or lift backpressure, after the size of the backlog or the validity of the lease (B401) has changed."""
         if self.shell.is_ended:
             return
         intake = self._policy.intake(self.batches.waiting_bytes, self.shell.monotonic_ns())

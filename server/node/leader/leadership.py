@@ -29,7 +29,7 @@ from server.node.leader.shell import LeaderShell
 from store.entries.operations import CleanStop
 
 SECOND_SERVER_PROBE_S: Final = 0.25
-"""The time to wait for an answer from another server with the same cluster ID, in seconds (B146)."""
+"""The time to wait for an answer from another server with the same cluster ID (B146)."""
 
 MISSED_WAIT_S: Final = 0.25
 """The delay in seconds before a leader registers the clients whose connect requests it missed.
@@ -65,10 +65,7 @@ class Leadership:
         self._is_preamble_applied = False
         """True once the log entries that a new leader writes first are applied, so that it may propose others."""
         self._new_limits: StoreLimits | None = None
-        """Channel limits from a configuration reload that happened while this node was still taking over as leader.
-
-        They are applied once the entries that a new leader writes first have been applied.
-        """
+        """Channel limits that were reloaded before this leader's first entries were applied, and wait for that."""
         self._connected = asyncio.Event()
         publish_check = self.components.partition or self.components.publish_gate
         services.parser.begin_leadership(publish_check, self.listener, self.components.refusal_log)
@@ -112,7 +109,7 @@ class Leadership:
             )
         for extension in components.extensions:
             await extension.prepare()
-        await self.shell.run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
+        await self.shell.run_in_slices(chain.from_iterable(extension.recover() for extension in components.extensions))
         held = [] if services.lobby is None else await services.lobby.take_publishes()
         self.listener.open_publishes(components)
         services.parser.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
@@ -127,7 +124,7 @@ class Leadership:
         await self._until_listening()
         await self.shell.run_in_slices(components.clients.connect_missed())
         await self.shell.run_in_slices(components.clients.heartbeat_sender.recover())
-        await self.shell.run_in_slices(chain.from_iterable(one.start() for one in components.extensions))
+        await self.shell.run_in_slices(chain.from_iterable(extension.start() for extension in components.extensions))
         self.is_serving = True
         self._connect_missed_soon()
         components.watchdog.start()
@@ -248,10 +245,7 @@ class Leadership:
             self.components.delivery.resume_all()
 
     def refuse_publishes(self, refusal: str) -> None:
-        """Refuse publishes with the error `refusal` while storage is nearly full, or accept them again if it is "".
-
-        Acks, deletes and closes are still processed.
-        """
+        """Refuse publishes, but no other request, with the error `refusal`. "" accepts them again."""
         self.components.publish_gate.refuse(refusal)
 
     def adopt_trace(self) -> None:

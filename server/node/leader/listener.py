@@ -38,7 +38,7 @@ class Listener:
     _sids: dict[int, None] = field(default_factory=dict)
     _handlers: dict[int, Callable[[Message], None]] = field(default_factory=dict)
     _checked: dict[int, bool] = field(default_factory=dict)
-    """The NATS subscriptions whose messages `queue_group_check` compares, and whether each is in a queue group."""
+    """The NATS subscriptions that receive each connect or ping twice (O767), and whether each is in a queue group."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self.stop)

@@ -53,10 +53,7 @@ async def write_preamble(
 
 
 def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operation]]) -> Iterator[None]:
-    """Append operations that change channel limits to the log `entries`, split so that no entry is slow to apply.
-
-    Yields after each channel, so that the caller can let other work run.
-    """
+    """Append the limit `changes` to `entries`, one channel per step, so that no entry is slow to apply."""
     for channel, limits in changes:
         *earlier, last = (SetLimits(channel.channel_id, step) for step in removal_steps.steps(channel, limits))
         entries += [[operation] for operation in earlier]

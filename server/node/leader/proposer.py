@@ -3,9 +3,8 @@
 At most one entry is in flight. Meanwhile the next batch fills, and full batches wait in order. When an entry is
 applied, the next one is proposed before the results are distributed, so that disk I/O overlaps with delivery.
 
-An entry contains, in this order: new channels, blocks of messages, the subscriptions' delivery and ack positions, and
-the other operations in order of arrival. Publishes and acks therefore take effect before a close that followed them
-(B126).
+An entry contains, in this order: new channels, blocks of messages, progress, and the other operations in order of
+arrival. Publishes and acks therefore take effect before a close that followed them (B126).
 """
 
 import logging
@@ -36,15 +35,13 @@ from store.machine.state import Refusal, Result
 logger = logging.getLogger(__name__)
 
 LARGE_ENTRY_CHANNELS: Final = 250
-"""Number of channels at which an entry takes so long to apply that the next proposal waits for the next loop iteration,
-to let other callbacks run."""
+"""The number of channels at which an entry is so slow to apply that the next waits for the next loop iteration."""
 
 PROGRESS_MAX: Final = 250
-"""Maximum number of subscriptions and queue groups whose delivery and ack positions are saved in one log entry."""
+"""The maximum number of dispatchers whose progress goes into one entry."""
 
 MESSAGE_MAX_BYTES: Final = 48 * 1024 * 1024
-"""Maximum size of a message in bytes, even if NATS allows more. The message must fit into one entry together with the
-rest of its batch."""
+"""The maximum size of a message, even if NATS allows more. It must fit into one entry with the rest of its batch."""
 
 assert BATCH_MAX_BYTES + MESSAGE_MAX_BYTES + 8 * 1024 * 1024 < ENTRY_MAX_BYTES
 
@@ -123,10 +120,7 @@ class Proposer:
             )
 
     async def drain(self) -> None:
-        """Wait until all queued operations, and any that their callbacks add, are committed and applied.
-
-        Returns at once if the proposer has stopped.
-        """
+        """Wait until all queued operations, and any that their callbacks add, are applied, or the proposer stops."""
         self.batches.want_progress(at_once=True)
         while not self.batches.is_stopped:
             self.shell.finish_soon()
@@ -152,7 +146,7 @@ class Proposer:
     # ---- sealing
 
     def _seal(self, batch: EntryBatch) -> _Sealed:
-        """Put the operations of `batch` in their final order, adding the latest delivery and ack positions."""
+        """Encode the messages of `batch`, add any progress, and put all operations in their order in the entry."""
         operations: list[Operation] = [*batch.creations]
         waiters: list[tuple[int, Done]] = []
         encoded: list[bytes] = []

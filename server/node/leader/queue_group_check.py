@@ -11,16 +11,16 @@ from dataclasses import dataclass, field
 from typing import Final
 
 COPY_WAIT_NS: Final = 1_000_000_000
-"""The time after which the second copy of a request counts as missing, in nanoseconds. NATS sends both at once."""
+"""The time after which the second copy of a request counts as missing. NATS sends both at once."""
 
 PERSISTENCE_NS: Final = 3_000_000_000
-"""How long copies must keep missing before that is reported, in nanoseconds.
+"""How long copies must keep missing before that is reported.
 
 A late request (B457) lacks its copy too, but late requests arrive only for a moment after the leader has subscribed.
 """
 
 MEMORY_NS: Final = 60_000_000_000
-"""The time after the last missing copy at which the report ends, in nanoseconds."""
+"""The time after the last missing copy at which the report ends."""
 
 logger = logging.getLogger(__name__)
 

@@ -61,7 +61,7 @@ class FtLease:
 
 @dataclass(slots=True, eq=False)
 class _Timer:
-    """A timer that can still be cancelled while it is held."""
+    """A timer that can be cancelled even after it became due during a suspension."""
 
     pending: "dict[_Timer, asyncio.TimerHandle]"
 
@@ -353,7 +353,7 @@ class LeaderShell:
             self.connection.write(self.output.take())
 
     def answer(self, frames: Sequence[bytes] = ()) -> None:
-        """Write the output and `frames` without a lease check. They must only report the results of operations."""
+        """Write the output buffer and `frames` without a lease check. They must only report results of operations."""
         self.output.parts += frames
         if self.output.parts:
             self.connection.write(self.output.take())
