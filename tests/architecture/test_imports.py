@@ -53,7 +53,7 @@ def test_only_the_shell_checks_the_lease() -> None:
         for path in (ROOT / "server" / package).rglob("*.py")
         if re.search(r"\bcheck_lease\b|\.confirm\b|shell\.answer\b", path.read_text(encoding="utf-8"))
     }
-    assert users == {"node/leader/shell.py", "node/leader/applied.py", "node/routing.py"}
+    assert users == {"node/leader/shell.py", "node/leader/proposer.py", "node/routing.py"}
 
 
 def test_every_module_is_imported_by_another() -> None:

@@ -54,7 +54,7 @@ SMALL_BATCHES: Final = {
     "server.node.leader.proposer.PROGRESS_MAX": 2,
     "server.node.leader.proposer.LARGE_ENTRY_CHANNELS": 2,
     "server.broker.ingest.parser.WORK_BUDGET": 30,
-    "server.node.leader.applied.BEHIND_MAX": 1,
+    "server.node.leader.proposer.BEHIND_MAX": 1,
 }
 """Bounds on log entries and their backlog that a few requests reach."""
 

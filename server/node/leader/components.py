@@ -34,10 +34,9 @@ from server.config.model import Options
 from server.extensions.port import BrokerPort, BuildExtensions
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
-from server.node.leader.applied import AppliedEntries
 from server.node.leader.commit_gate import CommitGate
 from server.node.leader.flow_control import FlowControl
-from server.node.leader.proposer import Proposer
+from server.node.leader.proposer import AppliedEntries, Proposer
 from server.node.leader.shell import FtLease, LeaderShell
 from server.protocol.subjects import Subjects
 from store.constants import FILE_MESSAGE_OVERHEAD

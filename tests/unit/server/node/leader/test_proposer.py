@@ -370,7 +370,7 @@ def test_message_that_fits_no_entry_is_refused():
 
 def test_store_that_lags_holds_proposals_until_it_caught_up(leader, monkeypatch):
     """Proposals stop when STORE_PENDING_MAX_BYTES are not yet in LMDB, and resume as the store catches up."""
-    monkeypatch.setattr("server.node.leader.applied.STORE_PENDING_MAX_BYTES", 300_000)
+    monkeypatch.setattr("server.node.leader.proposer.STORE_PENDING_MAX_BYTES", 300_000)
     me = leader.client()
     me.publish("foo", 1, b"x" * 400_000)
     assert len(leader.pub_acks()) == 1
@@ -385,7 +385,7 @@ def test_batches_of_which_nothing_is_left_make_no_entry(leader, monkeypatch):
     """B81: expired requests are dropped; reading, which they had paused, resumes and later requests are processed."""
     monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", 10_000)
     monkeypatch.setattr("server.broker.ingest.backpressure.WAITING_MAX_BYTES", 20_000)
-    monkeypatch.setattr("server.node.leader.applied.STORE_PENDING_MAX_BYTES", 100_000)
+    monkeypatch.setattr("server.node.leader.proposer.STORE_PENDING_MAX_BYTES", 100_000)
     me = leader.client()
     me.publish("foo", 1, b"x" * 200_000)
     leader.pub_acks()

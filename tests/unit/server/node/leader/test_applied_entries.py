@@ -69,7 +69,7 @@ def test_stop_in_between(busy):
 
 def test_entries_wait_for_those_that_are_delivered(busy, monkeypatch):
     """Further entries would hold their messages in memory, so they wait and then resume automatically."""
-    monkeypatch.setattr("server.node.leader.applied.BEHIND_MAX", 1)
+    monkeypatch.setattr("server.node.leader.proposer.BEHIND_MAX", 1)
     leader, me = busy
     interrupted(leader, me)
     leader.feed(me.publish_bytes("foo", guid="g3"), runs=False)
