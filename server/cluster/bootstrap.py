@@ -21,6 +21,7 @@ from server.cluster.connection import RaftConnection
 from server.cluster.members import JOIN_VERSION
 from server.errors import AnotherBootstrapError, JoinError
 from server.nats.link import NoRespondersError
+from server.runtime.timer import RepeatingTimer
 from store.entries.operations import FEATURE_LEVEL
 
 logger = logging.getLogger(__name__)
@@ -221,37 +222,24 @@ def _genesis() -> bytes:
     return secrets.token_bytes(GENESIS_BYTES)
 
 
-class BootstrapProbe:
-    """Announces every second that this server is bootstrapping. If another server does the same, both exit."""
+def announce_bootstrap(
+    connection: RaftConnection, server_id: str, on_fatal: Callable[[BaseException], None]
+) -> RepeatingTimer:
+    """Announce that this server has --cluster_bootstrap, until the returned timer is stopped.
 
-    def __init__(
-        self,
-        connection: RaftConnection,
-        server_id: str,
-        loop: asyncio.AbstractEventLoop,
-        on_fatal: Callable[[BaseException], None],
-    ) -> None:
-        self._connection = connection
-        self._server_id = server_id
-        self._loop = loop
-        self._on_fatal = on_fatal
-        self._timer: asyncio.TimerHandle | None = None
+    If another server announces the same, both exit.
+    """
 
-    def start(self) -> None:
-        """Subscribe to the announcements of other servers, and start sending this server's."""
-        self._connection.listen(self._connection.subjects.bootstrap, self._on_announcement)
-        self._announce()
+    def announce() -> None:
+        connection.publish(connection.subjects.bootstrap, server_id.encode())
 
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def _announce(self) -> None:
-        self._connection.publish(self._connection.subjects.bootstrap, self._server_id.encode())
-        self._timer = self._loop.call_later(ANNOUNCE_INTERVAL_S, self._announce)
-
-    def _on_announcement(self, payload: bytes, _reply: bytes) -> None:
+    def on_announcement(payload: bytes, _reply: bytes) -> None:
         other = payload[:SERVER_ID_MAX_BYTES].decode(errors="replace")
-        if other != self._server_id and other.isalnum():
-            self._connection.publish(self._connection.subjects.bootstrap, self._server_id.encode())
-            self._on_fatal(AnotherBootstrapError(other))
+        if other != server_id and other.isalnum():
+            announce()
+            on_fatal(AnotherBootstrapError(other))
+
+    connection.listen(connection.subjects.bootstrap, on_announcement)
+    timer = RepeatingTimer(asyncio.get_running_loop(), ANNOUNCE_INTERVAL_S, announce)
+    timer.run_now()
+    return timer

@@ -13,7 +13,7 @@ from raft.node import RaftNode
 from raft.peers.peers import Network
 from raft.snapshot.exchange import SnapshotPorts
 from server.clock import now_ns
-from server.cluster.bootstrap import Bootstrap, BootstrapProbe
+from server.cluster.bootstrap import Bootstrap, announce_bootstrap
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.limits import digest_of, limits_mismatch_warning
@@ -23,6 +23,7 @@ from server.cluster.subjects import RaftSubjects, machines_subject
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions, NatsConnection
+from server.runtime.timer import RepeatingTimer
 from server.storage.opening import Data
 from store.entries.operations import FEATURE_LEVEL
 
@@ -75,7 +76,8 @@ class ClusterNode:
                 self._connection.publish(reply, machine)
 
             self._connection.listen(machines_subject(cluster_id), report_machine)
-        self._probe = BootstrapProbe(self._connection, server_id, loop, on_fatal)
+        self._server_id = server_id
+        self._announcements: RepeatingTimer | None = None
         self.level = FeatureLevel(
             applied=lambda: data.store.state.used_level,
             announced=lambda: {} if self._node is None else self._node.feature_levels(),
@@ -128,7 +130,7 @@ class ClusterNode:
             self._connection, node, self.level, allows_changes=self._options.allow_add_remove_node, transfer=transfer
         )
         if self._options.bootstrap and not self._options.peers:
-            self._probe.start()
+            self._announcements = announce_bootstrap(self._connection, self._server_id, self._on_fatal)
         self._bootstrap = Bootstrap(node, self._connection)
         self._task = self._loop.create_task(self._run_bootstrap(self._bootstrap))
 
@@ -155,7 +157,8 @@ class ClusterNode:
 
     async def stop(self) -> None:
         """Stop trying to form or join a cluster, and stop announcing that this node is bootstrapping one."""
-        self._probe.stop()
+        if self._announcements is not None:
+            self._announcements.stop()
         if self._task is not None:
             self._task.cancel()
             with suppress(asyncio.CancelledError):

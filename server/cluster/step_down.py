@@ -7,12 +7,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Final
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER, MembershipCallback
 from raft.node import RaftNode
 from server.config.units import quote
+from server.runtime.timer import RepeatingTimer
+from store.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -158,25 +159,14 @@ class StepDown:
             self._on_fatal(error)
 
 
-@dataclass(slots=True)
-class DatabaseWatch:
-    """Polls the database's state, and calls `on_outage` after each failed check from FAILED_CHECKS_MAX onwards.
+def database_watch(loop: asyncio.AbstractEventLoop, store: Store, step_down: StepDown) -> RepeatingTimer:
+    """Return a timer that makes a leader step down during a prolonged outage of its database."""
+    failed_checks = 0
 
-    `current_error` returns the database's error message, or "" while the database works.
-    """
+    def check() -> None:
+        nonlocal failed_checks
+        failed_checks = failed_checks + 1 if store.write_error else 0
+        if failed_checks >= FAILED_CHECKS_MAX:
+            step_down.begin("this node's database is not responding")
 
-    current_error: Callable[[], str]
-    on_outage: Callable[[], None]
-    loop: asyncio.AbstractEventLoop
-    _failed_checks: int = field(default=0, init=False)
-    _timer: asyncio.TimerHandle | None = field(default=None, init=False)
-
-    def start(self) -> None:
-        self._timer = self.loop.call_later(DATABASE_CHECK_S, self.start)
-        self._failed_checks = self._failed_checks + 1 if self.current_error() else 0
-        if self._failed_checks >= FAILED_CHECKS_MAX:
-            self.on_outage()
-
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+    return RepeatingTimer(loop, DATABASE_CHECK_S, check)

@@ -15,7 +15,7 @@ from server.cluster.ft.group import FtGroup
 from server.cluster.node import ClusterNode
 from server.cluster.partitioning.exchange import CLUSTER_GROUP, Exchange
 from server.cluster.partitioning.ownership import Ownership
-from server.cluster.step_down import DatabaseWatch
+from server.cluster.step_down import database_watch
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import NatsUnavailableError
@@ -36,9 +36,10 @@ from server.protocol.subjects import Subjects
 from server.runtime import memory
 from server.runtime.background import start_in_thread
 from server.runtime.loop_timing import LoadMeter, TimedSelector
+from server.runtime.timer import RepeatingTimer
 from server.storage.file_access import check_shared_storage
 from server.storage.lock import StoreLock
-from server.storage.opening import AutoSync, Data, is_synced, open_data
+from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
 
@@ -150,15 +151,13 @@ class Server:
         memory.resume_gc()
         self._selector.watch()
         if (release := memory.tune_malloc(os.environ)) is not None:
-            self._stops.callback(memory.IdleRelease(release, lambda: self._selector.busy_s, self._loop).stop)
+            self._until_shutdown(memory.idle_release(self._loop, self._selector, release)).start()
         for line in banner.recovered_lines(options, data):
             logger.info("%s", line)
         await self._connect(router.connection)
         exchange = None if not options.partitioning else await self._start_partitioning(options, nats, router, data)
         if data.directory is not None and not is_synced(options) and options.file.auto_sync_ns > 0:
-            auto_sync = AutoSync(options.file.auto_sync_ns / 1e9, self._loop, data.log, data.writer)
-            self._stops.callback(auto_sync.stop)
-            auto_sync.start()
+            self._until_shutdown(auto_sync(self._loop, options.file.auto_sync_ns / 1e9, data.log, data.writer)).start()
         cluster = None if options.cluster is None else await self._join_cluster(options, options.cluster, nats, data)
         jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
         meter = LoadMeter(lambda: self._selector.busy_s, lambda: self._source.load.share)
@@ -176,11 +175,12 @@ class Server:
         if self._watch is not None:
             role.on_serving = self._watch.on_leadership_gained
         if cluster is not None and options.store == "SQL":
-            step_down = partial(role.step_down.begin, "this node's database is not responding")
-            watch = DatabaseWatch(lambda: data.store.write_error, step_down, self._loop)
-            self._stops.callback(watch.stop)
-            watch.start()
+            self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
         await role.start(self._early.listeners.lobby)
+
+    def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
+        self._stops.callback(timer.stop)
+        return timer
 
     async def _connect(self, connection: NatsConnection) -> None:
         """Connect to NATS.

@@ -24,8 +24,9 @@ from server.config.model import Options
 from server.config.units import quote
 from server.node.routing import ClientRouter
 from server.protocol import responses
+from server.runtime.timer import RepeatingTimer
 from server.storage.archiving import Archiving
-from server.storage.compaction import Compactor
+from server.storage.compaction import compactor
 from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage
 from server.storage.opening import Data
 from server.storage.streams.usage import describe_streams, measure_streams
@@ -65,7 +66,7 @@ class SpaceGuard:
         self._raft = raft
         self._router = router
         self._loop = loop
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = RepeatingTimer(loop, MEASURE_INTERVAL_S, self._tick)
         self._is_first_round_over = False
         """False until the first periodic check of free disk space.
 
@@ -91,7 +92,7 @@ class SpaceGuard:
             on_change=self.update,
         )
         self._quorum = DiskWatch(self._quorum_space, loop, lambda _before, _space: self.update())
-        self._compactor = Compactor(data.store, options.file, loop, self._storage_space)
+        self._compactor = compactor(loop, data.store, options.file, self._storage_space)
         self._archive_watch: asyncio.Task[None] | None = None
         self.stream_directory: Callable[[], Path | None] = lambda: None
         """Returns the directory of the embedded JetStream, which a reload can change."""
@@ -102,12 +103,12 @@ class SpaceGuard:
     def start(self) -> None:
         """Measure free disk space now, and then periodically. Call this before the Raft node starts."""
         self._storage_space.start()
-        self._quorum.start()
+        self._quorum.timer.run_now()
         self._compactor.start()
         if (archiving := self._data.archiving) is not None:
             self._archive_watch = self._loop.create_task(self._watch_archive(archiving))
         self._stream_watch = self._loop.create_task(self._watch_streams())
-        self._timer = self._loop.call_later(MEASURE_INTERVAL_S, self._tick)
+        self._timer.start()
 
     async def _watch_archive(self, archiving: Archiving) -> None:
         while True:
@@ -140,15 +141,16 @@ class SpaceGuard:
     def stop(self) -> None:
         """Stop the measurements and the background compaction."""
         self._storage_space.stop()
-        self._quorum.stop()
+        self._quorum.timer.stop()
+        self._timer.stop()
         self._compactor.stop()
-        for pending in (self._archive_watch, self._stream_watch, self._timer):
+        for pending in (self._archive_watch, self._stream_watch):
             if pending is not None:
                 pending.cancel()
 
     def leading(self) -> None:
         """Check the followers' free disk space before this newly elected leader accepts its first publish."""
-        self._quorum.measure_now()
+        self._quorum.timer.run_now()
         self.update()
 
     def update(self) -> None:
@@ -207,7 +209,6 @@ class SpaceGuard:
             logger.info("replication to this node resumes: the pause for low disk space has ended")
 
     def _tick(self) -> None:
-        self._timer = self._loop.call_later(MEASURE_INTERVAL_S, self._tick)
         self._is_first_round_over = True
         self.update()
         log = self._data.log

@@ -22,6 +22,8 @@ from functools import partial
 from typing import Final
 
 from server.runtime.background import start_in_thread
+from server.runtime.loop_timing import TimedSelector
+from server.runtime.timer import RepeatingTimer
 
 GC_THRESHOLDS: Final = (5_000, 2, 1)
 """The arguments of `gc.set_threshold`.
@@ -91,27 +93,21 @@ def tune_malloc(environment: Mapping[str, str]) -> Callable[[], object] | None:
     return None
 
 
-class IdleRelease:
-    """Calls `release` whenever the event loop has become idle after some work. `busy_s` returns its total busy time."""
+def idle_release(
+    loop: asyncio.AbstractEventLoop, selector: TimedSelector, release: Callable[[], object]
+) -> RepeatingTimer:
+    """Return a timer that calls `release` whenever the event loop has become idle after some work."""
+    checked_s = selector.busy_s
+    worked_s = 0.0  # since the last release, without the intervals in which the loop was idle
 
-    def __init__(
-        self, release: Callable[[], object], busy_s: Callable[[], float], loop: asyncio.AbstractEventLoop
-    ) -> None:
-        self._release, self._busy_s, self._loop = release, busy_s, loop
-        self._checked_s = busy_s()
-        """The total busy time at the last check."""
-        self._worked_s = 0.0
-        """The busy time since the last release, without the intervals in which the loop was idle."""
-        self._timer = loop.call_later(CHECK_S, self._check)
+    def check() -> None:
+        nonlocal checked_s, worked_s
+        busy_s = selector.busy_s - checked_s
+        checked_s = selector.busy_s
+        if busy_s >= IDLE_MAX_S:
+            worked_s += busy_s
+        elif worked_s >= WORK_MIN_S:
+            worked_s = 0.0
+            release()
 
-    def stop(self) -> None:
-        self._timer.cancel()
-
-    def _check(self) -> None:
-        self._timer = self._loop.call_later(CHECK_S, self._check)
-        before_s, self._checked_s = self._checked_s, self._busy_s()
-        if (busy_s := self._checked_s - before_s) >= IDLE_MAX_S:
-            self._worked_s += busy_s
-        elif self._worked_s >= WORK_MIN_S:
-            self._worked_s = 0.0
-            self._release()
+    return RepeatingTimer(loop, CHECK_S, check)

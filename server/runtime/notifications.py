@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from server.errors import ConfigError
 from server.runtime import descriptors, systemd
-from server.runtime.orphans import INIT_PID, OrphanReaper
+from server.runtime.orphans import INIT_PID, orphan_reaper
 from server.runtime.ports_file import PortsFile
 
 logger = logging.getLogger(__name__)
@@ -21,10 +21,10 @@ class Notifications:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, ports_file_dir: str, is_healthy: Callable[[], bool]) -> None:
         self._notifier = systemd.Notifier.from_environment(os.environ, loop)
-        self._watchdog = systemd.SystemdWatchdog(self._notifier, loop, is_healthy)
+        self._is_healthy = is_healthy
         self._ports_file = PortsFile(ports_file_dir, os.getpid()) if ports_file_dir else None
         self._is_ready = False
-        self._orphans = OrphanReaper(loop) if os.getpid() == INIT_PID else None
+        self._orphans = orphan_reaper(loop)
 
     def starting(self) -> None:
         """Start the systemd watchdog pings and the reaping of orphaned child processes, and warn of a low file limit.
@@ -33,9 +33,9 @@ class Notifications:
         """
         for name in systemd.VARIABLES:
             os.environ.pop(name, None)
-        self._watchdog.start()
-        if self._orphans is not None:
-            self._orphans.start()
+        self._notifier.start_watchdog(self._is_healthy)
+        if os.getpid() == INIT_PID:
+            self._orphans.run_now()
         warning = descriptors.warning(descriptors.soft_limit())
         if warning is not None:
             logger.warning("%s", warning)
@@ -65,14 +65,13 @@ class Notifications:
     def stopping(self) -> None:
         """Notify systemd of the shutdown, and stop the watchdog so that the shutdown is not reported as a failure."""
         self._is_ready = False
-        self._watchdog.stop()
+        self._notifier.stop_watchdog()
         self._notifier.stopping()
 
     def close(self) -> None:
         """Close the systemd socket, stop reaping orphaned processes, and remove the file that lists the ports."""
         self._notifier.close()
-        if self._orphans is not None:
-            self._orphans.stop()
+        self._orphans.stop()
         if self._ports_file is not None:
             try:
                 self._ports_file.remove()

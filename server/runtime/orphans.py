@@ -14,6 +14,8 @@ import os
 import sys
 from typing import Final
 
+from server.runtime.timer import RepeatingTimer
+
 logger = logging.getLogger(__name__)
 
 INIT_PID: Final = 1
@@ -25,33 +27,20 @@ It is much longer than the event loop takes to wait for one of the server's own 
 """
 
 
-class OrphanReaper:
-    """Periodically reaps orphaned zombie processes. Use it only from the thread that runs `loop`."""
+def orphan_reaper(loop: asyncio.AbstractEventLoop) -> RepeatingTimer:
+    """Return a timer that reaps orphans once it is started."""
+    previous = 0
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._seen = 0
-        """The PID of the zombie that the last check found, or 0 if it found none."""
-        self._timer: asyncio.TimerHandle | None = None
-
-    def start(self) -> None:
-        """Check for zombies now, and then every `CHECK_INTERVAL_S`."""
-        self._timer = self._loop.call_later(CHECK_INTERVAL_S, self.start)
-        self._check()
-
-    def stop(self) -> None:
-        """Stop checking. Idempotent."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _check(self) -> None:
+    def check() -> None:
+        nonlocal previous
         zombie = _find_zombie()
-        if zombie and zombie == self._seen:
+        if zombie and zombie == previous:
             os.waitpid(zombie, 0)  # does not block, because the process has exited
             logger.debug("reaped orphaned process pid=%d", zombie)
             zombie = _find_zombie()
-        self._seen = zombie
+        previous = zombie
+
+    return RepeatingTimer(loop, CHECK_INTERVAL_S, check)
 
 
 def _find_zombie() -> int:

@@ -13,10 +13,10 @@ import socket
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final, Self
 
 from server.clock import monotonic_ns
+from server.runtime.timer import RepeatingTimer
 
 logger = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ RESEND_S: Final = 0.1
 class Notifier:
     """The sd_notify socket to the service manager. Create it with `from_environment`, and `close` it at exit."""
 
-    __slots__ = ("_address", "_loop", "_socket", "_unsent", "watchdog_interval_s")
+    __slots__ = ("_address", "_loop", "_socket", "_unsent", "_watchdog", "watchdog_interval_s")
 
     watchdog_interval_s: float | None
     """The interval between watchdog pings in seconds, which is half of the timeout. None if the watchdog is off."""
@@ -47,6 +47,7 @@ class Notifier:
         self._unsent: deque[str] = deque()
         self._address = b"\0" + os.fsencode(address[1:]) if address.startswith("@") else os.fsencode(address)
         self._socket: socket.socket | None = None
+        self._watchdog: RepeatingTimer | None = None
         self.watchdog_interval_s = None
         if sys.platform == "win32" or not address.startswith(("/", "@")):
             return
@@ -81,6 +82,31 @@ class Notifier:
     def watchdog(self) -> None:
         self._send("WATCHDOG=1")
 
+    def start_watchdog(self, is_healthy: Callable[[], bool]) -> None:
+        """Send a watchdog ping now and at every interval, while the server is healthy and if systemd expects pings.
+
+        The pings are sent from the event loop, so they also cease if the loop hangs.
+        """
+        was_healthy = True
+
+        def check() -> None:
+            nonlocal was_healthy
+            if is_now_healthy := is_healthy():
+                self.watchdog()
+                if not was_healthy:
+                    logger.info("healthy again: resuming systemd watchdog pings")
+            elif was_healthy:
+                logger.error("not healthy: suspending systemd watchdog pings until the server recovers")
+            was_healthy = is_now_healthy
+
+        if self.watchdog_interval_s is not None:
+            self._watchdog = RepeatingTimer(self._loop, self.watchdog_interval_s, check)
+            self._watchdog.run_now()
+
+    def stop_watchdog(self) -> None:
+        if self._watchdog is not None:
+            self._watchdog.stop()
+
     def close(self) -> None:
         """Close the socket. Later notifications are dropped. Idempotent."""
         if self._socket is not None:
@@ -109,44 +135,6 @@ class Notifier:
             except OSError as error:
                 logger.debug("sd_notify %s failed: %s", text.partition("\n")[0], error.strerror or error)
         return True
-
-
-@dataclass(slots=True)
-class SystemdWatchdog:
-    """Sends watchdog pings while the server is healthy. Stop it when the shutdown starts.
-
-    The pings are sent from the event loop, so they also cease if the loop hangs.
-    """
-
-    notifier: Notifier
-    loop: asyncio.AbstractEventLoop
-    is_healthy: Callable[[], bool]
-    _was_healthy: bool = True
-    _timer: asyncio.TimerHandle | None = None
-
-    def start(self) -> None:
-        """Send a ping now and then at every interval. Does nothing if the watchdog is off."""
-        interval_s = self.notifier.watchdog_interval_s
-        if interval_s is not None:
-            # Schedule first, so that an exception in the check does not end the pings.
-            self._timer = self.loop.call_later(interval_s, self.start)
-            self._check()
-
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _check(self) -> None:
-        is_healthy = self.is_healthy()
-        if is_healthy:
-            self.notifier.watchdog()
-        if is_healthy != self._was_healthy:
-            self._was_healthy = is_healthy
-            if is_healthy:
-                logger.info("healthy again: resuming systemd watchdog pings")
-            else:
-                logger.error("not healthy: suspending systemd watchdog pings until the server recovers")
 
 
 def _watchdog_interval_s(environ: Mapping[str, str], pid: int) -> float | None:

@@ -2,10 +2,10 @@
 
 import asyncio
 import math
-from dataclasses import dataclass, field
 from typing import Final
 
 from server.config.file_store import FileOptions
+from server.runtime.timer import RepeatingTimer
 from server.storage.disk_watch import StorageSpace
 from store.constants import PENDING_MAX_BYTES
 from store.lmdb.backend import Space
@@ -60,44 +60,31 @@ def repeats_failure(space: Space, attempted_bytes: int) -> bool:
     return space.has_failed and space.live_bytes >= attempted_bytes * 0.99
 
 
-@dataclass(slots=True)
-class Compactor:
-    """Checks the store periodically, and starts a compaction when one is due."""
+def compactor(
+    loop: asyncio.AbstractEventLoop, store: Store, options: FileOptions, storage_space: StorageSpace
+) -> RepeatingTimer:
+    """Return a timer that starts a compaction whenever one is due. Stopping it does not stop a running compaction."""
+    last_s = -math.inf  # when a compaction was last seen running
+    attempted_bytes = 0
 
-    store: Store
-    options: FileOptions
-    loop: asyncio.AbstractEventLoop
-    storage_space: StorageSpace
-    _last_s: float = field(default=-math.inf, init=False)
-    """The event loop time at which a compaction was last observed running, in seconds."""
-    _attempted_bytes: int = field(default=0, init=False)
-    _timer: asyncio.TimerHandle | None = field(default=None, init=False)
-
-    def start(self) -> None:
-        """Start the periodic checks, unless compaction is disabled."""
-        if self.options.compact_enabled:
-            self._timer = self.loop.call_later(CHECK_S, self._check)
-
-    def stop(self) -> None:
-        """Stop the periodic checks. A running compaction continues until the store is closed."""
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def _check(self) -> None:
-        space, now = self.store.space(), self.loop.time()
-        if space is None:
-            return
-        self.start()
-        if space.is_compacting:
-            self._last_s = now
-        elif now - self._last_s < RETRY_S and repeats_failure(space, self._attempted_bytes):
+    def check() -> None:
+        nonlocal last_s, attempted_bytes
+        space, now = store.space(), loop.time()
+        if space is None or not options.compact_enabled:
+            timer.stop()
+        elif space.is_compacting:
+            last_s = now
+        elif now - last_s < RETRY_S and repeats_failure(space, attempted_bytes):
             return
         elif is_due(
             space,
-            self.options,
-            since_last_s=now - self._last_s,
-            is_disk_low=self.storage_space.is_nearly_full(),
-            needs_free_pages=self.storage_space.needs_free_pages(),
+            options,
+            since_last_s=now - last_s,
+            is_disk_low=storage_space.is_nearly_full(),
+            needs_free_pages=storage_space.needs_free_pages(),
         ):
-            self._last_s, self._attempted_bytes = now, space.live_bytes
-            self.store.compact(self.storage_space.resume_bytes())
+            last_s, attempted_bytes = now, space.live_bytes
+            store.compact(storage_space.resume_bytes())
+
+    timer = RepeatingTimer(loop, CHECK_S, check)
+    return timer

@@ -3,13 +3,14 @@
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from raft.space import SpaceLevel, headroom_mib
 from server.protocol import responses
+from server.runtime.timer import RepeatingTimer
 from store.files.volume import RESERVE_MAX_BYTES, Volume, read_volume
 
 logger = logging.getLogger(__name__)
@@ -111,33 +112,21 @@ class DiskWatch:
     available space minus an eighth of the reserve (the amount that should stay free), and each accepted append reduces
     it.
     """
-    _timer: asyncio.TimerHandle | None = None
+    timer: RepeatingTimer = field(init=False)
 
-    def start(self) -> None:
-        """Measure the free space now and schedule the next measurement, which comes sooner when little is left."""
-        pause_s = MEASURE_INTERVAL_S
-        try:
-            space = self.measure()
-            self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
-            before, now = (
-                self.level,
-                (space.level(self.level), headroom_mib(space.available_bytes - space.reserve_bytes)),
-            )
-            if now != (before, self.headroom_mib):
-                self.level, self.headroom_mib = now
-                self.on_change(before, space)
-            if self.level is SpaceLevel.OK or (self.level is SpaceLevel.LOW and self.is_follower()):
-                pause_s = min(MEASURE_INTERVAL_S, space.available_bytes / 2 / WRITE_RATE_MAX_BYTES_S)
-        finally:  # keep measuring after a failed measurement
-            self._timer = self.loop.call_later(pause_s, self.start)
+    def __post_init__(self) -> None:
+        self.timer = RepeatingTimer(self.loop, MEASURE_INTERVAL_S, self._check)
 
-    def measure_now(self) -> None:
-        self.stop()
-        self.start()
-
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+    def _check(self) -> None:
+        """Measure the free space, and bring the next measurement forward if little is left."""
+        space, before = self.measure(), self.level
+        self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
+        now = (space.level(before), headroom_mib(space.available_bytes - space.reserve_bytes))
+        if now != (before, self.headroom_mib):
+            self.level, self.headroom_mib = now
+            self.on_change(before, space)
+        if self.level is SpaceLevel.OK or (self.level is SpaceLevel.LOW and self.is_follower()):
+            self.timer.start(min(MEASURE_INTERVAL_S, space.available_bytes / 2 / WRITE_RATE_MAX_BYTES_S))
 
 
 class StorageSpace:
@@ -255,11 +244,11 @@ class StorageSpace:
 
     def start(self) -> None:
         for watch in self._watches.values():
-            watch.start()
+            watch.timer.run_now()
 
     def stop(self) -> None:
         for watch in self._watches.values():
-            watch.stop()
+            watch.timer.stop()
 
     def _measure(self, directory: Path, *, has_store: bool, has_journal: bool) -> Space:
         usage = self._usage

@@ -20,6 +20,7 @@ from raft.membership import Member, decode_configuration
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
+from server.runtime.timer import RepeatingTimer
 from server.storage.archiving import Archiving
 from server.storage.file_access import check_files, explain_access_errors, explain_os_error
 from server.storage.location import (
@@ -302,6 +303,20 @@ def is_synced(options: Options) -> bool:
     return options.file.sync if options.cluster is None else options.cluster.sync
 
 
+def auto_sync(loop: asyncio.AbstractEventLoop, interval_s: float, log: Log, writer: JournalWriter) -> RepeatingTimer:
+    """Return a timer that fsyncs a journal that is not fsynced on every write, if it has new records (O549)."""
+    covered = -1
+
+    def sync() -> None:
+        nonlocal covered
+        # Count only records that have reached the journal's file, because an fsync does not cover the others.
+        if log.synced != covered:
+            covered = log.synced
+            writer.sync()
+
+    return RepeatingTimer(loop, interval_s, sync)
+
+
 def _finish(data: Data, location: DataLocation) -> None:
     """Run the last steps of opening a node's data: validate it, and fsync the directory if the store is new.
 
@@ -337,31 +352,3 @@ def create_directory(directory: Path) -> None:
                 f'"{directory}" cannot hold data: "{one}" cannot be created: {explain_os_error(error, one)}'
             ) from error
         sync_directory(one.parent)
-
-
-@dataclass(slots=True)
-class AutoSync:
-    """Fsyncs the journal every `interval_s` seconds, unless nothing was written since the previous fsync."""
-
-    interval_s: float
-    loop: asyncio.AbstractEventLoop
-    log: Log
-    writer: JournalWriter
-    _synced: int = -1
-    _timer: asyncio.TimerHandle | None = None
-
-    def start(self) -> None:
-        self._timer = self.loop.call_later(self.interval_s, self._on_timer)
-
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _on_timer(self) -> None:
-        self.start()
-        # Count only records that have reached the journal's file, because an fsync does not cover the others.
-        written = self.log.synced
-        if written != self._synced:
-            self._synced = written
-            self.writer.sync()

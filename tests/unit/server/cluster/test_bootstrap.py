@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from server.cluster import bootstrap
-from server.cluster.bootstrap import SERVER_ID_MAX_BYTES, BootstrapProbe
+from server.cluster.bootstrap import SERVER_ID_MAX_BYTES, announce_bootstrap
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.config.cluster import ClusterOptions
 from server.errors import AnotherBootstrapError, JoinError
@@ -182,15 +182,13 @@ async def test_smallest_max_payload_that_is_accepted_works(tmp_path: Path, clust
 @pytest.mark.asyncio
 async def test_two_end_both(nats: NatsProcess, cluster_id: str) -> None:
     """O408: each names the other one, with the exact text, whichever began first; another cluster is left alone."""
-    loop = asyncio.get_running_loop()
     errors: dict[str, list[BaseException]] = {}
     async with AsyncExitStack() as stack:
         for server_id, cluster in (("ONE", cluster_id), ("OTHER", f"{cluster_id}-other"), ("TWO", cluster_id)):
             connection = await stack.enter_async_context(connected(nats.url, cluster, server_id))
             told = errors.setdefault(server_id, [])
-            probe = BootstrapProbe(connection, server_id, loop, told.append)
+            probe = announce_bootstrap(connection, server_id, told.append)
             stack.callback(probe.stop)
-            probe.start()
         await until(lambda: errors["ONE"] and errors["TWO"])
     assert all(isinstance(error, AnotherBootstrapError) for error in (*errors["ONE"], *errors["TWO"]))
     assert {str(error) for error in errors["ONE"]} == {"Server TWO was also started with -cluster_bootstrap"}
@@ -204,9 +202,8 @@ async def test_what_is_no_server_is_ignored(nats: NatsProcess, cluster_id: str) 
     errors: list[BaseException] = []
     heard: list[bytes] = []
     async with connected(nats.url, cluster_id, "a") as a:
-        probe = BootstrapProbe(a, "ME", asyncio.get_running_loop(), errors.append)
         a.listen(a.subjects.bootstrap, lambda payload, _reply: heard.append(payload))
-        probe.start()
+        probe = announce_bootstrap(a, "ME", errors.append)
         foreign = [b"", b"two words", b"\xff\xfe", b"{}", b"-" * (SERVER_ID_MAX_BYTES + 1)]
         for payload in foreign:
             a.publish(a.subjects.bootstrap, payload)

@@ -1,6 +1,7 @@
 """Covers server/cluster/step_down.py: when a leader transfers leadership, and to which node (B238)."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,8 +12,8 @@ from server.cluster.step_down import (
     FAILED_CHECKS_MAX,
     PAUSE_S,
     SUCCESSOR_LAG_MAX,
-    DatabaseWatch,
     StepDown,
+    database_watch,
 )
 from tests.support.moved_loop import MovedLoop
 from tests.unit.raft.nodes import Nodes
@@ -216,14 +217,15 @@ def test_transfer_to_a_full_follower_is_refused(three):
 
 
 def test_only_lasting_trouble_counts():
-    loop, told, trouble = MovedLoop(), [], [""]
-    watch = DatabaseWatch(lambda: trouble[0], lambda: told.append(loop.time()), loop)
-    watch.start()
-    trouble[0] = "sql: gone"
+    """O565, O569: a leader steps down when its own database is unreachable for a long time."""
+    loop, told, store = MovedLoop(), [], SimpleNamespace(write_error="")
+    watch = database_watch(loop, store, SimpleNamespace(begin=told.append))
+    watch.run_now()
+    store.write_error = "sql: gone"
     loop.move(DATABASE_CHECK_S * (FAILED_CHECKS_MAX - 1))
-    trouble[0] = ""
+    store.write_error = ""
     loop.move(DATABASE_CHECK_S)
-    trouble[0] = "sql: gone"
+    store.write_error = "sql: gone"
     assert told == []
     loop.move(DATABASE_CHECK_S * FAILED_CHECKS_MAX)
     assert len(told) == 1

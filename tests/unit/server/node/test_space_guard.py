@@ -59,7 +59,7 @@ async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_s
 
 def test_archive_watch_is_restarted_after_an_error(monkeypatch, caplog):
     """O606: without the watch, removed messages would no longer be archived when the disk is nearly full."""
-    for name in ("StorageSpace", "DiskWatch", "Compactor", "SpaceGuard._tick"):
+    for name in ("StorageSpace", "DiskWatch", "compactor", "SpaceGuard._tick"):
         monkeypatch.setattr(f"server.node.space_guard.{name}", MagicMock())
     loop, data = MovedLoop(), MagicMock()
     data.archiving.watch = AsyncMock(side_effect=RuntimeError("can't start new thread"))

@@ -5,6 +5,7 @@ import platform
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -110,9 +111,12 @@ def test_glibc_is_recognized(monkeypatch):
 
 def test_memory_is_released_once_after_each_burst():
     loop, busy, released = MovedLoop(), [0.0], []
-    idle = memory.IdleRelease(lambda: released.append(len(busy) - 1), lambda: sum(busy), loop)
+    selector = SimpleNamespace(busy_s=0.0)
+    idle = memory.idle_release(loop, selector, lambda: released.append(len(busy) - 1))
+    idle.start()
     for busy_s in (0, 1, 1, 0.01, 0, 0.1, 0, 1, 0, 0):
         busy.append(busy_s)
+        selector.busy_s = sum(busy)
         loop.move(memory.CHECK_S)
     assert released == [4, 9]
     idle.stop()
@@ -121,8 +125,11 @@ def test_memory_is_released_once_after_each_burst():
 
 def test_heartbeats_of_a_cluster_neither_prevent_nor_cause_a_release():
     loop, busy, released = MovedLoop(), [0.0], []
-    memory.IdleRelease(lambda: released.append(len(busy) - 1), lambda: sum(busy), loop)
+    selector = SimpleNamespace(busy_s=0.0)
+    idle = memory.idle_release(loop, selector, lambda: released.append(len(busy) - 1))
+    idle.start()
     for busy_s in (1, *[0.04] * 50):
         busy.append(busy_s)
+        selector.busy_s = sum(busy)
         loop.move(memory.CHECK_S)
     assert released == [2]

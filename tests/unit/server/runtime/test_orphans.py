@@ -8,7 +8,7 @@ ROOT = Path(__file__).parents[4]
 
 PROGRAM = """
 import os
-from server.runtime.orphans import CHECK_INTERVAL_S, OrphanReaper
+from server.runtime.orphans import CHECK_INTERVAL_S, orphan_reaper
 from tests.support.moved_loop import MovedLoop
 
 def dead_child():
@@ -22,8 +22,8 @@ def is_there(child):
     return os.path.exists(f"/proc/{child}")
 
 loop = MovedLoop()
-orphans = OrphanReaper(loop)
-orphans.start()                     # without any child
+orphans = orphan_reaper(loop)
+orphans.run_now()                   # without any child
 children = [dead_child(), dead_child()]
 loop.move(CHECK_INTERVAL_S)
 print(*map(is_there, children))     # seen once: somebody may be about to wait for them

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from server.runtime.systemd import VARIABLES, Notifier, SystemdWatchdog
+from server.runtime.systemd import VARIABLES, Notifier
 from tests.support.moved_loop import MovedLoop
 
 ROOT = Path(__file__).parents[4]
@@ -62,9 +62,14 @@ def manager(tmp_path: Path) -> Iterator[Manager]:
 
 
 @pytest.fixture
-def notifier(manager: Manager) -> Iterator[Notifier]:
+def loop() -> MovedLoop:
+    return MovedLoop()
+
+
+@pytest.fixture
+def notifier(manager: Manager, loop: MovedLoop) -> Iterator[Notifier]:
     """Notifies `manager`, which expects a watchdog notification every 3 seconds."""
-    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"}, None)
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"}, loop)
     yield notifier
     notifier.close()
 
@@ -207,32 +212,28 @@ def test_variables_are_named() -> None:
     assert set(VARIABLES) == {"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"}
 
 
-def test_watchdog_gives_signs_of_life_at_each_interval(manager: Manager, notifier: Notifier) -> None:
+def test_watchdog_gives_signs_of_life_at_each_interval(manager: Manager, notifier: Notifier, loop: MovedLoop) -> None:
     """The first at once, none after the stop."""
-    loop = MovedLoop()
-    watchdog = SystemdWatchdog(notifier, loop, lambda: True)
-    watchdog.start()
+    notifier.start_watchdog(lambda: True)
     assert manager.told() == ["WATCHDOG=1"]
     loop.move(1.4)
     assert manager.told() == []
     loop.move(3.2)
     assert manager.told() == ["WATCHDOG=1"] * 3
-    watchdog.stop()
-    watchdog.stop()
+    notifier.stop_watchdog()
+    notifier.stop_watchdog()
     loop.move(10)
     assert manager.told() == []
     assert loop.timers() == []
 
 
 def test_watchdog_is_silent_while_not_healthy(
-    manager: Manager, notifier: Notifier, caplog: pytest.LogCaptureFixture
+    manager: Manager, notifier: Notifier, loop: MovedLoop, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The missing notifications make systemd act, and the reason is logged once per episode."""
     caplog.set_level("INFO")
     healthy = [True]
-    loop = MovedLoop()
-    watchdog = SystemdWatchdog(notifier, loop, lambda: healthy[0])
-    watchdog.start()
+    notifier.start_watchdog(lambda: healthy[0])
     manager.told()
     healthy[0] = False
     loop.move(6)
@@ -240,14 +241,14 @@ def test_watchdog_is_silent_while_not_healthy(
     healthy[0] = True
     loop.move(3)
     assert manager.told() == ["WATCHDOG=1"] * 2
-    watchdog.stop()
+    notifier.stop_watchdog()
     assert [(record.levelname, record.message.partition(":")[0]) for record in caplog.records] == [
         ("ERROR", "not healthy"),
         ("INFO", "healthy again"),
     ]
 
 
-def test_watchdog_outlives_a_look_that_fails(manager: Manager, notifier: Notifier) -> None:
+def test_watchdog_outlives_a_look_that_fails(manager: Manager, notifier: Notifier, loop: MovedLoop) -> None:
     """A bug in the look is reported by the loop; the next look comes."""
     answers: list[bool | Exception] = [True, ZeroDivisionError("bug"), True]
 
@@ -257,11 +258,9 @@ def test_watchdog_outlives_a_look_that_fails(manager: Manager, notifier: Notifie
             raise answer
         return answer
 
-    loop = MovedLoop()
-    watchdog = SystemdWatchdog(notifier, loop, look)
-    watchdog.start()
+    notifier.start_watchdog(look)
     loop.move(3)
-    watchdog.stop()
+    notifier.stop_watchdog()
     assert manager.told() == ["WATCHDOG=1"] * 2
     assert [type(error["exception"]) for error in loop.errors] == [ZeroDivisionError]
 
@@ -269,7 +268,7 @@ def test_watchdog_outlives_a_look_that_fails(manager: Manager, notifier: Notifie
 def test_watchdog_without_interval_does_nothing() -> None:
     """Without an interval, no watchdog notifications are expected."""
     loop = MovedLoop()
-    watchdog = SystemdWatchdog(Notifier.from_environment({}, None), loop, lambda: True)
-    watchdog.start()
+    notifier = Notifier.from_environment({}, loop)
+    notifier.start_watchdog(lambda: True)
     assert loop.timers() == []
-    watchdog.stop()
+    notifier.stop_watchdog()

@@ -74,11 +74,11 @@ def test_measures_at_once_and_every_round():
     """Each change is reported once, and `stop` ends the measurements."""
     free = [0]
     watch, loop, levels = made(lambda: free[0], reserve=MIB)
-    watch.start()
+    watch.timer.run_now()
     assert levels == [FULL]
     free[0] = GIB
     loop.move(MEASURE_INTERVAL_S * 3)
-    watch.stop()
+    watch.timer.stop()
     assert (levels, loop.timers()) == ([FULL, OK], [])
 
 
@@ -87,12 +87,12 @@ def test_small_place_is_not_filled_between_two_measurements(is_follower, last, l
     """The free space may hold less than one second of publishes. A follower receives data until it is full."""
     free = [100_000_000]
     watch, loop, levels = made(lambda: free[0], reserve=25_000_000, is_follower=is_follower)
-    watch.start()
+    watch.timer.run_now()
     for _ in range(500):  # 500 MB a second
         if last not in levels:
             free[0] -= 1_000_000
         loop.move(0.002)
-    watch.stop()
+    watch.timer.stop()
     assert levels[-1] is last
     assert free[0] > left
 
@@ -108,9 +108,9 @@ def test_measurement_that_fails_is_not_the_last():
         return answer
 
     watch, loop, levels = made(ask)
-    watch.start()
+    watch.timer.run_now()
     loop.move(MEASURE_INTERVAL_S * 2.5)
-    watch.stop()
+    watch.timer.stop()
     assert levels == [FULL]
 
 

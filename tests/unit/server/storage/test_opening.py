@@ -14,7 +14,7 @@ from server.config.file_store import FileOptions
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.location import JOURNAL_DIRECTORY
-from server.storage.opening import AutoSync, is_synced, open_data
+from server.storage.opening import auto_sync, is_synced, open_data
 from store.errors import DirectoryInUseError, IdentityError
 from store.files.directory import STORE_DIRECTORY
 from tests.support.moved_loop import MovedLoop
@@ -173,8 +173,8 @@ def test_only_what_was_written_is_synced() -> None:
     """O549: once per interval in which something was written, and never after the stop."""
     loop = MovedLoop()
     log, synced = SimpleNamespace(synced=0), []
-    auto_sync = AutoSync(60, loop, log, SimpleNamespace(sync=lambda: synced.append(log.synced)))  # type: ignore[arg-type]
-    auto_sync.start()
+    timer = auto_sync(loop, 60, log, SimpleNamespace(sync=lambda: synced.append(log.synced)))  # type: ignore[arg-type]
+    timer.start()
     loop.move(59)
     assert synced == []
     loop.move(2)
@@ -185,7 +185,7 @@ def test_only_what_was_written_is_synced() -> None:
     loop.move(61)
     assert synced == [0, 7]
     log.synced = 8
-    auto_sync.stop()
+    timer.stop()
     loop.move(600)
     assert synced == [0, 7]
 
@@ -198,10 +198,10 @@ async def test_what_was_not_written_yet_is_synced_later(tmp_path: Path, monkeypa
     data = open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=pytest.fail)
     syncs: asyncio.Queue[int] = asyncio.Queue()
     monkeypatch.setattr(data.writer, "sync", lambda: syncs.put_nowait(data.log.synced))
-    auto_sync = AutoSync(0.001, loop, data.log, data.writer)
+    timer = auto_sync(loop, 0.001, data.log, data.writer)
     try:
         data.log.add(b"\0x", 1, 1)
-        auto_sync.start()
+        timer.start()
         async with asyncio.timeout(DEADLINE_S):
             assert await syncs.get() == 0
             group = data.log.take()
@@ -211,5 +211,5 @@ async def test_what_was_not_written_yet_is_synced_later(tmp_path: Path, monkeypa
             data.log.done(await written)
             assert await syncs.get() == group.lsn
     finally:
-        auto_sync.stop()
+        timer.stop()
         data.close()
