@@ -104,7 +104,7 @@ def check_arguments(ctx: Any, args: list[str]) -> None:
             path.append(word)
     if command is not None:
         parameters = command.get_params(ctx)
-        if " ".join(path) not in KEEPING_DATA and any("--yes" in one.opts for one in parameters):
+        if " ".join(path) not in KEEPING_DATA and any("--yes" in parameter.opts for parameter in parameters):
             # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
             _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
 
@@ -139,8 +139,8 @@ def _values(parameters: list[Parameter], words: list[str]) -> Iterator[tuple[Par
 
     Unknown options and surplus arguments are skipped, because the parser reports them.
     """
-    options = {name: one for one in parameters if isinstance(one, TyperOption) for name in one.opts}
-    arguments = [one for one in parameters if isinstance(one, TyperArgument)]
+    options = {name: option for option in parameters if isinstance(option, TyperOption) for name in option.opts}
+    arguments = [argument for argument in parameters if isinstance(argument, TyperArgument)]
     remaining, has_options = iter(words), True
     for word in remaining:
         name, equals, attached = word.partition("=")

@@ -171,7 +171,7 @@ class Members:
     @property
     def states(self) -> dict[str, str]:
         """The state of each node, by its ID."""
-        return {one["node_id"]: one["state"] for one in self.members}
+        return {member["node_id"]: member["state"] for member in self.members}
 
 
 class Cluster:
@@ -300,7 +300,10 @@ class Cluster:
 
 def members_table(found: Members) -> Columns:
     """Return a table with one row per cluster member, highlighting unreachable members."""
-    rows = [(one["node_id"], one["state"], "-" if one["lag"] is None else short(one["lag"])) for one in found.members]
+    rows = [
+        (member["node_id"], member["state"], "-" if member["lag"] is None else short(member["lag"]))
+        for member in found.members
+    ]
     row_styles = {number: UNREACHABLE for number, row in enumerate(rows) if row[1] == "unreachable"}
     return Columns(COLUMNS, rows, row_styles=row_styles)
 

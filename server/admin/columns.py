@@ -66,7 +66,7 @@ class Columns:
         cells = [headings, *([clean(text) for text in row] for row in self.rows)]
         is_unlimited = options.max_width == sys.maxsize
         limit = ALIGNED_WIDTH_MAX if is_unlimited else sys.maxsize
-        widest = [max(one for one in map(cell_len, texts) if one <= limit) for texts in zip(*cells, strict=True)]
+        widest = [max(width for width in map(cell_len, texts) if width <= limit) for texts in zip(*cells, strict=True)]
         widths = fit(
             [*zip(self.columns, widest, strict=True)],
             options.max_width,

@@ -131,10 +131,10 @@ def with_connection_options(
         found = ClusterAddress(**{parameter.name: values.pop(parameter.name) for parameter in common})
         command(found, **values)  # type: ignore[call-arg]  # the remaining values are its own options
 
-    parameters = [one.replace(kind=inspect.Parameter.KEYWORD_ONLY) for one in (*own, *common)]
+    parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own, *common)]
     run.__doc__, run.__name__ = command.__doc__, command.__name__
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # Typer builds options from it
-    run.__annotations__ = {one.name: one.annotation for one in parameters}
+    run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     return run
 
 

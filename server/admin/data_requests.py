@@ -81,7 +81,9 @@ class DataLink:
         With `skips_old`, a server that does not know the request is ignored.
         """
         replies = await self._request_all(request, duration_s, lambda _replies: False)
-        return [_result_of(request, one) for one in map(json.loads, replies) if not (skips_old and _is_unknown(one))]
+        return [
+            _result_of(request, reply) for reply in map(json.loads, replies) if not (skips_old and _is_unknown(reply))
+        ]
 
     async def request_named(self, request: Request[Result], timeout_s: float) -> Result:
         """Send a request once, and return the result of the server that its `server` field names.
@@ -95,7 +97,7 @@ class DataLink:
 
     async def _exchange_named(self, request: Request[Any], timeout_s: float) -> dict[str, Any]:
         replies = await self._request_all(request, timeout_s, lambda found: not _is_unknown(json.loads(found[-1])))
-        known: list[dict[str, Any]] = [one for one in map(json.loads, replies) if not _is_unknown(one)]
+        known: list[dict[str, Any]] = [reply for reply in map(json.loads, replies) if not _is_unknown(reply)]
         if not known:
             raise TimeoutError
         return known[0]
@@ -177,9 +179,9 @@ async def find_servers(
         servers[first.name] = first
     silent: set[str] = set()
     for _ in range(ROUNDS_MAX):
-        servers |= {one.name: one for one in await data.gather(ReadServer(), ROUND_S, skips_old=skips_old)}
-        expected = groups or [group for one in servers.values() for group in one.known_groups]
-        silent = set(expected) - {one.group for one in servers.values()}
+        servers |= {server.name: server for server in await data.gather(ReadServer(), ROUND_S, skips_old=skips_old)}
+        expected = groups or [group for server in servers.values() for group in server.known_groups]
+        silent = set(expected) - {server.group for server in servers.values()}
         if not silent:
             break
-    return sorted(servers.values(), key=lambda one: one.name), sorted(silent)
+    return sorted(servers.values(), key=lambda server: server.name), sorted(silent)

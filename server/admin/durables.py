@@ -141,7 +141,7 @@ async def find_durable(
         owner = "".join(f" of {name} {quote(value)}" for name, value in (("client", client), ("group", group)) if value)
         raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{owner}")
     if len(found) > 1:
-        options = [f"--group {one.group}" if one.group else f"--client {one.client}" for one in found]
+        options = [f"--group {info.group}" if info.group else f"--client {info.client}" for info in found]
         raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
     if found[0].refused:  # fail before prompting for a change that the server would refuse
         raise ServerError(found[0].refused)
@@ -186,7 +186,7 @@ async def select(data: DataLink, criteria: Criteria) -> Selection | None:
     """Return the matching durables, or None if the arguments name one durable literally. Raises ServerError."""
     channels = [criteria.channel]
     if not is_literal(criteria.channel):
-        channels = [one.name for one in (await find(data, channels)).channels]
+        channels = [channel.name for channel in (await find(data, channels)).channels]
     if channels == [criteria.channel] and not criteria.age_ns and "*" not in criteria.client:
         if "*" not in criteria.durable:
             return None
@@ -199,7 +199,7 @@ async def select(data: DataLink, criteria: Criteria) -> Selection | None:
         after, is_cut = 0, True
         while is_cut:
             page = await _page(data, channel, after)
-            durables += [(channel, one) for one in page.durables]
+            durables += [(channel, durable) for durable in page.durables]
             times_ns.append(page.now_ns)
             is_cut = page.is_cut
             after = page.durables[-1].id if is_cut else 0
@@ -227,27 +227,33 @@ async def _page(data: DataLink, channel: str, after: int) -> DurablePage:
 
 def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Selection:
     """Decide which of `durables` to remove. A name may contain `*`, so an existing name is never read as a pattern."""
-    named = [(channel, one) for channel, one in durables if criteria.durable in (_name(one, criteria), one.durable)]
+    named = [
+        (channel, durable)
+        for channel, durable in durables
+        if criteria.durable in (_name(durable, criteria), durable.durable)
+    ]
     removed: list[Entry] = []
     kept: dict[str, int] = {}
-    for channel, one in named or [entry for entry in durables if _matches(_name(entry[1], criteria), criteria.durable)]:
-        if criteria.client and (one.group or not _matches(one.client, criteria.client)):
+    for channel, durable in named or [
+        entry for entry in durables if _matches(_name(entry[1], criteria), criteria.durable)
+    ]:
+        if criteria.client and (durable.group or not _matches(durable.client, criteria.client)):
             continue
-        if criteria.group and one.group != criteria.group:
+        if criteria.group and durable.group != criteria.group:
             continue
-        if reason := _reason_to_keep(one, criteria.age_ns, now_ns):
+        if reason := _reason_to_keep(durable, criteria.age_ns, now_ns):
             kept[reason] = kept.get(reason, 0) + 1
         else:
-            removed.append((channel, one))
+            removed.append((channel, durable))
     return Selection(removed, kept)
 
 
-def _name(one: DurableInfo, criteria: Criteria) -> str:
+def _name(durable: DurableInfo, criteria: Criteria) -> str:
     """Return the name of the durable `one` that is compared with the user's pattern.
 
     It is `durable:group` for a queue group if the pattern contains a colon, and otherwise just the durable name.
     """
-    return f"{one.durable}:{one.group}" if one.group and ":" in criteria.durable else one.durable
+    return f"{durable.durable}:{durable.group}" if durable.group and ":" in criteria.durable else durable.durable
 
 
 def _matches(name: str, pattern: str) -> bool:
@@ -255,12 +261,12 @@ def _matches(name: str, pattern: str) -> bool:
     return fnmatchcase(name, re.sub(r"[?\[]", r"[\g<0>]", pattern))
 
 
-def _reason_to_keep(one: DurableInfo, age_ns: int, now_ns: int) -> str:
-    if one.refused:
+def _reason_to_keep(durable: DurableInfo, age_ns: int, now_ns: int) -> str:
+    if durable.refused:
         return "online"
-    if age_ns and not one.offline_since_ns:
+    if age_ns and not durable.offline_since_ns:
         return "offline since an unknown time (remove without --offline-for)"
-    if age_ns and now_ns - (one.offline_since_ns or 0) < age_ns:
+    if age_ns and now_ns - (durable.offline_since_ns or 0) < age_ns:
         return "offline for less than --offline-for"
     return ""
 
@@ -274,7 +280,9 @@ def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_
         Console(stderr=True).print(_table(chosen))
     for reason, count in selection.kept.items():
         print(f"stan-admin: keeping {counted(count, 'durable')}: {reason}", file=sys.stderr)
-    messages = counted(sum(one.unacked + one.unsent for _, one in chosen), "unacknowledged or unsent message")
+    messages = counted(
+        sum(durable.unacked + durable.unsent for _, durable in chosen), "unacknowledged or unsent message"
+    )
     effect = f"{counted(len(chosen), 'durable')} with {messages}"
     if dry_run:
         finish_dry_run(f"This removes {effect}", _documents(chosen), as_json=as_json)
@@ -283,12 +291,12 @@ def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_
     done: list[Entry] = []
 
     async def remove(data: DataLink) -> str:
-        for channel, one in chosen:
+        for channel, durable in chosen:
             try:
-                await data.request(removal(channel, one))
+                await data.request(removal(channel, durable))
             except ServerError as error:
-                return f"stopped at durable {quote(one.durable)} on channel {quote(channel)}: {error}"
-            done.append((channel, one))
+                return f"stopped at durable {quote(durable.durable)} on channel {quote(channel)}: {error}"
+            done.append((channel, durable))
         return ""
 
     problem = run_requests(address, remove)
@@ -298,7 +306,7 @@ def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_
 
 
 def _documents(durables: Sequence[Entry]) -> list[dict[str, Any]]:
-    return [{"channel": channel} | one.document("refused") for channel, one in durables]
+    return [{"channel": channel} | durable.document("refused") for channel, durable in durables]
 
 
 def _table(durables: Sequence[Entry]) -> Columns:
@@ -311,12 +319,12 @@ def _table(durables: Sequence[Entry]) -> Columns:
     )
     rows = [
         (
-            *(name or "-" for name in (channel, one.durable, one.client, one.group)),
-            str(one.unacked),
-            str(one.unsent),
-            rfc3339(one.offline_since_ns // 10**9 * 10**9, UTC) if one.offline_since_ns else "unknown",
+            *(name or "-" for name in (channel, durable.durable, durable.client, durable.group)),
+            str(durable.unacked),
+            str(durable.unsent),
+            rfc3339(durable.offline_since_ns // 10**9 * 10**9, UTC) if durable.offline_since_ns else "unknown",
         )
-        for channel, one in durables
+        for channel, durable in durables
     ]
     return Columns(columns, rows)
 

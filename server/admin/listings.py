@@ -103,7 +103,7 @@ def list_subscriptions(
 
     def read(monitor: Monitor) -> list[Entry]:
         channels = [read_channel(monitor, channel)] if channel else read_channels(monitor)
-        every = (one for found in channels for one in subscriptions_of(found))
+        every = (subscription for found in channels for subscription in subscriptions_of(found))
         return list(islice(every, offset, offset + limit if limit else None))
 
     subscriptions = _read(urls, read)
@@ -170,7 +170,10 @@ def best(monitors: Sequence[Monitor]) -> Monitor:
     reached = {monitor: serverz for monitor, serverz in zip(monitors, documents, strict=True) if serverz}
     if not reached:
         raise MonitorError(f"no node can be reached at {', '.join(monitor.url for monitor in monitors)}")
-    return max(reached, key=lambda one: (role_name(reached[one]) in ("leader", "ft_active"), reached[one]["is_ready"]))
+    return max(
+        reached,
+        key=lambda monitor: (role_name(reached[monitor]) in ("leader", "ft_active"), reached[monitor]["is_ready"]),
+    )
 
 
 def _read_serverz(monitor: Monitor) -> Entry:
@@ -205,9 +208,9 @@ def read_clients(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterat
 def subscriptions_of(channel: Entry) -> list[Entry]:
     """Return a channel's subscriptions, with the fields `channel` and `lag` added."""
     found = []
-    for one in channel.get("subscriptions") or ():
-        sent = max(one["last_sent"], channel["first_seq"] - 1)
-        found.append({"channel": channel["name"], **one, "lag": max(channel["last_seq"] - sent, 0)})
+    for subscription in channel.get("subscriptions") or ():
+        sent = max(subscription["last_sent"], channel["first_seq"] - 1)
+        found.append({"channel": channel["name"], **subscription, "lag": max(channel["last_seq"] - sent, 0)})
     return found
 
 
@@ -219,20 +222,20 @@ def pending_of(channels: Iterable[Entry]) -> list[Entry]:
     found: list[Entry] = []
     for channel in channels:
         groups: dict[str, Entry] = {}
-        for one in subscriptions_of(channel):
-            name = one.get("queue_name", "")
+        for subscription in subscriptions_of(channel):
+            name = subscription.get("queue_name", "")
             group = groups.get(name) if name else None
             if group is None:
-                groups[name] = one | {"members": int(not one["is_offline"])}
+                groups[name] = subscription | {"members": int(not subscription["is_offline"])}
                 found.append(groups[name])
                 continue
-            group["members"] += not one["is_offline"]
-            group["pending_count"] += one["pending_count"]
-            group["is_offline"] &= one["is_offline"]
-            group["is_stalled"] &= one["is_stalled"]
+            group["members"] += not subscription["is_offline"]
+            group["pending_count"] += subscription["pending_count"]
+            group["is_offline"] &= subscription["is_offline"]
+            group["is_stalled"] &= subscription["is_stalled"]
             group["client_id"] = ""
-    lagging = [one for one in found if _backlog(one)]
-    return sorted(lagging, key=lambda one: (-_backlog(one), one["channel"]))
+    lagging = [subscription for subscription in found if _backlog(subscription)]
+    return sorted(lagging, key=lambda subscription: (-_backlog(subscription), subscription["channel"]))
 
 
 def channels_table(channels: Sequence[Entry]) -> Columns:
@@ -240,41 +243,45 @@ def channels_table(channels: Sequence[Entry]) -> Columns:
         CHANNEL_COLUMNS,
         [
             (
-                one["name"],
-                str(one["msgs"]),
-                short(one["bytes"], base=1024),
-                str(one["first_seq"]),
-                str(one["last_seq"]),
-                str(one["subs_count"]),
+                channel["name"],
+                str(channel["msgs"]),
+                short(channel["bytes"], base=1024),
+                str(channel["first_seq"]),
+                str(channel["last_seq"]),
+                str(channel["subs_count"]),
             )
-            for one in channels
+            for channel in channels
         ],
     )
 
 
 def clients_table(clients: Sequence[Entry]) -> Columns:
     # The original has no `subs_count` before release 0.21.0.
-    return Columns(CLIENT_COLUMNS, [(one["id"], str(one.get("subs_count", "-")), one["hb_inbox"]) for one in clients])
+    return Columns(
+        CLIENT_COLUMNS, [(client["id"], str(client.get("subs_count", "-")), client["hb_inbox"]) for client in clients]
+    )
 
 
 def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False) -> Columns:
     """Return a table of subscriptions, highlighting any that are stalled, are offline or have lost messages."""
     rows = [
         (
-            one["channel"],
-            one.get("queue_name") or one.get("durable_name") or "-",
-            _client(one),
-            str(one["last_sent"]),
-            short(one["pending_count"]),
-            short(one["lag"]),
-            short(one["lost_count"]) if "lost_count" in one else "-",  # older releases do not report it
-            state(one),
+            subscription["channel"],
+            subscription.get("queue_name") or subscription.get("durable_name") or "-",
+            _client(subscription),
+            str(subscription["last_sent"]),
+            short(subscription["pending_count"]),
+            short(subscription["lag"]),
+            short(subscription["lost_count"])
+            if "lost_count" in subscription
+            else "-",  # older releases do not report it
+            state(subscription),
         )
-        for one in subscriptions
+        for subscription in subscriptions
     ]
     styles = {"stalled": STALLED, "offline": OFFLINE}
     row_styles = {number: styles[row[-1]] for number, row in enumerate(rows) if row[-1] in styles}
-    row_styles |= {number: LOST for number, one in enumerate(subscriptions) if one.get("lost_count")}
+    row_styles |= {number: LOST for number, subscription in enumerate(subscriptions) if subscription.get("lost_count")}
     return Columns(SUBSCRIPTION_COLUMNS, rows, row_styles=row_styles, truncate=truncate)
 
 

@@ -240,13 +240,13 @@ def _start(address: ClusterAddress, channel: str, begin: str) -> dict[str, int]:
 
 def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[MsgProto]:
     """Yield only the messages. Report each gap on stderr, and append gaps caused by corruption to `damaged`."""
-    for one in found:
-        if not isinstance(one, Gap):
-            yield one
+    for item in found:
+        if not isinstance(item, Gap):
+            yield item
             continue
-        print(f"stan-admin: {clean(str(one))}", file=sys.stderr)
-        if one.damage:
-            damaged.append(one)
+        print(f"stan-admin: {clean(str(item))}", file=sys.stderr)
+        if item.damage:
+            damaged.append(item)
 
 
 def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
@@ -273,7 +273,7 @@ def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: 
 
 def _complete_messages(address: ClusterAddress, channel: str, reply: MessagePage) -> list[bytes]:
     """Return the serialised messages in a reply. If it holds only part of a large message, fetch the remainder."""
-    messages = [b64decode(one) for one in reply.messages]
+    messages = [b64decode(encoded) for encoded in reply.messages]
     while messages and len(messages[0]) < reply.size:
         sequence = reply.first
         more = send_request(address, ReadMessages(channel=channel, first=sequence, count=1, offset=len(messages[0])))

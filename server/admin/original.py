@@ -71,7 +71,7 @@ def problems(serverz: Document) -> list[Problem]:
     more = _NOT_REPORTED_BY_ROLE.get(serverz.get("role") or serverz["state"], "")
     text = f"not checked, because the original server does not report them: {_NEVER_REPORTED}{more}"
     advice = "See its log, and pass all nodes to `--monitor`" if more else "See its log"
-    return [replace(one, text=text, advice=advice) if one.kind == "unchecked" else one for one in found]
+    return [replace(problem, text=text, advice=advice) if problem.kind == "unchecked" else problem for problem in found]
 
 
 def convert_channel(channel: Document) -> Document:
@@ -83,14 +83,18 @@ def convert_channel(channel: Document) -> Document:
     """
     subscriptions = channel.get("subscriptions") or []
     positions: dict[str, int] = defaultdict(int)
-    for one in subscriptions:
-        if name := one.get("queue_name"):
-            positions[name] = max(positions[name], one["last_sent"])
+    for subscription in subscriptions:
+        if name := subscription.get("queue_name"):
+            positions[name] = max(positions[name], subscription["last_sent"])
     converted = [
         {"client_id": "", "is_offline": False}  # missing before releases 0.7.0 and 0.6.0
-        | one
-        | {"last_sent": positions.get(one.get("queue_name"), one["last_sent"])}
-        for one in subscriptions
+        | subscription
+        | {"last_sent": positions.get(subscription.get("queue_name"), subscription["last_sent"])}
+        for subscription in subscriptions
     ]
-    converted.sort(key=lambda one: [one.get(key, "") for key in ("queue_name", "durable_name", "client_id", "inbox")])
+    converted.sort(
+        key=lambda subscription: [
+            subscription.get(key, "") for key in ("queue_name", "durable_name", "client_id", "inbox")
+        ]
+    )
     return channel | {"subs_count": len(converted), "subscriptions": converted}

@@ -160,7 +160,7 @@ class Retries(Generic[Leader]):
                 await asyncio.wait((pause, *probes), return_when=asyncio.FIRST_COMPLETED)
                 if diagnosis.done() and not self._was_found:
                     diagnosis.result()
-                for probe in [one for one in probes if one.done()]:
+                for probe in [probe for probe in probes if probe.done()]:
                     probes.remove(probe)
                     try:
                         leader = probe.result()

@@ -172,17 +172,17 @@ def nodes_table(nodes: Sequence[NodeStatus], *, truncate: bool = False) -> Colum
 def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
     """Return the table of nodes, followed by the problems of all their clusters."""
     by_scope: dict[tuple[str, str], list[Problem]] = {}
-    for node in sorted(nodes, key=lambda one: one.role not in SERVING_ROLES):  # a leader's findings are the newest
+    for node in sorted(nodes, key=lambda node: node.role not in SERVING_ROLES):  # a leader's findings are the newest
         scope = (node.cluster_id or "", node.cluster_group or "") if node.node_id else (node.url, "")
         by_scope.setdefault(scope, []).extend(
-            replace(one, place=node.url) if one.place == SERVER else one
-            for one in node.problems
-            if one.kind != "unchecked" or not _is_covered(node, nodes)
+            replace(problem, place=node.url) if problem.place == SERVER else problem
+            for problem in node.problems
+            if problem.kind != "unchecked" or not _is_covered(node, nodes)
         )
-    listed = [(group, one) for (_, group), problems in by_scope.items() for one in distinct(problems)]
+    listed = [(group, problem) for (_, group), problems in by_scope.items() for problem in distinct(problems)]
     texts = [
-        Text(clean(f"{one.severity}: {f'group {group}, ' if group else ''}{sentence(one)}"))
-        for group, one in sorted(listed, key=lambda pair: severity_rank(pair[1]))
+        Text(clean(f"{problem.severity}: {f'group {group}, ' if group else ''}{sentence(problem)}"))
+        for group, problem in sorted(listed, key=lambda pair: severity_rank(pair[1]))
     ]
     if omitted := max((node.problems_omitted for node in nodes), default=0):
         texts.append(Text(f"Further problems that are not listed: at least {omitted}"))
@@ -209,7 +209,9 @@ def _warning(node: NodeStatus) -> str:
         is_own = problem.place == node.url or (is_health and problem.node == (node.node_id or ""))
         return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned"))
 
-    return "; ".join(sentence(one) for one in node.problems if one.severity != UNKNOWN and not is_in_error(one))
+    return "; ".join(
+        sentence(problem) for problem in node.problems if problem.severity != UNKNOWN and not is_in_error(problem)
+    )
 
 
 def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]]:
@@ -330,8 +332,8 @@ def read_problems(
         has_leader=metrics.get(HAS_LEADER) != 0 or role in ("ft_active", "standalone"),
         is_standby=role == "ft_standby",
         leader=LeaderFacts(
-            members=[Member(one.labels["peer"], is_up=bool(one.value)) for one in peers],
-            awaited=[one.labels["peer"] for one in monitor.series(LEVEL_AWAITED)] if peers else (),
+            members=[Member(sample.labels["peer"], is_up=bool(sample.value)) for sample in peers],
+            awaited=[sample.labels["peer"] for sample in monitor.series(LEVEL_AWAITED)] if peers else (),
             unowned=unowned,
             stale=stale,
         ),
@@ -340,7 +342,7 @@ def read_problems(
     derived, omitted = find_problems(facts)
     if status is None:
         return derived, omitted
-    listed = [Problem(**{field.name: one[field.name] for field in fields(Problem)}) for one in status["problems"]]
+    listed = [Problem(**{field.name: entry[field.name] for field in fields(Problem)}) for entry in status["problems"]]
     return distinct((*listed, *derived)), status["problems_omitted"]
 
 

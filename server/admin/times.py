@@ -102,8 +102,8 @@ def _unique_instant(reading_s: int, found: Sequence[int]) -> int:
         return found[0]
     if not found:
         raise AmbiguousError("a clock change skipped this local time: append its UTC offset, such as Z or +01:00")
-    offsets = [(reading_s - one) // 60 for one in found]
-    texts = [f"{'-' if one < 0 else '+'}{abs(one) // 60:02}:{abs(one) % 60:02}" for one in offsets]
+    offsets = [(reading_s - instant_s) // 60 for instant_s in found]
+    texts = [f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}" for minutes in offsets]
     raise AmbiguousError(f"a clock change made this local time occur twice: append {' or '.join(texts)}")
 
 

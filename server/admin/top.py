@@ -87,14 +87,14 @@ class View:
             COLUMNS,
             [
                 (
-                    one.name,
-                    rate(one.in_per_s),
-                    rate(one.out_per_s),
-                    short(one.msgs),
-                    short(one.bytes, base=1024),
-                    str(one.subs_count),
+                    channel.name,
+                    rate(channel.in_per_s),
+                    rate(channel.out_per_s),
+                    short(channel.msgs),
+                    short(channel.bytes, base=1024),
+                    str(channel.subs_count),
                 )
-                for one in busy
+                for channel in busy
             ],
             truncate=True,
         )
@@ -120,21 +120,30 @@ class RateSampler:
         except MonitorError as error:
             return View(nodes.result(), error=str(error))
         rates = self._rates(channels, now_s)
-        rates.sort(key=lambda one: (-(one.in_per_s or 0) - (one.out_per_s or 0), -one.msgs, one.name))
+        rates.sort(
+            key=lambda channel: (-(channel.in_per_s or 0) - (channel.out_per_s or 0), -channel.msgs, channel.name)
+        )
         return View(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX])
 
     def _rates(self, channels: Sequence[Entry], now_s: float) -> list[ChannelRate]:
         elapsed_s, before = now_s - self._sampled_s, self._sent
-        self._sampled_s, self._sent = now_s, {one["name"]: (one["last_seq"], _sent(one)) for one in channels}
+        self._sampled_s, self._sent = (
+            now_s,
+            {channel["name"]: (channel["last_seq"], _sent(channel)) for channel in channels},
+        )
         found = []
-        for one in channels:
+        for channel in channels:
             published = delivered = None
-            if one["name"] in before:
-                last_before, sent_before = before[one["name"]]
-                last, sent = self._sent[one["name"]]
+            if channel["name"] in before:
+                last_before, sent_before = before[channel["name"]]
+                last, sent = self._sent[channel["name"]]
                 published = max(last - last_before, 0) / elapsed_s
                 delivered = sum(max(seq - sent_before.get(key, seq), 0) for key, seq in sent.items()) / elapsed_s
-            found.append(ChannelRate(one["name"], published, delivered, one["msgs"], one["bytes"], one["subs_count"]))
+            found.append(
+                ChannelRate(
+                    channel["name"], published, delivered, channel["msgs"], channel["bytes"], channel["subs_count"]
+                )
+            )
         return found
 
 
@@ -155,6 +164,8 @@ def print_views(sampler: RateSampler, *, interval_s: float, count: int, as_json:
 def _sent(channel: Entry) -> Sent:
     """Return the last sequence sent to each subscription of a channel, counting a queue group only once."""
     return {
-        (one["queue_name"],) if "queue_name" in one else (one["client_id"], one["ack_inbox"]): one["last_sent"]
-        for one in subscriptions_of(channel)
+        (subscription["queue_name"],)
+        if "queue_name" in subscription
+        else (subscription["client_id"], subscription["ack_inbox"]): subscription["last_sent"]
+        for subscription in subscriptions_of(channel)
     }

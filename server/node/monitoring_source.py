@@ -139,11 +139,16 @@ class NodeMonitoringSource:
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         extensions = () if self._leadership is None else self._leadership.components.extensions
-        return [copy for one in extensions if isinstance(one, Mirrors) for copy in one.mirrors_and_sources()]
+        return [
+            copy
+            for extension in extensions
+            if isinstance(extension, Mirrors)
+            for copy in extension.mirrors_and_sources()
+        ]
 
     def moves(self) -> Iterator[RunningMove]:
         extensions = () if self._leadership is None else self._leadership.components.extensions
-        return (move for one in extensions if isinstance(one, Moves) for move in one.running())
+        return (move for extension in extensions if isinstance(extension, Moves) for move in extension.running())
 
     def refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
         if self._leadership is None:

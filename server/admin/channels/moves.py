@@ -86,20 +86,23 @@ class UnansweredMoveError(ServerError):
 async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, list[dict[str, Any]]]:
     """Return the effect of moving channels to `group`, as a sentence and as JSON objects. Raises ServerError."""
     channels = (await find(data, names)).channels
-    if any(one.group is None for one in channels):
+    if any(channel.group is None for channel in channels):
         raise ServerError("channel moves require partitioning with cluster groups")
     planned = [
-        {"name": one.name, "group": group, "from": one.group or None}
-        | {name: 0 if one.group == group else getattr(one, name) for name in ("messages", "subscriptions")}
-        for one in channels
+        {"name": channel.name, "group": group, "from": channel.group or None}
+        | {name: 0 if channel.group == group else getattr(channel, name) for name in ("messages", "subscriptions")}
+        for channel in channels
     ]
-    moving = [one for one in channels if one.group != group]
+    moving = [channel for channel in channels if channel.group != group]
     if not moving:
         return (
             f"Group {quote(group)} keeps {MatchedChannels(channels, is_all=False).text};"
             " any move in progress is cancelled"
         ), planned
-    messages, subscriptions = sum(one.messages for one in moving), sum(one.subscriptions for one in moving)
+    messages, subscriptions = (
+        sum(channel.messages for channel in moving),
+        sum(channel.subscriptions for channel in moving),
+    )
     return (
         f"Moving {MatchedChannels(moving, is_all=False).text} to group {quote(group)} transfers"
         f" {counted(messages, 'message')}, {counted(subscriptions, 'subscription')},"

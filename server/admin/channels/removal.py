@@ -56,7 +56,8 @@ def delete_channels(
     if dry_run:
         fields = ("name", "messages", "first", "last", "subscriptions", "online")
         planned = [
-            {name: getattr(one, name) for name in fields} | mirror_fields(one, one.last + 1) for one in found.channels
+            {name: getattr(channel, name) for name in fields} | mirror_fields(channel, channel.last + 1)
+            for channel in found.channels
         ]
         _finish_dry_run_with_table(
             deletion_table(found.channels), notices, found.deletion_effect, planned, as_json=as_json
@@ -88,19 +89,24 @@ def purge_channels(
     remaining message.
     """
     before_ns = None if before is None else past_time_ns(address, names[0], "--before", before)
-    if sum(one is not None for one in (keep, before, to_seq)) > 1:
+    if sum(option is not None for option in (keep, before, to_seq)) > 1:
         fail("--keep, --before and --to-seq are mutually exclusive: pass only one")
     found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
-        for one in found.channels:
-            one.first_kept = max(one.first, min(one.first_kept, to_seq + 1))
-    wanted = [one for one in found.channels if one.first_kept > one.first]
+        for channel in found.channels:
+            channel.first_kept = max(channel.first, min(channel.first_kept, to_seq + 1))
+    wanted = [channel for channel in found.channels if channel.first_kept > channel.first]
     notices = mirror_notices(wanted, is_deletion=False)
     if dry_run:
         planned = [
-            {"name": one.name, "messages": one.first_kept - one.first, "first": one.first, "last": one.first_kept - 1}
-            | mirror_fields(one, one.first_kept)
-            for one in wanted
+            {
+                "name": channel.name,
+                "messages": channel.first_kept - channel.first,
+                "first": channel.first,
+                "last": channel.first_kept - 1,
+            }
+            | mirror_fields(channel, channel.first_kept)
+            for channel in wanted
         ]
         _finish_dry_run_with_table(purge_table(found.channels), notices, found.purge_effect, planned, as_json=as_json)
     if wanted:
@@ -130,15 +136,15 @@ def _confirm_with_table(table: Callable[[], Columns], notices: Iterable[str], ef
 
 def _report_results(results: list[dict[str, Any]], verb: str, *, as_json: bool) -> None:
     """Print totals, or each channel's result as JSON. Exit with an error if any channel could not be changed."""
-    done = [one for one in results if "error" not in one]
-    failed = [one for one in results if "error" in one]
-    messages = sum(one["messages"] for one in done)
+    done = [result for result in results if "error" not in result]
+    failed = [result for result in results if "error" in result]
+    messages = sum(result["messages"] for result in done)
     if done or not failed or as_json:
         show_result(
             results, f"{verb}: {plain_count(len(done), 'channel')}, {plain_count(messages, 'message')}", as_json=as_json
         )
     if failed:
-        negation = "possibly not" if any("outcome" in one for one in failed) else "not"
+        negation = "possibly not" if any("outcome" in result for result in failed) else "not"
         fail(f'{negation} {verb}: {plain_count(len(failed), "channel")}; "{failed[0]["name"]}": {failed[0]["error"]}')
 
 
@@ -158,15 +164,15 @@ class MatchedChannels:
     def text(self) -> str:
         """The channel's name, or the number of channels if there are several, for use in a prompt."""
         count = len(self.channels)
-        one = f'channel "{self.channels[0].name}"'
-        return one if count == 1 else f"{'ALL ' if self.is_all else ''}{count:,} channels"
+        only = f'channel "{self.channels[0].name}"'
+        return only if count == 1 else f"{'ALL ' if self.is_all else ''}{count:,} channels"
 
     @property
     def deletion_effect(self) -> str:
         """A sentence that states what deleting the channels removes."""
-        subscriptions = sum(one.subscriptions for one in self.channels)
-        online = sum(one.online for one in self.channels)
-        messages = _messages([(one.first, one.last) for one in self.channels])
+        subscriptions = sum(channel.subscriptions for channel in self.channels)
+        online = sum(channel.online for channel in self.channels)
+        messages = _messages([(channel.first, channel.last) for channel in self.channels])
         return (
             f"Deleting {self.text} removes {messages}, and {counted(subscriptions, 'subscription')} ({online:,} online)"
         )
@@ -174,8 +180,8 @@ class MatchedChannels:
     @property
     def purge_effect(self) -> str:
         """A sentence that states what purging the channels removes."""
-        messages = _messages([(one.first, one.first_kept - 1) for one in self.channels])
-        kept = sum(one.last + 1 - one.first_kept for one in self.channels)
+        messages = _messages([(channel.first, channel.first_kept - 1) for channel in self.channels])
+        kept = sum(channel.last + 1 - channel.first_kept for channel in self.channels)
         return f"Purging {self.text} removes {messages}, and keeps {kept:,}"
 
 
@@ -191,11 +197,11 @@ def mirror_fields(channel: ChannelInfo, end: int) -> dict[str, Any]:
 
 def mirror_notices(channels: Iterable[ChannelInfo], *, is_deletion: bool) -> Iterator[str]:
     """Yield the lines that state what a deletion or purge means for the streams of mirrored channels."""
-    mirrored = [one for one in channels if one.stream]
-    for one in mirrored:
-        if at_risk := unconfirmed(one, one.last + 1 if is_deletion else one.first_kept):
+    mirrored = [channel for channel in channels if channel.stream]
+    for channel in mirrored:
+        if at_risk := unconfirmed(channel, channel.last + 1 if is_deletion else channel.first_kept):
             yield (
-                f"warning: channel {quote(one.name)}: stream {quote(one.stream)} has not confirmed"
+                f"warning: channel {quote(channel.name)}: stream {quote(channel.stream)} has not confirmed"
                 f" {counted_range(at_risk[0], at_risk[-1])}, which will be reported as lost unless the mirror copies"
                 f" {'them' if len(at_risk) > 1 else 'it'} first"
             ) + (". The deletion waits a few seconds for a working mirror" if is_deletion else "")
@@ -226,7 +232,7 @@ async def find(
         after, is_cut, count = 0, True, 0
         while is_cut:
             reply = await data.request(ReadChannels(channel=name, after=after, keep=keep, before=before))
-            found |= {one.name: one for one in reply.channels}
+            found |= {channel.name: channel for channel in reply.channels}
             count += len(reply.channels)
             is_cut = reply.is_cut
             after = reply.channels[-1].id if is_cut else 0
@@ -241,7 +247,7 @@ async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_sho
     With `only_as_shown`, a channel that has received messages since `find` is not deleted.
     """
 
-    async def one(channel: ChannelInfo) -> Outcome:
+    async def delete_channel(channel: ChannelInfo) -> Outcome:
         last = channel.last if only_as_shown else None
         removed = await data.request(DeleteChannel(channel=channel.name, id=channel.id, last=last))
         # The counters are 0 if an earlier attempt, whose reply was lost, has already deleted the channel.
@@ -250,7 +256,7 @@ async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_sho
             "subscriptions": removed.subscriptions or channel.subscriptions,
         }
 
-    return await _change_each(channels, one)
+    return await _change_each(channels, delete_channel)
 
 
 async def purge(data: DataLink, channels: Iterable[ChannelInfo]) -> list[Outcome]:
@@ -259,7 +265,7 @@ async def purge(data: DataLink, channels: Iterable[ChannelInfo]) -> list[Outcome
     A channel's `first_kept` field is the sequence of the oldest message to keep.
     """
 
-    async def one(channel: ChannelInfo) -> Outcome:
+    async def purge_channel(channel: ChannelInfo) -> Outcome:
         wanted, first = channel.first_kept, 0
         while first < wanted:  # each request removes only as much as fits in its time limit
             reply = await data.request(PurgeChannel(channel=channel.name, id=channel.id, first=wanted))
@@ -268,7 +274,7 @@ async def purge(data: DataLink, channels: Iterable[ChannelInfo]) -> list[Outcome
             first = reply.first
         return {"messages": wanted - channel.first}
 
-    return await _change_each(channels, one)
+    return await _change_each(channels, purge_channel)
 
 
 async def _change_each(
@@ -277,7 +283,7 @@ async def _change_each(
     """Apply `change` to the channels concurrently. A failure is recorded in that channel's result as `error`."""
     semaphore = asyncio.Semaphore(CONCURRENT_CHANGES_MAX)
 
-    async def one(channel: ChannelInfo) -> Outcome:
+    async def attempt(channel: ChannelInfo) -> Outcome:
         async with semaphore:
             try:
                 return {"name": channel.name} | await change(channel)
@@ -285,7 +291,7 @@ async def _change_each(
                 outcome = {"outcome": "unknown"} if isinstance(error, UnknownOutcomeError) else {}
                 return {"name": channel.name, "error": str(error)} | outcome
 
-    return await asyncio.gather(*map(one, channels))
+    return await asyncio.gather(*map(attempt, channels))
 
 
 def deletion_table(channels: Iterable[ChannelInfo]) -> Columns:
@@ -295,7 +301,9 @@ def deletion_table(channels: Iterable[ChannelInfo]) -> Columns:
         Column("SUBS", is_number=True),
         Column("ONLINE", is_number=True),
     )
-    rows = [(one.name, str(one.messages), str(one.subscriptions), str(one.online)) for one in channels]
+    rows = [
+        (channel.name, str(channel.messages), str(channel.subscriptions), str(channel.online)) for channel in channels
+    ]
     return Columns(columns, rows)
 
 
@@ -307,7 +315,12 @@ def purge_table(channels: Iterable[ChannelInfo]) -> Columns:
         Column("SUBS", is_number=True),
     )
     rows = [
-        (one.name, str(one.first_kept - one.first), str(one.last + 1 - one.first_kept), str(one.subscriptions))
-        for one in channels
+        (
+            channel.name,
+            str(channel.first_kept - channel.first),
+            str(channel.last + 1 - channel.first_kept),
+            str(channel.subscriptions),
+        )
+        for channel in channels
     ]
     return Columns(columns, rows)

@@ -75,7 +75,7 @@ def balance(
     found = run_survey(address, groups, machine)
     for line in problems(found):
         warn(line)
-    if any(one.error for one in found):
+    if any(group.error for group in found):
         fail("nothing was changed: balancing requires that every cluster group responds")
     with console.status(f"Measuring the load for {seconds} s") if console.is_interactive else nullcontext():
         traffic = run_requests(address, lambda data: measure(data, found, seconds))
@@ -136,13 +136,13 @@ class Balancing:
         """Return the load of each cluster group before and after the plan, followed by the steps and the notes."""
         rows = [
             (
-                one["group"],
-                one["leader"],
-                one["machine"] or "-",
-                *(rate(one[name]) for name in ("in_per_s", "out_per_s")),
-                *("-" if one[name] is None else f"{one[name]:.0%}" for name in ("load", "expected_load")),
+                row["group"],
+                row["leader"],
+                row["machine"] or "-",
+                *(rate(row[name]) for name in ("in_per_s", "out_per_s")),
+                *("-" if row[name] is None else f"{row[name]:.0%}" for name in ("load", "expected_load")),
             )
-            for one in map(self._group_document, self.groups)
+            for row in map(self._group_document, self.groups)
         ]
         steps = (f"{number}. {describe(step)}." for number, step in enumerate(self.steps, 1))
         return Lines(Columns(COLUMNS, rows), *(Text(clean(line)) for line in ("", *steps, *self.notes)))
@@ -172,9 +172,9 @@ def _step_document(step: Step) -> dict[str, Any]:
     if isinstance(step, Transfer):
         nodes = {"from": step.leader, "to": step.successor, "machine": step.machine}
         return {"kind": "transfer", "group": step.group} | nodes
-    one = step.channel
-    groups = {"from": one.group, "to": step.recipient}
-    return {"kind": "move", "channel": one.name} | groups | {"load": one.load, "bytes": one.bytes}
+    channel = step.channel
+    groups = {"from": channel.group, "to": step.recipient}
+    return {"kind": "move", "channel": channel.name} | groups | {"load": channel.load, "bytes": channel.bytes}
 
 
 # ---- planning
@@ -183,7 +183,7 @@ def _step_document(step: Step) -> dict[str, Any]:
 async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int) -> dict[str, Traffic]:
     """Measure all cluster groups that support it, at the same time. Raises ServerError."""
 
-    async def one(name: str) -> Traffic:
+    async def measure_group(name: str) -> Traffic:
         request = MeasureTraffic(server=name, duration_ms=duration_s * 1000)
         try:
             return await data.request_named(request, duration_s + REPLY_TIMEOUT_S)
@@ -191,20 +191,20 @@ async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int
             raise ServerError(f"cannot measure cluster group {quote(name)}: {error}") from error
 
     names = [group.name for group in groups if group.info is not None]
-    return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
+    return dict(zip(names, await asyncio.gather(*map(measure_group, names)), strict=True))
 
 
 async def propose_checked(
     data: DataLink, groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int
 ) -> Balancing:
     """Return a plan without moves that a dry check refuses. Each move is checked by itself. Raises ServerError."""
-    checking = {one.name for one in groups if one.info is not None and one.info.checks_moves}
+    checking = {group.name for group in groups if group.info is not None and group.info.checks_moves}
     refusals: dict[Move, str] = {}
     while True:
-        balancing = propose(groups, traffic, moves_max, {one: text for one, text in refusals.items() if text})
-        for one in balancing.plan.moves:
-            if one not in refusals and {one.channel.group, one.recipient} <= checking:
-                refusals[one] = await _check(data, one)
+        balancing = propose(groups, traffic, moves_max, {step: text for step, text in refusals.items() if text})
+        for step in balancing.plan.moves:
+            if step not in refusals and {step.channel.group, step.recipient} <= checking:
+                refusals[step] = await _check(data, step)
         if not any(map(refusals.get, balancing.plan.moves)):
             return balancing
 
@@ -221,16 +221,18 @@ def propose(
     groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int, refused: Mapping[Move, str]
 ) -> Balancing:
     """Return the plan for cluster groups that all have a leader. `refused` has the reason for each move to avoid."""
-    loads = {name: one.load for name, one in traffic.items()}
-    channels = [one for name in traffic for one in channel_loads(name, traffic[name])]
+    loads = {name: measured.load for name, measured in traffic.items()}
+    channels = [channel for name in traffic for channel in channel_loads(name, traffic[name])]
     plan = plan_moves(loads, channels, moves_max, refused)
     transfers: list[Transfer] = []
-    if all(one.machine for one in groups):
+    if all(group.machine for group in groups):
         # A transfer pauses a cluster group's clients, so the least busy ones come first.
-        transfers = plan_transfers([_placement(one) for one in sorted(groups, key=lambda one: loads.get(one.name, 1))])
+        transfers = plan_transfers(
+            [_placement(group) for group in sorted(groups, key=lambda group: loads.get(group.name, 1))]
+        )
     skipped = [
-        f"Skipped moving channel {quote(one.channel.name)} to {quote(one.recipient)}, which would be refused: {text}."
-        for one, text in refused.items()
+        f"Skipped moving channel {quote(step.channel.name)} to {quote(step.recipient)}, which would be refused: {text}."
+        for step, text in refused.items()
     ]
     notes = [*_notes(groups, has_transfers=bool(transfers)), *skipped, *plan.notes]
     return Balancing(groups, traffic, transfers, plan, notes)
@@ -238,8 +240,8 @@ def propose(
 
 async def warn_of_moves(data: DataLink, moves: Sequence[Move]) -> None:
     """Print how the recipients' limits and dead-letter settings differ from the donors'. Raises ServerError."""
-    for one in moves:
-        await warn_of_plan(data, [one.channel.name], one.recipient)
+    for step in moves:
+        await warn_of_plan(data, [step.channel.name], step.recipient)
 
 
 def _placement(group: GroupStatus) -> Placement:
@@ -250,28 +252,28 @@ def _placement(group: GroupStatus) -> Placement:
 
 
 def _notes(groups: Sequence[GroupStatus], *, has_transfers: bool) -> Iterator[str]:
-    machines = [machine for one in groups for machine in one.machines.values()]
-    leaders = [one.machine for one in groups]
+    machines = [machine for group in groups for machine in group.machines.values()]
+    leaders = [group.machine for group in groups]
     if None in leaders:
         yield "No leadership transfer is proposed, because the machine of a leader is unknown."
     elif len(set(leaders)) == len(leaders):
         yield "Every leader has its own machine."
-    elif len(set(machines)) == 1 and len(machines) == sum(len(one.states) for one in groups):
+    elif len(set(machines)) == 1 and len(machines) == sum(len(group.states) for group in groups):
         yield "All nodes run on one machine."
     else:
         yield from (
-            f"Cluster group {quote(one.name)} keeps its leader, which runs without -cluster_allow_add_remove_node."
-            for one in groups
-            if one.refuses_transfers
+            f"Cluster group {quote(group.name)} keeps its leader, which runs without -cluster_allow_add_remove_node."
+            for group in groups
+            if group.refuses_transfers
         )
         if not has_transfers:
             yield "No leadership transfer would spread the leaders more evenly."
     yield from (
-        f"Cluster group {quote(one.name)} takes no part in channel moves, because its load is unknown."
-        for one in groups
-        if one.info is None
+        f"Cluster group {quote(group.name)} takes no part in channel moves, because its load is unknown."
+        for group in groups
+        if group.info is None
     )
-    if any(one.info and one.info.moves_count for one in groups):
+    if any(group.info and group.info.moves_count for group in groups):
         yield "A channel move is under way, and the measured load includes its cost."
 
 
@@ -284,7 +286,7 @@ async def carry_out(link: Link, cluster_id: str, balancing: Balancing, report: C
     A move that is refused changes nothing, so the remaining moves continue as far as they still lower the load.
     """
     data = DataLink(link, cluster_id)
-    loads = {name: one.load for name, one in balancing.traffic.items()}
+    loads = {name: traffic.load for name, traffic in balancing.traffic.items()}
     for step in balancing.steps:
         state, reason = "done", ""
         try:
@@ -309,7 +311,9 @@ async def _try_move(data: DataLink, step: Move) -> str:
     name = step.channel.name
 
     async def is_at_donor() -> bool:
-        return any(one.group == step.channel.group for one in (await data.request(ReadChannels(channel=name))).channels)
+        return any(
+            channel.group == step.channel.group for channel in (await data.request(ReadChannels(channel=name))).channels
+        )
 
     if not await is_at_donor():
         raise ServerError("the channel has been moved or deleted since the plan was made")

@@ -87,7 +87,10 @@ class GroupStatus:
 
     def document(self) -> dict[str, Any]:
         """Return the object that `--json` prints. What is unknown is null."""
-        nodes = [{"node_id": one, "state": self.states[one], "machine": self.machines.get(one)} for one in self.states]
+        nodes = [
+            {"node_id": node_id, "state": self.states[node_id], "machine": self.machines.get(node_id)}
+            for node_id in self.states
+        ]
         known = dict.fromkeys(GroupInfo.model_fields) if self.info is None else self.info.document()
         own = {"group": self.name, "leader": self.leader, "machine": self.machine, "nodes": nodes}
         return own | known | {"error": self.error}
@@ -103,10 +106,10 @@ def list_groups(
     respond.
     """
     found = run_survey(address, groups, machine)
-    show([one.document() for one in found], as_json=as_json, render=lambda: groups_text(found))
+    show([group.document() for group in found], as_json=as_json, render=lambda: groups_text(found))
     for line in problems(found):
         warn(line)
-    if any(one.error for one in found):
+    if any(group.error for group in found):
         raise typer.Exit(1)
 
 
@@ -124,15 +127,18 @@ async def survey(link: Link, cluster_id: str, expected: Collection[str], stated:
     names, current = await _find_groups(link, data, cluster_id, expected)
     groups = [GroupStatus(name) for name in sorted(names)]
     await asyncio.gather(
-        *(_read(one, Cluster(link, cluster_id, one.name), data if one.name in current else None) for one in groups)
+        *(
+            _read(group, Cluster(link, cluster_id, group.name), data if group.name in current else None)
+            for group in groups
+        )
     )
     if not stated:
         machines = await _request_machines(link, cluster_id, groups)
     else:
-        nodes = [(one.name, node_id) for one in groups for node_id in one.states]
-        machines = stated_machines(stated, nodes, has_all=all(one.states for one in groups))
-    for one in groups:
-        one.machines = {node_id: machine for (name, node_id), machine in machines.items() if name == one.name}
+        nodes = [(group.name, node_id) for group in groups for node_id in group.states]
+        machines = stated_machines(stated, nodes, has_all=all(group.states for group in groups))
+    for group in groups:
+        group.machines = {node_id: machine for (name, node_id), machine in machines.items() if name == group.name}
     return groups
 
 
@@ -153,7 +159,7 @@ async def _find_groups(
         if not names:
             raise
         return names, set()
-    current = {one.group for one in servers} - {""}
+    current = {server.group for server in servers} - {""}
     names |= {*current, *silent}
     if not names and servers:
         raise ServerError(f"cluster {quote(cluster_id)} has no cluster groups: see docs/operate/partitioning.md")
@@ -179,7 +185,7 @@ async def _read(group: GroupStatus, cluster: Cluster, data: DataLink | None) -> 
 
 
 async def _request_machines(link: Link, cluster_id: str, groups: Sequence[GroupStatus]) -> dict[Node, str]:
-    awaited = {(one.name, node) for one in groups for node, state in one.states.items() if state != "unreachable"}
+    awaited = {(group.name, node) for group in groups for node, state in group.states.items() if state != "unreachable"}
 
     def is_complete(replies: list[bytes]) -> bool:
         awaited.difference_update(parse_reports(replies[-1:]))
@@ -191,20 +197,22 @@ async def _request_machines(link: Link, cluster_id: str, groups: Sequence[GroupS
 
 def problems(groups: Sequence[GroupStatus]) -> Iterator[str]:
     """Yield a line for each cluster group that does not respond, has a channel in trouble, or is partly unknown."""
-    responding = {one.name for one in groups if not one.error}
-    for one in groups:
-        name = f"cluster group {quote(one.name)}"
-        if one.error:
-            yield f"{name}: {one.error}"
+    responding = {group.name for group in groups if not group.error}
+    for group in groups:
+        name = f"cluster group {quote(group.name)}"
+        if group.error:
+            yield f"{name}: {group.error}"
             continue
-        if one.info is None:
+        if group.info is None:
             yield (
                 f"warning: the load and channels of {name} are unknown: its leader is older than release 0.4.0, or"
                 " runs without -allow_data_requests"
             )
         else:
-            yield from _channel_problems(one.name, one.info, responding)
-        unknown = [node for node, state in one.states.items() if state != "unreachable" and node not in one.machines]
+            yield from _channel_problems(group.name, group.info, responding)
+        unknown = [
+            node for node, state in group.states.items() if state != "unreachable" and node not in group.machines
+        ]
         if unknown:
             yield (
                 f"warning: the machine of {', '.join(map(quote, unknown))} in {name} is unknown:"
@@ -226,13 +234,13 @@ def _channel_problems(group: str, info: GroupInfo, responding: Collection[str]) 
 
 def groups_text(groups: Sequence[GroupStatus]) -> Lines:
     """Return the table of cluster groups, followed by the moves that are under way."""
-    styles = {number: BAD for number, one in enumerate(groups) if one.error}
-    moves = {move.channel: move for one in groups if one.info for move in one.info.moves}
+    styles = {number: BAD for number, group in enumerate(groups) if group.error}
+    moves = {move.channel: move for group in groups if group.info for move in group.info.moves}
     lines = (
         f"Channel {quote(name)} is moving from {quote(move.donor)} to {quote(move.recipient)}."
         for name, move in sorted(moves.items())
     )
-    return Lines(Columns(COLUMNS, list(map(_row, groups)), row_styles=styles), *(Text(clean(one)) for one in lines))
+    return Lines(Columns(COLUMNS, list(map(_row, groups)), row_styles=styles), *(Text(clean(line)) for line in lines))
 
 
 def _row(group: GroupStatus) -> tuple[str, ...]:
@@ -273,19 +281,19 @@ def reported_machines(reports: Collection[MachineReport]) -> dict[Node, str]:
     A machine is named by its host name if all its nodes, and no others, report that name. Otherwise it is named by the
     start of its boot ID, as in containers.
     """
-    known = [one for one in reports if one.boot_id]
+    known = [report for report in reports if report.boot_id]
     hosts: dict[str, set[str]] = defaultdict(set)
     boot_ids: dict[str, set[str]] = defaultdict(set)
-    for one in known:
-        hosts[one.boot_id].add(one.host)
-        boot_ids[one.host].add(one.boot_id)
+    for report in known:
+        hosts[report.boot_id].add(report.host)
+        boot_ids[report.host].add(report.boot_id)
     return {
-        (one.group, one.node_id): (
-            one.host
-            if one.host and len(hosts[one.boot_id]) == len(boot_ids[one.host]) == 1
-            else f"boot-{one.boot_id[:BOOT_ID_CHARS]}"
+        (report.group, report.node_id): (
+            report.host
+            if report.host and len(hosts[report.boot_id]) == len(boot_ids[report.host]) == 1
+            else f"boot-{report.boot_id[:BOOT_ID_CHARS]}"
         )
-        for one in known
+        for report in known
     }
 
 

@@ -96,12 +96,12 @@ def plan_transfers(placements: Sequence[Placement]) -> list[Transfer]:
 
     If there is a choice, cluster groups that come earlier in `placements` change their leader.
     """
-    leaders = {one.group: one.leader for one in placements}
+    leaders = {placement.group: placement.leader for placement in placements}
     while chain := _find_chain(placements, leaders):
         for group, successor in chain:
             del leaders[group]  # so that the dictionary is in the order of the transfers
             leaders[group] = successor
-    before = {one.group: one for one in placements}
+    before = {placement.group: placement for placement in placements}
     return [
         Transfer(group, before[group].leader, node, before[group].machines[node])
         for group, node in leaders.items()
@@ -115,17 +115,19 @@ def _find_chain(placements: Sequence[Placement], leaders: Mapping[str, str]) -> 
     A cluster group may have no node on that machine, so the search also passes through machines that gain one leader
     and lose another.
     """
-    counts = Counter(one.machines[leaders[one.group]] for one in placements)
+    counts = Counter(placement.machines[leaders[placement.group]] for placement in placements)
     for start, count in counts.most_common():
         chains: dict[str, list[tuple[str, str]]] = {start: []}
         queue = deque([start])
         while queue:
             here = queue.popleft()
             reached = []
-            for one in placements:
-                for node, machine in one.machines.items() if one.machines[leaders[one.group]] == here else ():
+            for placement in placements:
+                for node, machine in (
+                    placement.machines.items() if placement.machines[leaders[placement.group]] == here else ()
+                ):
                     if machine not in chains:
-                        chains[machine] = [(one.group, node), *chains[here]]
+                        chains[machine] = [(placement.group, node), *chains[here]]
                         reached.append(machine)
             best = min(reached, key=counts.__getitem__, default=start)
             if counts[best] < count - 1:
@@ -139,8 +141,10 @@ def channel_loads(group: str, traffic: Traffic) -> list[ChannelLoad]:
     total = traffic.in_per_s + traffic.out_per_s
     cost_s = min(traffic.load / total, MESSAGE_COST_MAX_S) if total else 0.0
     return [
-        ChannelLoad(one.name, group, (one.in_per_s + one.out_per_s) * cost_s, one.bytes, one.is_movable)
-        for one in traffic.channels
+        ChannelLoad(
+            channel.name, group, (channel.in_per_s + channel.out_per_s) * cost_s, channel.bytes, channel.is_movable
+        )
+        for channel in traffic.channels
     ]
 
 
@@ -178,21 +182,23 @@ def _overloaded(loads: Mapping[str, float]) -> Iterator[str]:
 
 def _best_move(loads: Mapping[str, float], channels: Sequence[ChannelLoad], refused: Container[Move]) -> Move | None:
     for donor in _overloaded(loads):
-        recipients = [one for one in sorted(loads, key=loads.__getitem__) if loads[donor] >= loads[one] + GAP_MIN]
+        recipients = [group for group in sorted(loads, key=loads.__getitem__) if loads[donor] >= loads[group] + GAP_MIN]
         moves: list[Move] = []
-        for channel in (one for one in channels if one.group == donor and one.is_movable):
-            moves += [move for one in recipients if (move := Move(channel, one)) not in refused][:1]
-        moves = [one for one in moves if one.gain(loads) >= max(GAIN_MIN, GAIN_SHARE_MIN * one.channel.load)]
+        for channel in (channel for channel in channels if channel.group == donor and channel.is_movable):
+            moves += [move for recipient in recipients if (move := Move(channel, recipient)) not in refused][:1]
+        moves = [move for move in moves if move.gain(loads) >= max(GAIN_MIN, GAIN_SHARE_MIN * move.channel.load)]
         if moves:
-            enough = NEARLY_BEST * max(one.gain(loads) for one in moves)
-            good = (one for one in moves if one.gain(loads) >= enough)
-            return min(good, key=lambda one: (one.channel.bytes, -one.gain(loads), one.channel.name))
+            enough = NEARLY_BEST * max(move.gain(loads) for move in moves)
+            good = (move for move in moves if move.gain(loads) >= enough)
+            return min(good, key=lambda move: (move.channel.bytes, -move.gain(loads), move.channel.name))
     return None
 
 
 def _explain(group: str, load: float, channels: Sequence[ChannelLoad]) -> str:
     """Return the reason why a cluster group stays busier than another."""
-    busiest = max((one for one in channels if one.group == group), key=lambda one: one.load, default=None)
+    busiest = max(
+        (channel for channel in channels if channel.group == group), key=lambda channel: channel.load, default=None
+    )
     if busiest is None or busiest.load <= DOMINANT_SHARE * load:
         return f"Cluster group {quote(group)} stays at {load:.0%}: no channel that can move would lower that enough."
     reason = "A single channel does not scale out" if busiest.is_movable else "It is internal, or is already moving"

@@ -178,10 +178,10 @@ async def _prepare_all(data: DataLink, options: Options) -> list[_Move]:
     is_cut = True
     while is_cut:
         page = await _read(data, ReadAllDurables(channel=options.channel, after=moves[-1].durable.id if moves else 0))
-        moves += [_Move(one, options, error=one.refused) for one in page.durables]
+        moves += [_Move(durable, options, error=durable.refused) for durable in page.durables]
         is_cut = page.is_cut
     taken: set[str] = set()
-    for move in (one for one in moves if not one.error):
+    for move in (move for move in moves if not move.error):
         try:
             plan = await move.prepare(data)
             if plan.consumer in taken:  # the server does not know the names that the earlier moves will take
@@ -224,10 +224,11 @@ def _effect(move: _Move, plan: ConsumerPlan) -> str:
         "max_deliver": plan.max_deliver if plan.max_deliver > 0 else "unlimited",
         "backoff": " ".join(map(format_duration, plan.backoff_ns)) or "none",
     }
+    listed = ", ".join(f"{key}: {value}" for key, value in settings.items())
     return (
         f"Moving {move.subject} {'uses the existing' if plan.existed else 'creates the'}"
         f" {'push' if plan.deliver_subject else 'pull'} consumer {quote(plan.consumer)} of stream {quote(plan.stream)}"
-        f" at message {plan.next}{_destination(plan)} ({', '.join(f'{key}: {one}' for key, one in settings.items())}),"
+        f" at message {plan.next}{_destination(plan)} ({listed}),"
         f" and {'keeps' if move.options.keep or plan.missing else 'removes'} the durable"
     )
 

@@ -45,7 +45,7 @@ def status(
     """
     report = run_requests(address, lambda data: collect(data, groups.replace(",", " ").split()))
     show([row.document() for row in report.rows], as_json=as_json, render=lambda: table(report.rows))
-    for line in (*(f"warning: {one}" for one in report.warnings), *report.errors):
+    for line in (*(f"warning: {warning}" for warning in report.warnings), *report.errors):
         warn(line)
     if not report.is_clean:
         raise typer.Exit(1)
@@ -92,17 +92,17 @@ async def collect(data: DataLink, groups: Collection[str]) -> Report:
         " If it no longer exists, name the others with --groups"
         for group in silent
     )
-    configured = [one for one in servers if one.has_jetstream]
+    configured = [server for server in servers if server.has_jetstream]
     if not configured and not silent and not has_old:
         await data.request(ReadJetStream())  # raises the server's own error
     report.warnings += (
-        f"{_describe(one)} has no `jetstream` section, so its channels are not mirrored"
-        for one in servers
-        if not one.has_jetstream
+        f"{_describe(server)} has no `jetstream` section, so its channels are not mirrored"
+        for server in servers
+        if not server.has_jetstream
     )
-    unmatched = await asyncio.gather(*(_read(data, one, report, has_old=has_old) for one in configured))
-    is_mixed = has_old or not all(one.lists_names for one in servers)
-    inventories = await asyncio.gather(*(_inventory(data, one, report, has_old=is_mixed) for one in servers))
+    unmatched = await asyncio.gather(*(_read(data, server, report, has_old=has_old) for server in configured))
+    is_mixed = has_old or not all(server.lists_names for server in servers)
+    inventories = await asyncio.gather(*(_inventory(data, server, report, has_old=is_mixed) for server in servers))
     errors, wildcards = not_running(inventories, report.rows)
     report.rows += errors
     report.rows.sort(key=lambda row: row.channel)
@@ -169,8 +169,8 @@ def not_running(
     """
     running = {row.channel: row for row in rows}
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
-    owners = {name: one for one in inventories for name in one.channels}
-    patterns = {one.server.name: Sublist(one.mirror) for one in inventories}
+    owners = {name: inventory for inventory in inventories for name in inventory.channels}
+    patterns = {inventory.server.name: Sublist(inventory.mirror) for inventory in inventories}
     found, wildcards = list[CopyStatus](), list[CopyStatus]()
 
     def belongs(channel: str, otherwise: str) -> str:
@@ -179,9 +179,9 @@ def not_running(
         owner = _describe(owners[channel].server) if channel in owners else "another server"
         return f"the channel belongs to {owner}, which {action}"
 
-    for one in inventories:
-        used = dict(entry.split("=", 1) for entry in one.source)
-        for entry in sorted(set(one.source) - sources):
+    for inventory in inventories:
+        used = dict(entry.split("=", 1) for entry in inventory.source)
+        for entry in sorted(set(inventory.source) - sources):
             channel, stream = entry.split("=", 1)
             if used[channel] != stream:
                 reason = f"`source` lists the channel again, with stream {quote(used[channel])}"
@@ -191,16 +191,16 @@ def not_running(
                 reason = belongs(channel, "is moving it or did not report its status")
             else:
                 reason = belongs(channel, "has no source for it")
-            found.append(_error_row(one.server, channel, "from", stream, reason))
-        named = set(one.mirror)
+            found.append(_error_row(inventory.server, channel, "from", stream, reason))
+        named = set(inventory.mirror)
         for channel, owner in owners.items():
             if channel in running:  # wildcards skip a channel that has a source
                 is_missing = running[channel].direction == "from" and channel in named
             else:  # if the owner has a matching entry, the channel is newer than `rows`
-                is_wanted = patterns[one.server.name].entry_of(channel) is not None
+                is_wanted = patterns[inventory.server.name].entry_of(channel) is not None
                 is_missing = is_wanted and patterns[owner.server.name].entry_of(channel) is None
             if is_missing:
-                row = _error_row(one.server, channel, "to", "", belongs(channel, "does not mirror it"))
+                row = _error_row(inventory.server, channel, "to", "", belongs(channel, "does not mirror it"))
                 (found if channel in named else wildcards).append(row)
     return found, wildcards
 

@@ -104,7 +104,7 @@ class Summary:
         return {
             "channel": mirror.channel,
             "equal": self.agreements.get("equal", {}).get("count", 0),
-            "differences": [self._describe(*one) for one in self.differences],
+            "differences": [self._describe(*difference) for difference in self.differences],
             "stream": mirror.stream,
             "offset": mirror.offset,
             "first": self.first,
@@ -123,7 +123,7 @@ class Summary:
             count, first, last = total["count"], total["first"], total["last"]
             between = f"{counted(count, 'message')} between sequences {first} and {last}"
             yield f"{counted_range(first, last) if count == last + 1 - first else between}: {AGREEMENTS[finding]}"
-        yield from (self._describe(*one) for one in self.differences)
+        yield from (self._describe(*difference) for difference in self.differences)
         if self.next <= self.start.last:
             yield f"Stopped after {len(self.differences)} differences. To compare the rest, pass --from {self.next}."
         both = f"Channel {quote(mirror.channel)} and stream {quote(mirror.stream)}"

@@ -42,7 +42,7 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
     yield Fragment(open_object(fields, ""), len(state.channels) * SORT_US)
     if channels:
         yield Fragment(more_fields([("channels", "")], ""), 0)
-        objects = (channel_fragments(source, state, one, has_subs=True, pad=INDENT * 2) for one in channels)
+        objects = (channel_fragments(source, state, channel, has_subs=True, pad=INDENT * 2) for channel in channels)
         yield from array(objects, INDENT)
     elif names:
         yield Fragment(more_fields([("names", "")], ""), 0)
@@ -63,7 +63,7 @@ def channel_fragments(
     yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
     if entries:
         yield Fragment(more_fields([("subscriptions", "")], pad), FIELD_US)
-        yield from array(([writer.fragment(one)] for one in entries), pad + INDENT)
+        yield from array(([writer.fragment(entry)] for entry in entries), pad + INDENT)
     yield Fragment(close_object(pad), 0)
 
 

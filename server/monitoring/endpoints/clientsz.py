@@ -38,7 +38,7 @@ def client_list_fragments(source: MonitoringSource, state: State, query: Query, 
     yield Fragment(open_object([*fields, ("clients", "")], ""), len(state.clients) * SORT_US)
     pad = INDENT * 2
     writer = SubscriptionWriter(pad + INDENT * 3, source.dispatchers(), source.given_up())
-    yield from array((_client(state, one, writer, pad, has_subs=query.has_subs) for one in clients), INDENT)
+    yield from array((_client(state, client, writer, pad, has_subs=query.has_subs) for client in clients), INDENT)
     yield Fragment(close_object(""), 0)
 
 
@@ -60,7 +60,7 @@ def _client(state: State, client: Client, writer: SubscriptionWriter, pad: str, 
         separator = more_fields([("subscriptions", "{")], pad) + "\n"
         for name in sorted(by_channel):
             yield Fragment(f"{separator}{inner}{INDENT}{string(name)}: ", FIELD_US)
-            yield from array(([writer.fragment(one)] for one in by_channel[name]), inner + INDENT)
+            yield from array(([writer.fragment(entry)] for entry in by_channel[name]), inner + INDENT)
             separator = ",\n"
         yield Fragment(close_object(inner), 0)
     yield Fragment(close_object(pad), 0)

@@ -73,12 +73,14 @@ class SubscriptionWriter:
         entries: list[Entry] = []
         ids, remaining_groups = iter(list(subscription_ids)), iter(list(group_ids))
         while current_slice := list(islice(ids, SLICE_SIZE)):
-            records = [state.subscriptions[one] for one in current_slice if one in state.subscriptions]
-            self._groups.update((one.group_id, state.groups[one.group_id]) for one in records if one.group_id)
+            records = [state.subscriptions[key] for key in current_slice if key in state.subscriptions]
+            self._groups.update(
+                (record.group_id, state.groups[record.group_id]) for record in records if record.group_id
+            )
             entries += records
             yield Fragment("", len(current_slice) * LOOK_UP_US)
         while current_slice := list(islice(remaining_groups, SLICE_SIZE)):
-            groups = (state.groups.get(one) for one in current_slice)
+            groups = (state.groups.get(key) for key in current_slice)
             entries += (group for group in groups if group is not None and not group.members)
             yield Fragment("", len(current_slice) * LOOK_UP_US)
         return entries

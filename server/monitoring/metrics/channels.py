@@ -302,7 +302,7 @@ class _Subscriptions:
         queue_name, durable_name = escaped(group.name), escaped(group.durable_name)
         held: Mapping[int, int] = group.holders.counts() if group.holders.floor < last_sent else {}
         pending = sum(held.values())
-        is_stalled = bool(members) and all(held.get(one.slot, 0) >= one.max_in_flight for one in members)
+        is_stalled = bool(members) and all(held.get(member.slot, 0) >= member.max_in_flight for member in members)
         labels = _shared_labels(name, "", durable_name, queue_name, group.group_id)
         lost = lost_count(group, channel, self._dispatchers)
         self.shared_rows.add(labels, _lag(channel, last_sent), pending, int(is_stalled), len(members), lost)

@@ -92,10 +92,10 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     found = list(_of_node(facts.own))
     omitted = 0
     if not facts.has_leader:
-        found = [_no_leader(facts), *(one for one in found if one.text != NO_LEADER)]
+        found = [_no_leader(facts), *(problem for problem in found if problem.text != NO_LEADER)]
     elif facts.is_partial or (facts.leader is None and not facts.own.unready):
         found.append(_unchecked(facts))
-    down = set() if facts.leader is None else {one.id for one in facts.leader.members if one.is_up is False}
+    down = set() if facts.leader is None else {member.id for member in facts.leader.members if member.is_up is False}
     for peer in facts.peers.values():
         if peer.id not in down or not peer.is_member:  # the replacement of a member has the same ID
             found += _of_node(peer)
@@ -129,7 +129,7 @@ def copy_name(direction: str, stream: str) -> str:
 def _worst(problems: Iterable[Problem]) -> list[Problem]:
     counts: Counter[str] = Counter()
     listed = []
-    for problem in sorted(problems, key=lambda one: SEVERITIES.index(one.severity)):
+    for problem in sorted(problems, key=lambda problem: SEVERITIES.index(problem.severity)):
         counts[problem.kind] += 1
         if counts[problem.kind] <= SAME_KIND_MAX:
             listed.append(problem)
@@ -142,7 +142,7 @@ def _no_leader(facts: Facts) -> Problem:
         return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")
     text = "no leader is known, so clients are not served"
     if facts.unreachable:
-        text += f'; node "{facts.own.id}" cannot reach ' + ", ".join(f'"{one}"' for one in facts.unreachable)
+        text += f'; node "{facts.own.id}" cannot reach ' + ", ".join(f'"{node_id}"' for node_id in facts.unreachable)
     advice = "Start the nodes that are down, and check their NATS routes: a quorum needs over half, a new cluster all"
     return Problem("no_quorum", ERROR, CLUSTER, text, advice)
 
@@ -230,10 +230,12 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
     for name in leader.stale:
         advice = "See `stan-admin channels discard` and docs/operate/backup.md"
         yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
-    for one in leader.future:
-        text = f"its newest timestamp is {format_duration(one.ahead_s * SECOND_NS)} in the future"
+    for timestamp in leader.future:
+        text = f"its newest timestamp is {format_duration(timestamp.ahead_s * SECOND_NS)} in the future"
         advice = "Check the clocks of all nodes: docs/operate/troubleshoot.md#timestamps-in-the-future"
-        yield _at_channel(one.channel, "", "future_timestamp", WARNING, f"{text}, and new messages repeat it", advice)
+        yield _at_channel(
+            timestamp.channel, "", "future_timestamp", WARNING, f"{text}, and new messages repeat it", advice
+        )
     yield from _of_losses(leader.losses)
     for copy in leader.copies:
         name = copy_name(copy.direction, copy.stream)

@@ -59,7 +59,7 @@ class Reports:
 
     def current(self, now_ns: int) -> dict[str, Report]:
         """Return the reports that are not too old, by node ID."""
-        self._received = {name: one for name, one in self._received.items() if now_ns - one[0] < CURRENT_NS}
+        self._received = {name: entry for name, entry in self._received.items() if now_ns - entry[0] < CURRENT_NS}
         return {name: report for name, (_, report) in self._received.items()}
 
     def _mac(self, body: bytes) -> bytes:

@@ -84,7 +84,9 @@ class Survey:
         if applied is None or applied != self._applied:
             for records in (state.subscriptions, state.groups):
                 consumers: list[Subscription | Group] = list(records.values())
-                yield from _visit(consumers, lambda one: self._examine(state, one, is_first=is_first), CONSUMER_US)
+                yield from _visit(
+                    consumers, lambda record: self._examine(state, record, is_first=is_first), CONSUMER_US
+                )
             self._applied = applied
         copies = _Worst[CopyStatus](
             ROWS_MAX, lambda copy: (bool(copy.trouble), copy.trouble not in STARTING, copy.lag or 0)
@@ -100,9 +102,9 @@ class Survey:
         yield from _visit(self._source.mirrors_and_sources(), add_copy, COPY_US)
         losses = yield from self._recent_losses(state, is_first=is_first)
         future = yield from self._future_timestamps(state)
-        moves = sorted((Move(*one) for one in self._source.moves()), key=lambda one: not one.error)
+        moves = sorted((Move(*move) for move in self._source.moves()), key=lambda move: not move.error)
         unowned, stale = state.unowned(), sorted(state.stale)
-        stalled = sum(bool(one.error) for one in moves)
+        stalled = sum(bool(move.error) for move in moves)
         of_channels = len(unowned) + len(stale) + future.count
         return LeaderFacts(
             unowned=unowned[:SAME_KIND_MAX],
@@ -117,7 +119,7 @@ class Survey:
         )
 
     def _future_timestamps(self, state: State) -> Generator[Fragment, None, _Worst[FutureTimestamp]]:
-        found, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda one: (one.ahead_s,)), 0
+        found, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,)), 0
 
         def add(channel: Channel) -> None:
             nonlocal now_ns
@@ -162,7 +164,7 @@ class Survey:
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
         existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
         kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_refused", "publishes_refused")
-        found = {kind: _Worst[Loss](SAME_KIND_MAX, lambda one: (one.count,)) for kind in kinds}
+        found = {kind: _Worst[Loss](SAME_KIND_MAX, lambda loss: (loss.count,)) for kind in kinds}
 
         def add_lost(key: int | str) -> None:
             if key not in self._lost:  # another run has removed it
@@ -174,13 +176,13 @@ class Survey:
                 del self._lost[key]
 
         def add_given_up(key: int) -> None:
-            if (one := given_up.get(key)) is None:
+            if (counts := given_up.get(key)) is None:
                 return
-            if one.lost:
-                self._note_consumer(key, one.consumer, one.lost, is_first=is_first)
-            for kind, counter in (("dropped", one.dropped), ("dead_letters", one.dead_letters)):
+            if counts.lost:
+                self._note_consumer(key, counts.consumer, counts.lost, is_first=is_first)
+            for kind, counter in (("dropped", counts.dropped), ("dead_letters", counts.dead_letters)):
                 if count := counter.recent(now_ns):
-                    found[kind].add(Loss(kind, one.consumer.channel, _describe(one.consumer), count))
+                    found[kind].add(Loss(kind, counts.consumer.channel, _describe(counts.consumer), count))
 
         yield from _visit(list(given_up), add_given_up, 2 * CONSUMER_US)
         yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)

@@ -54,12 +54,13 @@ class StatusView:
         problems, omitted = find_problems(facts)
         leader = facts.leader or LeaderFacts()
         moves = [
-            {"channel": one.channel, "from": one.donor, "to": one.recipient, "phase": one.phase} for one in leader.moves
+            {"channel": move.channel, "from": move.donor, "to": move.recipient, "phase": move.phase}
+            for move in leader.moves
         ]
         return {
             "nodes": _nodes(facts, internals.raft),
             "now": round(self._source.now_ns() / SECOND_NS, 3),
-            "problems": [vars(one) for one in problems],
+            "problems": [vars(problem) for problem in problems],
             "problems_omitted": omitted,
             "load": facts.own.load,
             "disk_free_bytes": facts.own.disk_free_bytes,
@@ -109,9 +110,9 @@ class StatusView:
 
     def _facts(self, internals: Internals, status: NodeStatus) -> Facts:
         own, raft = self._report(internals, status), internals.raft
-        others = [] if raft is None or not own.node.id else [one for one in raft.members if one != own.node.id]
+        others = [] if raft is None or not own.node.id else [name for name in raft.members if name != own.node.id]
         received = {} if self.reports is None or not status.is_member else self.reports.current(self._monotonic_ns())
-        outsiders = [name for name, one in received.items() if not one.node.is_member and name != own.node.id]
+        outsiders = [name for name, report in received.items() if not report.node.is_member and name != own.node.id]
         reports = {name: received[name] for name in sorted({*others, *outsiders}) if name in received}
         leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
         return Facts(
@@ -121,7 +122,7 @@ class StatusView:
             leader_id=leader_id,
             leader=reports.get(leader_id, own).leader if status.is_leader_known else None,
             peers={name: report.node for name, report in reports.items()},
-            unreachable=[one for one in others if one not in internals.reachable],
+            unreachable=[name for name in others if name not in internals.reachable],
         )
 
 
@@ -150,12 +151,12 @@ def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]
     """Return the entries of `nodes`: the leader's view of the other members if it is known, with their reports."""
     if raft is None or not facts.own.id:
         return []
-    seen = {one.id: one for one in (facts.leader or LeaderFacts()).members if one.id != facts.own.id}
+    seen = {member.id: member for member in (facts.leader or LeaderFacts()).members if member.id != facts.own.id}
     known = {**facts.peers, facts.own.id: facts.own}
     entries = []
     if not facts.has_leader:
         seen |= {name: Member(name, is_up=False) for name in facts.unreachable}
-    for member in (seen.get(one.id, one) for one in members(raft, facts.own.id)):
+    for member in (seen.get(member.id, member) for member in members(raft, facts.own.id)):
         node = None if member.is_up is False else known.get(member.id)
         entries.append(
             vars(member) | {name: getattr(node, name, None) for name in ("version", "load", "disk_free_bytes")}
