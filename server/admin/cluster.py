@@ -7,10 +7,9 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Final, TypeVar
 
 import typer
-from rich.style import Style
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
-from server.admin.columns import Column, Columns, short
+from server.admin.columns import ALARMING, Column, Columns, short
 from server.admin.connection import (
     ClusterAddress,
     refuse_original,
@@ -43,7 +42,6 @@ UNREACHABLE_STATUS: Final = 3
 NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID of the node.")]
 
 COLUMNS: Final = (Column("NODE"), Column("STATE"), Column("LAG", is_number=True))
-UNREACHABLE: Final = Style(color="red")
 Result = TypeVar("Result")
 
 
@@ -304,7 +302,7 @@ def members_table(found: Members) -> Columns:
         (member["node_id"], member["state"], "-" if member["lag"] is None else short(member["lag"]))
         for member in found.members
     ]
-    row_styles = {number: UNREACHABLE for number, row in enumerate(rows) if row[1] == "unreachable"}
+    row_styles = {number: ALARMING for number, row in enumerate(rows) if row[1] == "unreachable"}
     return Columns(COLUMNS, rows, row_styles=row_styles)
 
 

@@ -1,8 +1,8 @@
-"""Lays out tables as plain columns that fit the terminal. A table of 10,000 rows takes a fraction of a second.
+"""Lays out tables as plain columns that fit the terminal, and formats numbers compactly for them.
 
 Long cells wrap onto the next line, so that names can be copied in full. They are truncated with an ellipsis only if the
 number of lines is limited (`truncate`). If the table is still too wide, columns are dropped, starting with the highest
-`rank`.
+`rank`. A table of 10,000 rows takes a fraction of a second.
 """
 
 import re
@@ -31,6 +31,8 @@ ALIGNED_WIDTH_MAX: Final = 80
 """Width above which a cell does not widen its column in output of unlimited width, but shifts the rest of its row."""
 
 HEADING: Final = Style(bold=True)
+ALARMING: Final = Style(color="red")
+"""The style of a row that needs the operator's attention."""
 
 _UNITS: Final = ("", "K", "M", "G", "T", "P", "E")
 EXACT_MAX: Final = 99_999

@@ -3,8 +3,8 @@
 import getpass
 import json
 import socket
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from server.admin.connection import ClusterAddress, refuse_original, request_all, request_once, run_connected
@@ -18,6 +18,9 @@ from server.protocol.group_requests import CopyRequest
 
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout in seconds of a request that the caller repeats in a polling loop."""
+
+REPLY_TIMEOUT_S: Final = 15.0
+"""Seconds to wait for the leader of one particular cluster group to reply."""
 
 ROUND_S: Final = 1.0
 """Time for which the replies to one request are collected, in seconds."""
@@ -142,6 +145,15 @@ def send_request(address: ClusterAddress, request: Request[Result]) -> Result:
 def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]]) -> Result:
     """Run the coroutine function `requests` on one connection and return its result. A ServerError exits."""
     return run_connected(address, lambda link: requests(DataLink(link, address.cluster_id)))
+
+
+@contextmanager
+def if_unsupported(text: str) -> Iterator[None]:
+    """Raise ServerError with `text` if the server is too old to know a request that the block sends."""
+    try:
+        yield
+    except UnknownRequestError as error:
+        raise ServerError(text) from error
 
 
 def _result_of(request: Request[Result], reply: dict[str, Any]) -> Result:

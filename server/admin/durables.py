@@ -1,8 +1,7 @@
 """`stan-admin durables`: removes offline durables, by name or by pattern and age, and sets where they resume."""
 
 import re
-import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC
 from fnmatch import fnmatchcase
@@ -15,14 +14,13 @@ from server.admin.arguments import TIME_FORMS, Channel
 from server.admin.channels.removal import find
 from server.admin.columns import Column, Columns
 from server.admin.connection import ClusterAddress, with_connection_options
-from server.admin.data_requests import DataLink, run_requests, send_request
-from server.admin.output import AsJson, DryRun, Yes, confirm, counted, fail, finish_dry_run, show, show_result
+from server.admin.data_requests import DataLink, if_unsupported, run_requests, send_request
+from server.admin.output import AsJson, DryRun, Yes, confirm, counted, fail, finish_dry_run, show, show_result, warn
 from server.admin.times import duration_ns, parse_sequence, past_time_ns
 from server.config.channel_limits import is_literal
 from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.json_text import rfc3339
-from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import (
     DurableInfo,
     DurablePage,
@@ -138,14 +136,17 @@ async def find_durable(
         ReadDurables(channel=channel, durable=durable, client=client or None, group=group or None, next=reset_to)
     )
     if not found:
-        owner = "".join(f" of {name} {quote(value)}" for name, value in (("client", client), ("group", group)) if value)
-        raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{owner}")
+        raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{_owner_text(client, group)}")
     if len(found) > 1:
         options = [f"--group {info.group}" if info.group else f"--client {info.client}" for info in found]
         raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
     if found[0].refused:  # fail before prompting for a change that the server would refuse
         raise ServerError(found[0].refused)
     return found[0]
+
+
+def _owner_text(client: str, group: str) -> str:
+    return "".join(f" of {name} {quote(value)}" for name, value in (("client", client), ("group", group)) if value)
 
 
 def _full_name(found: DurableInfo, channel: str) -> str:
@@ -195,34 +196,26 @@ async def select(data: DataLink, criteria: Criteria) -> Selection | None:
             return None
     durables: list[Entry] = []
     times_ns = []
-    for channel in channels:
-        after, is_cut = 0, True
-        while is_cut:
-            page = await _page(data, channel, after)
-            durables += [(channel, durable) for durable in page.durables]
-            times_ns.append(page.now_ns)
-            is_cut = page.is_cut
-            after = page.durables[-1].id if is_cut else 0
+    with if_unsupported("name patterns and --offline-for need a newer server: remove each durable by its exact name"):
+        for channel in channels:
+            async for page in durable_pages(data, channel):
+                durables += [(channel, durable) for durable in page.durables]
+                times_ns.append(page.now_ns)
     selection = choose(durables, criteria, min(times_ns))
     if not selection.removed and not selection.kept:
-        raise ServerError(
-            f"no durable on {quote(criteria.channel)} matches {quote(criteria.durable)}"
-            + "".join(
-                f" of {name} {quote(value)}"
-                for name, value in (("client", criteria.client), ("group", criteria.group))
-                if value
-            )
-        )
+        owner = _owner_text(criteria.client, criteria.group)
+        raise ServerError(f"no durable on {quote(criteria.channel)} matches {quote(criteria.durable)}{owner}")
     return selection
 
 
-async def _page(data: DataLink, channel: str, after: int) -> DurablePage:
-    try:
-        return await data.request(ReadAllDurables(channel=channel, after=after))
-    except UnknownRequestError as error:
-        raise ServerError(
-            "name patterns and --offline-for need a newer server: remove each durable by its exact name"
-        ) from error
+async def durable_pages(data: DataLink, channel: str) -> AsyncIterator[DurablePage]:
+    """Request all durables of a channel in the order of their IDs, and yield each reply. Raises ServerError."""
+    after, is_cut = 0, True
+    while is_cut:
+        page = await data.request(ReadAllDurables(channel=channel, after=after))
+        yield page
+        is_cut = page.is_cut
+        after = page.durables[-1].id if is_cut else 0
 
 
 def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Selection:
@@ -249,7 +242,7 @@ def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Select
 
 
 def _name(durable: DurableInfo, criteria: Criteria) -> str:
-    """Return the name of the durable `one` that is compared with the user's pattern.
+    """Return the name of the durable that is compared with the user's pattern.
 
     It is `durable:group` for a queue group if the pattern contains a colon, and otherwise just the durable name.
     """
@@ -279,7 +272,7 @@ def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_
     elif chosen and not dry_run and not yes:
         Console(stderr=True).print(_table(chosen))
     for reason, count in selection.kept.items():
-        print(f"stan-admin: keeping {counted(count, 'durable')}: {reason}", file=sys.stderr)
+        warn(f"keeping {counted(count, 'durable')}: {reason}")
     messages = counted(
         sum(durable.unacked + durable.unsent for _, durable in chosen), "unacknowledged or unsent message"
     )
@@ -357,8 +350,7 @@ async def resolve(data: DataLink, channel: str, position: Position) -> int:
     if position.time_ns:
         (first, _), (later, _) = await read_range(since=position.time_ns), await read_range(since=position.time_ns + 1)
         if later - first > 1:
-            note = f"messages {first} to {later - 1} all have this time: pass a sequence to resume after the first"
-            print(f"stan-admin: {note}", file=sys.stderr)
+            warn(f"messages {first} to {later - 1} all have this time: pass a sequence to resume after the first")
         return first
     first, last = await read_range()
     if not position.sequence:
@@ -369,7 +361,7 @@ async def resolve(data: DataLink, channel: str, position: Position) -> int:
             f"allowed: first, last, new, a sequence up to {last + 1}, {TIME_FORMS}"
         )
     if position.sequence < first:
-        print(f"stan-admin: the oldest stored message is {first}", file=sys.stderr)
+        warn(f"the oldest stored message is {first}")
     return max(position.sequence, first)
 
 

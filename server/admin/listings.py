@@ -17,7 +17,7 @@ from rich.console import Group
 from rich.style import Style
 
 from server.admin import original
-from server.admin.columns import Column, Columns, short
+from server.admin.columns import ALARMING, Column, Columns, short
 from server.admin.monitoring_client import (
     DEFAULT_URLS,
     SERVER_PATH,
@@ -61,7 +61,6 @@ SUBSCRIPTION_COLUMNS: Final = (
     Column("LOST", is_number=True),
     Column("STATE", rank=1),
 )
-LOST: Final = Style(color="red")
 STALLED: Final = Style(color="yellow")
 OFFLINE: Final = Style(dim=True)
 
@@ -179,7 +178,7 @@ def best(monitors: Sequence[Monitor]) -> Monitor:
 def _read_serverz(monitor: Monitor) -> Entry:
     """Return the node's `serverz` document with `is_ready` added, or an empty one if the node is unreachable."""
     try:
-        serverz = monitor.get_json("/streaming/serverz")
+        serverz = monitor.get_json(SERVER_PATH)
         health, _ = original.health(serverz) if original.is_original(serverz) else monitor.health()
     except MonitorError:
         return {}
@@ -281,7 +280,9 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
     ]
     styles = {"stalled": STALLED, "offline": OFFLINE}
     row_styles = {number: styles[row[-1]] for number, row in enumerate(rows) if row[-1] in styles}
-    row_styles |= {number: LOST for number, subscription in enumerate(subscriptions) if subscription.get("lost_count")}
+    row_styles |= {
+        number: ALARMING for number, subscription in enumerate(subscriptions) if subscription.get("lost_count")
+    }
     return Columns(SUBSCRIPTION_COLUMNS, rows, row_styles=row_styles, truncate=truncate)
 
 

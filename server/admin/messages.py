@@ -27,6 +27,7 @@ from server.admin.output import (
     show,
     show_each,
     show_result,
+    warn,
 )
 from server.admin.retries import UnknownOutcomeError
 from server.admin.times import past_time_ns
@@ -133,7 +134,7 @@ def print_list(
             shown = text if len(text) <= shown_max else f"{text[:shown_max]}…"
             print(f"{message.sequence:>9}  {time_text(message):<30}  {shown}".rstrip())
         if not number:
-            print("stan-admin: no messages", file=sys.stderr)
+            warn("no messages")
     if damaged:
         raise typer.Exit(1)
 
@@ -244,7 +245,7 @@ def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[
         if not isinstance(item, Gap):
             yield item
             continue
-        print(f"stan-admin: {clean(str(item))}", file=sys.stderr)
+        warn(str(item))
         if item.damage:
             damaged.append(item)
 
@@ -395,10 +396,9 @@ def republish(
 def _warn_of_leftovers(reply: Republished) -> None:
     """Print which messages were skipped and, after the last request, which outboxes are not empty yet."""
     for first, end, text in reply.damage:
-        print(f"stan-admin: skipped unreadable messages {first} to {end}: {clean(text)}", file=sys.stderr)
+        warn(f"skipped unreadable messages {first} to {end}: {text}")
     for name in reply.outboxes if reply.stopped or reply.next > reply.last else ():
-        text = f"some messages are still in {quote(name)}, and will be forwarded when their cluster group responds"
-        print(f"stan-admin: {clean(text)}", file=sys.stderr)
+        warn(f"some messages are still in {quote(name)}, and will be forwarded when their cluster group responds")
 
 
 @contextmanager

@@ -10,12 +10,11 @@ from typing import Final
 
 import typer
 from rich.console import Group
-from rich.style import Style
 from rich.text import Text
 
 from server.admin import original
-from server.admin.columns import Column, Columns, short, uptime
-from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, MonitorError, Urls, open_monitors
+from server.admin.columns import ALARMING, Column, Columns, short, uptime
+from server.admin.monitoring_client import DEFAULT_URLS, SERVER_PATH, Entry, Monitor, MonitorError, Urls, open_monitors
 from server.admin.output import AsJson, clean, show
 from server.monitoring.node_status import NO_LEADER
 from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
@@ -42,7 +41,7 @@ LEVEL: Final = "stan_feature_level"
 LEVEL_USED: Final = "stan_feature_level_used"
 
 HEALTH_KINDS: Final = ("not_ready", "publishes_refused", "disk_low")
-"""The kinds of a node's own problems that `NodeStatus.error` describes."""
+"""The kinds of a node's own problems that `NodeRow.error` describes."""
 
 GROUP: Final = Column("GROUP")
 """The table column for the name of a node's Raft cluster, shown first if channels are partitioned among clusters."""
@@ -61,7 +60,6 @@ COLUMNS: Final = (
     Column("MSGS", is_number=True, rank=4),
     Column("LOAD", is_number=True, rank=2),
 )
-BAD: Final = Style(color="red")
 
 STATUS_PATH: Final = "/streaming/statusz"
 
@@ -87,8 +85,8 @@ def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeStatus:
-    """The status of one node. A field is None if the node is unreachable or does not report it."""
+class NodeRow:
+    """One node as `status` shows it. The fields are the keys of `--json`, and None if the node does not report them."""
 
     url: str
     health: str
@@ -135,7 +133,7 @@ class NodeStatus:
         return self.health == "ready"
 
 
-def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
+def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
     """Return the status of each node, in the order of `monitors`."""
     found = map_in_threads(_read, monitors)
     newest: dict[tuple[str | None, str | None], int] = {}
@@ -156,7 +154,7 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
     return nodes
 
 
-def nodes_table(nodes: Sequence[NodeStatus], *, truncate: bool = False) -> Columns:
+def nodes_table(nodes: Sequence[NodeRow], *, truncate: bool = False) -> Columns:
     """Return a table with one row per node. If channels are partitioned among Raft clusters, sort it by cluster."""
     has_groups = any(node.cluster_group for node in nodes)
     if has_groups:
@@ -164,12 +162,12 @@ def nodes_table(nodes: Sequence[NodeStatus], *, truncate: bool = False) -> Colum
     return Columns(
         (GROUP, *COLUMNS) if has_groups else COLUMNS,
         [(node.cluster_group or "-", *_row(node)) if has_groups else _row(node) for node in nodes],
-        row_styles={number: BAD for number, node in enumerate(nodes) if not node.is_ready},
+        row_styles={number: ALARMING for number, node in enumerate(nodes) if not node.is_ready},
         truncate=truncate,
     )
 
 
-def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
+def nodes_text(nodes: Sequence[NodeRow]) -> Group:
     """Return the table of nodes, followed by the problems of all their clusters."""
     by_scope: dict[tuple[str, str], list[Problem]] = {}
     for node in sorted(nodes, key=lambda node: node.role not in SERVING_ROLES):  # a leader's findings are the newest
@@ -189,21 +187,21 @@ def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
     return Group(nodes_table(nodes), *texts)
 
 
-def _is_covered(node: NodeStatus, nodes: Sequence[NodeStatus]) -> bool:
+def _is_covered(node: NodeRow, nodes: Sequence[NodeRow]) -> bool:
     """Return whether `node` is a follower or a standby whose leader or active server was queried too."""
     if node.role == "ft_standby":  # it reports no cluster ID
         return any(other.role == "ft_active" for other in nodes)
     return node.role != "leader" and any(other.role == "leader" and other.cluster == node.cluster for other in nodes)
 
 
-def _other_version(node: NodeStatus, leader: NodeStatus | None) -> list[Problem]:
+def _other_version(node: NodeRow, leader: NodeRow | None) -> list[Problem]:
     """Compare two nodes' versions here too, because releases before 0.5.0 do not report theirs to other nodes."""
     if leader is None or not (node.node_id and node.version and leader.version) or node.version == leader.version:
         return []
     return [other_version(node.node_id, node.version, leader.version)]
 
 
-def _warning(node: NodeStatus) -> str:
+def _warning(node: NodeRow) -> str:
     def is_in_error(problem: Problem) -> bool:
         is_health = problem.kind in HEALTH_KINDS and not problem.channel
         is_own = problem.place == node.url or (is_health and problem.node == (node.node_id or ""))
@@ -214,12 +212,13 @@ def _warning(node: NodeStatus) -> str:
     )
 
 
-def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]]:
+def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
     """Return a node's status without `lag`, its commit index, its applied index if known, and its channels' donors."""
     try:
-        serverz = monitor.get_json("/streaming/serverz")
+        serverz = monitor.get_json(SERVER_PATH)
         if original.is_original(serverz):
-            return _original_status(monitor.url, serverz), 0, None, {}
+            node = _from_serverz(monitor.url, serverz, *original.health(serverz))
+            return replace(node, problems=original.problems(serverz)), 0, None, {}
         health, error = monitor.health()
         samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED))
         values = {name: sample.value for name, sample in samples.items()}
@@ -227,61 +226,46 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]
     except MonitorError as failure:
         reason = str(failure).removeprefix(f"{monitor.url}: ")
         problems = [unreachable(monitor.url, reason)]
-        return NodeStatus(url=monitor.url, health="unreachable", error=reason, problems=problems), 0, None, {}
+        return NodeRow(url=monitor.url, health="unreachable", error=reason, problems=problems), 0, None, {}
     commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
     if error == NO_LEADER or (health == "ready" and values.get(HAS_LEADER) == 0):
         health, error = "no leader", NO_LEADER
     if unowned := serverz.get("unowned_channels"):
         text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
         health, error = "degraded" if health == "ready" else health, "; ".join(filter(None, (error, text)))
-    applied = values.get(APPLIED)
-    node = NodeStatus(
-        url=monitor.url,
-        health=health,
-        error=error,
-        cluster_id=serverz["cluster_id"],
-        cluster_group=serverz.get("cluster_group", ""),
-        node_id=serverz.get("node_id"),
+    numbers = {name: int(value) for name, value in values.items()}
+    node = replace(
+        _from_serverz(monitor.url, serverz, health, error),
         role="non-member" if values.get(IS_MEMBER) == 0 else role_name(serverz),
-        term=int(values[TERM]) if TERM in values else None,
-        version=serverz["version"],
+        term=numbers.get(TERM),
         commit=None if commit == UNKNOWN_COMMIT else commit,
-        feature_level=int(values[LEVEL]) if LEVEL in values else None,
-        feature_level_used=int(values[LEVEL_USED]) if LEVEL_USED in values else None,
-        uptime=serverz["uptime"],
-        channels=serverz["channels"],
-        clients=serverz["clients"],
-        subscriptions=serverz["subscriptions"],
-        messages=serverz["total_msgs"],
-        bytes=serverz["total_bytes"],
+        feature_level=numbers.get(LEVEL),
+        feature_level_used=numbers.get(LEVEL_USED),
         load=values.get(LOAD),
         problems=problems,
         problems_omitted=omitted,
     )
-    donors = serverz.get("arriving_channels", {})
-    return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied), donors
+    return node, numbers.get(COMMITTED, 0), numbers.get(APPLIED), serverz.get("arriving_channels", {})
 
 
-def _original_status(url: str, serverz: Entry) -> NodeStatus:
-    """Return the status of a node that runs the original server, which reports nothing but `serverz`."""
-    health, error = original.health(serverz)
-    totals = serverz if original.has_state(serverz) else {}
-    return NodeStatus(
+def _from_serverz(url: str, serverz: Entry, health: str, error: str) -> NodeRow:
+    """Return the part of a node's row that `/streaming/serverz` supplies. The original reports nothing more."""
+    stored = {} if original.is_original(serverz) and not original.has_state(serverz) else serverz
+    return NodeRow(
         url=url,
         health=health,
         error=error,
-        problems=original.problems(serverz),
-        cluster_id=serverz["cluster_id"] or None,
-        cluster_group="",
+        cluster_id=stored.get("cluster_id"),
+        cluster_group=serverz.get("cluster_group", ""),
         node_id=serverz.get("node_id"),
         role=role_name(serverz),
         version=serverz["version"],
         uptime=serverz["uptime"],
-        channels=totals.get("channels"),
-        clients=totals.get("clients"),
-        subscriptions=totals.get("subscriptions"),
-        messages=totals.get("total_msgs"),
-        bytes=totals.get("total_bytes"),
+        channels=stored.get("channels"),
+        clients=stored.get("clients"),
+        subscriptions=stored.get("subscriptions"),
+        messages=stored.get("total_msgs"),
+        bytes=stored.get("total_bytes"),
     )
 
 
@@ -293,7 +277,7 @@ def role_name(serverz: Entry) -> str:
     return str(serverz.get("role") or serverz["state"]).lower()
 
 
-def _row(node: NodeStatus) -> tuple[str, ...]:
+def _row(node: NodeRow) -> tuple[str, ...]:
     numbers = [("-" if number is None else short(number)) for number in (node.channels, node.clients, node.messages)]
     return (
         node.node_id or node.url.partition("://")[2],

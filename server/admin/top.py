@@ -14,7 +14,7 @@ from server.admin.columns import Column, Columns, rate, short
 from server.admin.listings import pending_of, read_channels, read_from_best, subscriptions_of, subscriptions_table
 from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, MonitorError, Urls, open_monitors
 from server.admin.output import AsJson, clean, show
-from server.admin.status import NodeStatus, nodes_table, read_nodes
+from server.admin.status import NodeRow, nodes_table, read_nodes
 from server.runtime.background import start_in_thread
 
 ROWS_MAX: Final = 20
@@ -66,7 +66,7 @@ class ChannelRate:
 class View:
     """One refresh of `top`. If the channels could not be read, `error` holds the reason."""
 
-    nodes: Sequence[NodeStatus]
+    nodes: Sequence[NodeRow]
     channels: Sequence[ChannelRate] = ()
     subscriptions: Sequence[Entry] = ()
     error: str = ""

@@ -26,6 +26,12 @@ class EndpointResponse:
     headers: tuple[tuple[str, str], ...] = ()
 
 
+def text_response(status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> EndpointResponse:
+    """Return a one-line error response (O308). Content sniffing is disabled because the text may echo the request."""
+    headers = (("X-Content-Type-Options", "nosniff"), *headers)
+    return EndpointResponse(status, "text/plain; charset=utf-8", [f"{text}\n"], headers)
+
+
 class Fragment(NamedTuple):
     """A possibly empty section of a response body, and the estimated time to produce it in microseconds."""
 

@@ -6,7 +6,6 @@ recipient's list only after the move.
 """
 
 import asyncio
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -22,21 +21,19 @@ from rich.text import Text
 from server.admin.channels.removal import MatchedChannels, find, plain_count
 from server.admin.cluster import run_cluster_request
 from server.admin.connection import ClusterAddress, with_connection_options
-from server.admin.data_requests import DataLink, run_requests
+from server.admin.data_requests import REPLY_TIMEOUT_S, DataLink, run_requests
 from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted, finish_dry_run, show_result, warn
 from server.admin.retries import RETRY_INTERVAL_S
-from server.config.units import format_duration, quote
+from server.config.units import SECOND_NS, format_duration, quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import DeadLetterSettings, MoveChannel, MoveStatus, ReadDeadLetterSettings
 from server.protocol.names import NAME_MAX_BYTES
 from server.protocol.subjects import OUTBOX_PREFIX
+from store.rate_limit import RateLimit
 
 NO_REPLY_TIMEOUT_S: Final = 15.0
 """Seconds without a reply after which waiting for a channel move fails. Both Raft clusters may be holding elections."""
-
-REPLY_TIMEOUT_S: Final = 15.0
-"""Seconds to wait for the recipient's settings."""
 
 LIMITS: Final = {
     "max_msgs": "older messages are removed sooner",
@@ -47,7 +44,7 @@ LIMITS: Final = {
 }
 """The effect of lowering each limit, by its field in `DeadLetterSettings`."""
 
-LINE_INTERVAL_S: Final = 10.0
+LINE_INTERVAL_S: Final = 10
 """Seconds before each line of progress if stderr is not a terminal. A quick move therefore prints nothing."""
 
 
@@ -201,7 +198,7 @@ async def warn_of_differences(data: DataLink, name: str, group: str, before: Dea
     except ServerError as error:  # this must not turn a completed move into a failure
         texts = [f"the limits and dead-letter settings for channel {quote(name)} were not compared: {error}"]
     for text in texts:
-        print(f"stan-admin: warning: {clean(text)}", file=sys.stderr)
+        warn(f"warning: {text}")
 
 
 async def warn_of_plan(data: DataLink, names: Iterable[str], group: str) -> None:
@@ -237,12 +234,12 @@ def move_progress(name: str, group: str) -> Iterator[Callable[[MoveStatus], None
 
 
 def _line_printer(title: str) -> Callable[[MoveStatus], None]:
-    printed_s = time.monotonic()
+    limit = RateLimit(LINE_INTERVAL_S * SECOND_NS)
+    limit.admit(title, time.monotonic_ns())  # the first line waits for an interval too
 
     def update(status: MoveStatus) -> None:
-        nonlocal printed_s
-        if time.monotonic() - printed_s >= LINE_INTERVAL_S:
-            printed_s, counts = time.monotonic(), _counts(status)
+        if limit.admit(title, time.monotonic_ns()) is not None:
+            counts = _counts(status)
             warn(": ".join(filter(None, (title, counts and _describe(*counts), status.trouble))))
 
     return update

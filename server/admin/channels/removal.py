@@ -62,7 +62,7 @@ def delete_channels(
         _finish_dry_run_with_table(
             deletion_table(found.channels), notices, found.deletion_effect, planned, as_json=as_json
         )
-    _confirm_with_table(lambda: deletion_table(found.channels), notices, found.deletion_effect, yes=yes)
+    _confirm_with_table(deletion_table(found.channels), notices, found.deletion_effect, yes=yes)
     results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
     _report_results(results, "deleted", as_json=as_json)
 
@@ -110,7 +110,7 @@ def purge_channels(
         ]
         _finish_dry_run_with_table(purge_table(found.channels), notices, found.purge_effect, planned, as_json=as_json)
     if wanted:
-        _confirm_with_table(lambda: purge_table(found.channels), notices, found.purge_effect, yes=yes)
+        _confirm_with_table(purge_table(found.channels), notices, found.purge_effect, yes=yes)
     results = run_requests(address, lambda data: purge(data, wanted)) if wanted else []
     _report_results(results, "purged", as_json=as_json)
 
@@ -125,10 +125,10 @@ def _finish_dry_run_with_table(
     finish_dry_run(effect, planned, as_json=as_json)
 
 
-def _confirm_with_table(table: Callable[[], Columns], notices: Iterable[str], effect: str, *, yes: bool) -> None:
+def _confirm_with_table(table: Columns, notices: Iterable[str], effect: str, *, yes: bool) -> None:
     """Show the affected channels and prompt. The table goes to stderr, so that stdout has only the result."""
     if not yes:
-        Console(stderr=True).print(table())
+        Console(stderr=True).print(table)
     for line in notices:
         warn(line)
     confirm(f"{effect}. Continue?", yes=yes)

@@ -18,8 +18,8 @@ from server.admin.channels.moves import UnansweredMoveError, move, move_progress
 from server.admin.cluster import Cluster
 from server.admin.columns import Column, Columns, rate, short
 from server.admin.connection import ClusterAddress, Groups, run_connected, with_connection_options
-from server.admin.data_requests import DataLink, run_requests
-from server.admin.groups.listing import REPLY_TIMEOUT_S, GroupStatus, Machines, problems, run_survey
+from server.admin.data_requests import REPLY_TIMEOUT_S, DataLink, run_requests
+from server.admin.groups.listing import GroupStatus, Machines, problems, run_survey
 from server.admin.groups.plan import Move, MovePlan, Placement, Transfer, channel_loads, plan_moves, plan_transfers
 from server.admin.output import (
     AsJson,

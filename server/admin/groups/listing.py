@@ -9,13 +9,12 @@ from typing import Annotated, Any, Final
 import typer
 from pydantic import BaseModel, ValidationError
 from rich.console import Group as Lines
-from rich.style import Style
 from rich.text import Text
 
 from server.admin.cluster import Cluster
-from server.admin.columns import Column, Columns, short
+from server.admin.columns import ALARMING, Column, Columns, short
 from server.admin.connection import ClusterAddress, Groups, request_all, run_connected, with_connection_options
-from server.admin.data_requests import ROUND_S, DataLink, find_servers
+from server.admin.data_requests import REPLY_TIMEOUT_S, ROUND_S, DataLink, find_servers
 from server.admin.output import AsJson, clean, show, warn
 from server.admin.retries import NoLeaderError
 from server.cluster.subjects import machines_subject
@@ -36,9 +35,6 @@ Machines = Annotated[
     ),
 ]
 
-REPLY_TIMEOUT_S: Final = 15.0
-"""Seconds to wait for the reply of a cluster group's leader."""
-
 MACHINES_TIMEOUT_S: Final = 3.0
 """Seconds to wait for the nodes to report their machines. Nodes of earlier releases never do."""
 
@@ -55,7 +51,6 @@ COLUMNS: Final = (
     Column("MOVES", is_number=True, rank=2),
     Column("CHANNEL LIST", rank=4),
 )
-BAD: Final = Style(color="red")
 
 Node = tuple[str, str]
 """A node's cluster group and ID."""
@@ -234,7 +229,7 @@ def _channel_problems(group: str, info: GroupInfo, responding: Collection[str]) 
 
 def groups_text(groups: Sequence[GroupStatus]) -> Lines:
     """Return the table of cluster groups, followed by the moves that are under way."""
-    styles = {number: BAD for number, group in enumerate(groups) if group.error}
+    styles = {number: ALARMING for number, group in enumerate(groups) if group.error}
     moves = {move.channel: move for group in groups if group.info for move in group.info.moves}
     lines = (
         f"Channel {quote(name)} is moving from {quote(move.donor)} to {quote(move.recipient)}."

@@ -2,25 +2,27 @@
 
 import sys
 from dataclasses import dataclass, replace
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 
 from server.admin.arguments import Channel
 from server.admin.connection import ClusterAddress, with_connection_options
-from server.admin.data_requests import DataLink, run_requests
-from server.admin.durables import Client, Group, describe_durable, find_durable
-from server.admin.output import AsJson, DryRun, Yes, clean, confirm, counted, fail, finish_dry_run, show_result
+from server.admin.data_requests import DataLink, if_unsupported, run_requests
+from server.admin.durables import Client, Group, describe_durable, durable_pages, find_durable
+from server.admin.output import AsJson, DryRun, Yes, clean, confirm, counted, fail, finish_dry_run, show_result, warn
 from server.config.units import format_duration, quote
 from server.errors import ServerError
-from server.protocol.data_api import Request, Result, UnknownRequestError
 from server.protocol.data_requests import (
     ConsumerInfo,
     ConsumerPlan,
     DurableInfo,
     MoveDurable,
     PlanDurableMove,
-    ReadAllDurables,
+)
+
+OLD_SERVER: Final = (
+    "the server is older than 0.4.0, and its move-durable can merge or delete consumers: upgrade it first"
 )
 
 
@@ -104,7 +106,8 @@ class _Move:
 
     async def prepare(self, data: DataLink) -> ConsumerPlan:
         """Request the plan. Raises ServerError."""
-        self.plan = await _read(data, PlanDurableMove(**self._fields()))
+        with if_unsupported(OLD_SERVER):
+            self.plan = await data.request(PlanDurableMove(**self._fields()))
         return self.plan
 
     async def run(self, data: DataLink) -> ConsumerInfo:
@@ -175,11 +178,9 @@ def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: b
 async def _prepare_all(data: DataLink, options: Options) -> list[_Move]:
     """Plan the moves of all durables of the channel, in the order of their IDs. Raises ServerError."""
     moves: list[_Move] = []
-    is_cut = True
-    while is_cut:
-        page = await _read(data, ReadAllDurables(channel=options.channel, after=moves[-1].durable.id if moves else 0))
-        moves += [_Move(durable, options, error=durable.refused) for durable in page.durables]
-        is_cut = page.is_cut
+    with if_unsupported(OLD_SERVER):
+        async for page in durable_pages(data, options.channel):
+            moves += [_Move(durable, options, error=durable.refused) for durable in page.durables]
     taken: set[str] = set()
     for move in (move for move in moves if not move.error):
         try:
@@ -204,15 +205,6 @@ async def _run_all(data: DataLink, planned: list[tuple[_Move, ConsumerPlan]], *,
         else:
             if not is_quiet:
                 print(clean(f"{move.subject}: {_outcome(result, plan)}"), flush=True)
-
-
-async def _read(data: DataLink, request: Request[Result]) -> Result:
-    try:
-        return await data.request(request)
-    except UnknownRequestError as error:
-        raise ServerError(
-            "the server is older than 0.4.0, and its move-durable can merge or delete consumers: upgrade it first"
-        ) from error
 
 
 def _effect(move: _Move, plan: ConsumerPlan) -> str:
@@ -256,8 +248,8 @@ def _print_notes(plan: ConsumerPlan) -> None:
             " the durable with `stan-admin durables rm`"
         )
     for note in notes:
-        print(clean(f"stan-admin: consumer {quote(plan.consumer)}: {note}"), file=sys.stderr)
+        warn(f"consumer {quote(plan.consumer)}: {note}")
 
 
 def _print_error(move: _Move) -> None:
-    print(clean(f"stan-admin: cannot move {move.subject}: {move.error}"), file=sys.stderr)
+    warn(f"cannot move {move.subject}: {move.error}")

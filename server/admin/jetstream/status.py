@@ -6,9 +6,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import typer
-from rich.style import Style
 
-from server.admin.columns import Column, Columns, short
+from server.admin.columns import ALARMING, Column, Columns, short
 from server.admin.connection import ClusterAddress, Groups, with_connection_options
 from server.admin.data_requests import ROUND_S, DataLink, find_servers, run_requests
 from server.admin.output import AsJson, counted, show, warn
@@ -19,8 +18,6 @@ from server.protocol.copy_status import CopyStatus
 from server.protocol.data_api import Request, Result, UnknownRequestError
 from server.protocol.data_requests import NameKind, ReadCopies, ReadJetStream, ReadNames, ReadServer, ServerInfo
 from server.protocol.sublist import Sublist
-
-ALARMING: Final = Style(color="red")
 
 OLD_SERVER: Final = (
     "a server is older than release 0.4.0, so this status was not checked against JetStream and covers only one"

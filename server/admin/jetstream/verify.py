@@ -9,7 +9,7 @@ from rich.text import Text
 
 from server.admin.arguments import Channel
 from server.admin.connection import ClusterAddress, with_connection_options
-from server.admin.data_requests import DataLink, run_requests
+from server.admin.data_requests import DataLink, if_unsupported, run_requests
 from server.admin.jetstream.status import describe_losses
 from server.admin.output import AsJson, clean, counted, counted_range, progress, show, warn
 from server.config.units import quote
@@ -157,14 +157,12 @@ async def compare(data: DataLink, channel: str, first: int | None, report: Calla
 
     `report` is called with the number of sequences that are done, and their total.
     """
-    try:
+    with if_unsupported("the server is older than release 0.4.0 and cannot compare: upgrade it first"):
         start = await data.request(BeginComparison(channel=channel, first=first))
         summary = Summary(start, start.first)
         while summary.next <= start.last and len(summary.differences) < DIFFERENCES_MAX:
             report(summary.next - start.first, start.last + 1 - start.first)
             await _continue(data, summary)
-    except UnknownRequestError as error:
-        raise ServerError("the server is older than release 0.4.0 and cannot compare: upgrade it first") from error
     if start.extra:
         summary.add("extra", *start.extra)
     if start.mirror.trouble and not summary.differences:  # a recovering mirror keeps its error until it has caught up

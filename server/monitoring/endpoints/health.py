@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Final
 
 from server.monitoring.node_status import NodeStatus, live, ready
-from server.monitoring.response import EndpointResponse
+from server.monitoring.response import EndpointResponse, text_response
 from server.monitoring.routes import KIND, parameters
 
 VALUE_SHOWN_MAX: Final = 64
@@ -30,8 +30,7 @@ def respond(query: str, status: NodeStatus) -> EndpointResponse:
     kind = params.get(KIND, ProbeKind.READY)
     if kind not in set(ProbeKind):
         shown = kind[:VALUE_SHOWN_MAX]
-        text = f"invalid value {shown!r} for parameter kind: must be one of {', '.join(ProbeKind)}\n"
-        return EndpointResponse(400, "text/plain; charset=utf-8", [text], (("X-Content-Type-Options", "nosniff"),))
+        return text_response(400, f"invalid value {shown!r} for parameter kind: must be one of {', '.join(ProbeKind)}")
     reason = live(status) if kind == ProbeKind.LIVE else ready(status, needs_leader=params.get("leader") == "1")
     if kind == ProbeKind.WRITABLE:
         reason = reason or status.space_shortage

@@ -13,7 +13,7 @@ from typing import Final, assert_never
 
 from server.monitoring.console.statistics import History
 from server.monitoring.node_status import ServerState
-from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
+from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks, text_response
 from server.monitoring.source import MonitoringSource
 from server.monitoring.status.view import StatusView
 from store.machine.state import State
@@ -115,12 +115,12 @@ class StreamingEndpoints:
                 HTTPStatus.OK if is_active else HTTPStatus.NO_CONTENT, "text/plain; charset=utf-8", []
             )
         if name not in set(JsonEndpoint):
-            return _text_response(HTTPStatus.NOT_FOUND, NOT_FOUND)
+            return text_response(HTTPStatus.NOT_FOUND, NOT_FOUND)
         try:
             parsed = read_query(query)
             return _json_response(self._fragments(JsonEndpoint(name), parsed), parsed.callback)
         except QueryError as error:
-            return _text_response(error.status, str(error))
+            return text_response(error.status, str(error))
 
     def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:  # noqa: PLR0911  a case per endpoint
         """Return the body of a JSON endpoint as lazily generated pieces of text.
@@ -181,10 +181,3 @@ def _wrap_jsonp(callback: str, fragments: Fragments) -> Iterator[Fragment]:
     yield Fragment(f"{callback}(", 0)
     yield from fragments
     yield Fragment(")", 0)
-
-
-def _text_response(status: HTTPStatus, text: str) -> EndpointResponse:
-    """Return a one-line error response (O308). Content sniffing is disabled because the text may echo the request."""
-    return EndpointResponse(
-        status, "text/plain; charset=utf-8", [f"{text}\n"], (("X-Content-Type-Options", "nosniff"),)
-    )

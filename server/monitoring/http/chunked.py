@@ -12,7 +12,7 @@ from typing import Final
 from aiohttp import HttpVersion10, HttpVersion11, hdrs, web
 
 from server.clock import monotonic_ns
-from server.monitoring.response import EndpointResponse
+from server.monitoring.response import EndpointResponse, text_response
 
 from .limits import CHUNK_BYTES, PRODUCE_NS, SERVER_NAME, HttpLimits
 
@@ -124,10 +124,8 @@ async def send_text(
     request: web.BaseRequest, status: int, text: str, headers: tuple[tuple[str, str], ...] = ()
 ) -> web.StreamResponse:
     """Send a one-line plain-text response (O308)."""
-    result = EndpointResponse(
-        status, "text/plain; charset=utf-8", (), (("X-Content-Type-Options", "nosniff"), *headers)
-    )
-    return await send(request, result, text + "\n")
+    result = text_response(status, text, headers)
+    return await send(request, result, "".join(result.body))
 
 
 def response_headers(result: EndpointResponse) -> list[tuple[str, str]]:

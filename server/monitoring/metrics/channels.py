@@ -373,11 +373,11 @@ def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_c
             yield Fragment(text, len(labels) * SAMPLE_US)
 
 
-def jetstream_fragments(members: Sequence[MirrorOrSource]) -> Fragments:
+def jetstream_fragments(links: Sequence[MirrorOrSource]) -> Fragments:
     """Generate the metrics of the given mirrors and sources, or nothing if there are none."""
-    for metric, value_of in _COPY_VALUES if members else ():
+    for metric, value_of in _COPY_VALUES if links else ():
         yield Fragment(metric.head(), 0)
-        for link in members:
+        for link in links:
             status = link.copy_status()
             if (value := value_of(status)) is not None:
                 yield Fragment(sample(metric, (status.channel, status.stream, status.direction), value), COPY_SAMPLE_US)
