@@ -35,7 +35,7 @@ KEEPING_DATA: Final = frozenset(
         "restore",
     )
 )
-"""The commands with `--yes` that destroy no data. They accept whatever the parser does, as in release 0.2.0.
+"""The commands with `--yes` that destroy no data. Their arguments are not checked, as in release 0.2.0.
 
 Every other command with `--yes` is checked, so that a new one cannot omit the check.
 """
@@ -53,16 +53,16 @@ UNCHECKED: Final = frozenset(
         "--cluster_group",
     )
 )
-"""Options that may be empty or repeated, because they do not select the data."""
+"""The options that may be empty or repeated, because they do not select which data is destroyed."""
 
 _OWNERS: Final = frozenset(("--client", "--group"))
-"""The options that name the owner of a durable. One may be empty if the other is not, as in the output of `--json`."""
+"""The options that name a durable's owner. One may be empty, so that scripts can pass on both fields of `--json`."""
 
 USAGE_STATUS: Final = 2
 """Exit status for an ambiguous number. The parser uses the same status for a number that is out of range."""
 
 _THOUSANDS: Final = re.compile(r"\d\.000(?!\d)")
-"""A full stop that may separate thousands, whereas the parser takes it for a decimal point."""
+"""Matches a number such as `1.000`, which the user may mean as a thousand, but the parser reads as 1."""
 
 _FORMS: Final = {
     "CHANNEL": "a channel name",

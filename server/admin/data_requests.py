@@ -23,10 +23,10 @@ REPLY_TIMEOUT_S: Final = 15.0
 """Seconds to wait for the leader of one particular cluster group to reply."""
 
 ROUND_S: Final = 1.0
-"""Time for which the replies to one request are collected, in seconds."""
+"""The time for which replies are collected after asking all servers to identify themselves."""
 
 ROUNDS_MAX: Final = 5
-"""Number of requests after which a cluster group counts as not responding. They outlast an election."""
+"""How often the servers are asked before a cluster group counts as not responding. This outlasts an election."""
 
 
 class DataLink:
@@ -39,10 +39,7 @@ class DataLink:
         self._may_probe = True
         self._has_polled = False
         self._retries: dict[object, Retries[object]] = {}
-        """The state for retrying requests after a leader change, by channel.
-
-        With partitioning, channels may have different leaders.
-        """
+        """The object that retries the requests for each channel. With partitioning, channels have different leaders."""
 
     async def request(self, request: Request[Result]) -> Result:
         """Send a request and return its result. If the leader is lost, retry with the next one where that is safe."""

@@ -37,7 +37,7 @@ Channel = Annotated[
 ]
 
 PROBES_MAX: Final = 3
-"""Number of probes after which a channel counts as unreachable. An election or a channel move may explain fewer."""
+"""How often a dry run tries to reach a dead letter's original channel. An election or a move can fail one attempt."""
 
 
 @with_connection_options
@@ -118,7 +118,10 @@ def _check_replayable(address: ClusterAddress, channel: str, first: int, last: i
 
 
 def require_reachable(address: ClusterAddress, channel: str, targets: Mapping[str, int]) -> None:
-    """Exit with an error unless a replay of `channel` can reach `targets`, which map to their first dead letters."""
+    """Exit with an error unless the dead letters in `channel` can be sent to all their original channels.
+
+    `targets` has the sequence of the first dead letter for each original channel.
+    """
 
     async def check(data: DataLink) -> None:
         with suppress(UnknownRequestError):  # a leader of an earlier release

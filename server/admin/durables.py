@@ -159,6 +159,9 @@ def describe_durable(found: DurableInfo, channel: str) -> str:
     return f"{_full_name(found, channel)} (not acknowledged: {found.unacked}, not sent: {found.unsent})"
 
 
+# ---- removal by pattern and age
+
+
 @dataclass(frozen=True, slots=True)
 class Criteria:
     """The selection arguments of `durables rm`. An empty `client` or `group`, or an `age_ns` of 0, is not set."""
@@ -320,6 +323,9 @@ def _table(durables: Sequence[Entry]) -> Columns:
         for channel, durable in durables
     ]
     return Columns(columns, rows)
+
+
+# ---- the position of a reset
 
 
 @dataclass(frozen=True, slots=True)

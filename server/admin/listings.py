@@ -150,9 +150,9 @@ def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result
 def best(monitors: Sequence[Monitor]) -> Monitor:
     """Choose the node to query for lists of channels and clients.
 
-    The order of preference is a leader or active fault tolerance server, the first ready node, and any reachable node.
-    Raises MonitorError if no node is reachable, or if the channels are partitioned among several of the nodes' Raft
-    clusters, since no single node then has all channels.
+    The order of preference is a leader or the active server of an FT group, the first ready node, and any reachable
+    node. Raises MonitorError if no node is reachable, or if the nodes are in several cluster groups, since none of them
+    then has all channels.
     """
     if len(monitors) == 1:
         return monitors[0]
@@ -294,7 +294,7 @@ def state(subscription: Entry) -> str:
 
 
 def _listable_server(monitor: Monitor) -> Entry:
-    """Return the node's `serverz` document. Raises MonitorError if its lists would be falsely empty."""
+    """Return the node's `serverz` document. Raises MonitorError if the node has not loaded its channels and clients."""
     serverz = monitor.get_json(SERVER_PATH)
     if serverz.get("cluster_id") == "":  # a standby, or an original that has not read its store yet
         raise MonitorError(f"{monitor.url} is an FT standby or is still starting: pass an active server to --monitor")

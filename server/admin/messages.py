@@ -250,6 +250,9 @@ def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[
             damaged.append(item)
 
 
+# ---- fetching and formatting
+
+
 def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
     """Yield at most `count` messages, and the gaps between them, up to the current end of the channel.
 
@@ -331,6 +334,9 @@ def _readable(data: bytes) -> str | None:
     except UnicodeDecodeError:
         return None
     return None if _BINARY.search(text) else text
+
+
+# ---- republishing
 
 
 def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:

@@ -16,7 +16,7 @@ Document = dict[str, Any]
 """A JSON object from a monitoring endpoint."""
 
 PING: Final = b"\x0a\x00"
-"""A client's ping whose connID is present but empty.
+"""A client's ping with an empty connID, which `stan-admin` sends to find out whether the server is the original.
 
 The original replies as to any unknown client, and neither logs nor changes anything. This server does not reply (B72).
 """
@@ -62,7 +62,7 @@ def health(serverz: Document) -> tuple[str, str]:
 
 
 def problems(serverz: Document) -> list[Problem]:
-    """Return what `health` has found, and an entry that lists what it could not take into account."""
+    """Return the problems that the original's `serverz` reveals, and one that lists what could not be checked."""
     verdict, reason = health(serverz)
     own = NodeFacts(
         id=serverz.get("node_id", ""), version=serverz["version"], unready=reason if verdict == "not ready" else ""

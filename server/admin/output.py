@@ -16,16 +16,11 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
-"""The --json option of every command that prints a result."""
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation.")]
-"""The --yes option of a command that prompts for confirmation."""
 
 IgnoredYes = Annotated[bool, typer.Option("--yes", "-y", help="Accepted for scripts; this command never prompts.")]
-"""The --yes option of a non-destructive command, which accepts and ignores it.
-
-Such a command must not prompt, since scripts run it without --yes.
-"""
+"""The --yes option of a command that destroys nothing. It must never prompt, since scripts run it without --yes."""
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would change, and change nothing.")]
 """The --dry-run option of every command that changes something. With it, the command sends only read requests."""
@@ -71,7 +66,7 @@ def show_result(value: object, text: str, *, as_json: bool) -> None:
 
 
 def warn(text: str) -> None:
-    """Print one line on stderr."""
+    """Print one line on stderr, with the program's name before it and unprintable characters escaped."""
     print(f"stan-admin: {clean(text)}", file=sys.stderr)
 
 

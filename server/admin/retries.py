@@ -32,7 +32,7 @@ A cluster without a leader causes the same reply, so this is long enough for two
 """
 
 RETRY_INTERVAL_S: Final = 0.2
-"""Seconds between two probes (requests for the leader's identity), and before a request is repeated."""
+"""The pause between two probes, and before a request is repeated."""
 
 
 class Effect(Enum):
@@ -146,9 +146,9 @@ class Retries(Generic[Leader]):
             await _cancel(sending, watching)
 
     async def _find(self, is_wanted: Callable[[Leader], bool]) -> Leader:
-        """Request the leader's identity repeatedly until a reply satisfies `is_wanted`, and return that identity.
+        """Send probes until a leader that satisfies `is_wanted` answers, and return its identity.
 
-        Earlier requests stay pending, since a busy leader replies late.
+        Earlier probes stay pending, since a busy leader replies late.
         """
         loop = asyncio.get_running_loop()
         probes: list[asyncio.Future[Leader]] = []

@@ -39,12 +39,16 @@ BUILD: Final = "stan_build_info"
 IS_MEMBER: Final = "stan_raft_is_member"
 LEVEL: Final = "stan_feature_level"
 LEVEL_USED: Final = "stan_feature_level_used"
+LOAD: Final = "stan_event_loop_busy_ratio"
+HAS_LEADER: Final = "stan_leader_known"
+PEER_UP: Final = "stan_raft_peer_up"
+LEVEL_AWAITED: Final = "stan_feature_level_awaited"
 
 HEALTH_KINDS: Final = ("not_ready", "publishes_refused", "disk_low")
-"""The kinds of a node's own problems that `NodeRow.error` describes."""
+"""The kinds of problems that already appear in a node's `error` field, and so are left out of its `warning`."""
 
 GROUP: Final = Column("GROUP")
-"""The table column for the name of a node's Raft cluster, shown first if channels are partitioned among clusters."""
+"""The column that is shown first if the nodes belong to cluster groups."""
 
 COLUMNS: Final = (
     Column("NODE"),
@@ -63,10 +67,6 @@ COLUMNS: Final = (
 
 STATUS_PATH: Final = "/streaming/statusz"
 
-LOAD: Final = "stan_event_loop_busy_ratio"
-HAS_LEADER: Final = "stan_leader_known"
-PEER_UP: Final = "stan_raft_peer_up"
-LEVEL_AWAITED: Final = "stan_feature_level_awaited"
 
 SERVING_ROLES: Final = ("leader", "ft_active", "standalone")
 
@@ -97,7 +97,7 @@ class NodeRow:
     """The known `problems` that do not affect `health`, such as high load or an unreachable peer, as one text."""
     cluster_id: str | None = None
     cluster_group: str | None = None
-    """The name of the node's Raft cluster if channels are partitioned among several clusters, otherwise empty."""
+    """The node's cluster group, or empty if it is in none."""
     node_id: str | None = None
     role: str | None = None
     """`leader`, `follower`, `candidate`, `non-member`, or `standalone`."""
@@ -155,7 +155,7 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
 
 
 def nodes_table(nodes: Sequence[NodeRow], *, truncate: bool = False) -> Columns:
-    """Return a table with one row per node. If channels are partitioned among Raft clusters, sort it by cluster."""
+    """Return a table with one row per node, sorted by cluster group."""
     has_groups = any(node.cluster_group for node in nodes)
     if has_groups:
         nodes = sorted(nodes, key=lambda node: (node.cluster_group is None, node.cluster_group or ""))
@@ -195,7 +195,7 @@ def _is_covered(node: NodeRow, nodes: Sequence[NodeRow]) -> bool:
 
 
 def _other_version(node: NodeRow, leader: NodeRow | None) -> list[Problem]:
-    """Compare two nodes' versions here too, because releases before 0.5.0 do not report theirs to other nodes."""
+    """Return a problem if a node runs another version than its leader. Nodes before 0.5.0 cannot notice that."""
     if leader is None or not (node.node_id and node.version and leader.version) or node.version == leader.version:
         return []
     return [other_version(node.node_id, node.version, leader.version)]
@@ -213,7 +213,11 @@ def _warning(node: NodeRow) -> str:
 
 
 def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
-    """Return a node's status without `lag`, its commit index, its applied index if known, and its channels' donors."""
+    """Query one node, and return its row, in which `lag` and `warning` are not set yet.
+
+    The other results are its commit index, its applied index if known, and the donor of each channel that is moving to
+    its cluster group.
+    """
     try:
         serverz = monitor.get_json(SERVER_PATH)
         if original.is_original(serverz):
@@ -296,10 +300,10 @@ def _row(node: NodeRow) -> tuple[str, ...]:
 def read_problems(
     monitor: Monitor, serverz: Entry, role: str, health: tuple[str, str], metrics: Mapping[str, float]
 ) -> tuple[list[Problem], int]:
-    """Return the problems that a node knows of, and the number of further ones. Raises MonitorError.
+    """Return the problems that a node knows of, and the number that did not fit in the list. Raises MonitorError.
 
-    The node's own list is supplemented from the other arguments. They were read at another moment, and decide the exit
-    status, which must not be left without its reason.
+    The problems that the arguments reveal are added to the node's own list. The arguments were read a moment earlier
+    and decide the exit status, so the command could otherwise fail without showing why.
     """
     status = monitor.get_optional_json(STATUS_PATH)
     peers = monitor.series(PEER_UP) if status is None and role == "leader" else []

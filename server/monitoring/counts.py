@@ -10,7 +10,7 @@ from .response import Fragment
 from .source import Dispatchers
 
 SLICE_SIZE: Final = 4000
-"""Number of channels that are summed in one batch, after which the event loop may run other work.
+"""The number of channels that are summed in one time slice.
 
 With fewer channels, `/streaming/serverz` is generated as one chunk and sent at once. Health checks often request it.
 """
@@ -21,7 +21,7 @@ SLICE_US: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """Counts summed over all channels."""
+    """The message, byte and queue group counts of all channels together."""
 
     msgs: int
     counted_bytes: int
@@ -32,10 +32,7 @@ class Totals:
 
 
 def totals(state: State) -> Generator[Fragment, None, Totals]:
-    """Sum the counts of all channels in batches, and return the totals.
-
-    Between batches, the generator yields a response fragment without text, so that the caller can let the event loop
-    run.
+    """Sum the counts of all channels in time slices, and return the totals.
 
     The list of channels is fixed at the start. A channel that is deleted in the meantime counts with its last values.
     """

@@ -31,7 +31,7 @@ NOT_IN_SYNC: Final = "this node has not caught up with the leader"
 
 
 class ServerState(StrEnum):
-    """The `state` field of `/streaming/serverz`, with the same values as in the original Go server (O318)."""
+    """The `state` field of `/streaming/serverz`, with the same values as in the original (O318)."""
 
     STANDALONE = "STANDALONE"
     CLUSTERED = "CLUSTERED"

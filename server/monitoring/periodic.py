@@ -49,7 +49,7 @@ class Periodic:
 
 
 async def run_in_slices(steps: Fragments) -> float:
-    """Run `steps`, one per loop iteration, and return their estimated cost in seconds."""
+    """Generate one fragment of `steps` per loop iteration, and return their total estimated cost in seconds."""
     cost_us = 0.0
     for step in steps:
         cost_us += step.cost_us

@@ -10,10 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 CHUNK_US: Final = 400
-"""Estimated CPU time to spend on one chunk of an HTTP response before other work may run, in microseconds.
-
-In measurements, estimates were within a factor of two.
-"""
+"""The estimated CPU time of one chunk. In measurements, estimates were within a factor of two."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +30,7 @@ def text_response(status: int, text: str, headers: tuple[tuple[str, str], ...] =
 
 
 class Fragment(NamedTuple):
-    """A possibly empty section of a response body, and the estimated time to produce it in microseconds."""
+    """A possibly empty piece of a response body, and the estimated CPU time that it took."""
 
     text: str
     cost_us: float
@@ -43,10 +40,7 @@ Fragments = Generator[Fragment, None, None]
 
 
 def into_chunks(fragments: Iterable[Fragment]) -> Iterator[str]:
-    """Join the fragments of a response body into chunks that each take about `CHUNK_US` of CPU time to produce.
-
-    A chunk is empty if its fragments have no text.
-    """
+    """Join fragments into chunks. A chunk is empty if its fragments have no text."""
     texts: list[str] = []
     cost_us = 0.0
     for fragment in fragments:

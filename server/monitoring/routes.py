@@ -1,7 +1,7 @@
 """Maps a request target to the component that handles it (O303-O305). Pure.
 
 `http_base_path` moves the embedded NATS server's endpoints, but not this server's (O305). This server's endpoints are
-matched against the decoded path, as in the original Go server. Requests for the embedded NATS server (the child
+matched against the decoded path, as in the original. Requests for the embedded NATS server (the child
 process) keep the path as the client sent it.
 """
 

@@ -34,7 +34,7 @@ class Monitoring:
     def __init__(
         self, options: Options, source: MonitoringSource, child: Supervisor | None, status: StatusView | None = None
     ) -> None:
-        """Without `status`, the node shows only what it knows itself, and surveys only on request."""
+        """If `status` is omitted, problems are searched for only on request, and without the other nodes' reports."""
         status = status or StatusView(source, monotonic_ns)
         self._options = options
         self._source = source

@@ -29,10 +29,9 @@ ROLES: Final = {Role.LEADER: "Leader", Role.FOLLOWER: "Follower", Role.CANDIDATE
 """Display names of the Raft roles (O319)."""
 
 Dispatchers = Mapping[int, Dispatcher]
-"""The objects that deliver messages on the leader (dispatchers), keyed by subscription ID or queue group ID."""
+"""The leader's dispatchers, by subscription ID or queue group ID."""
 
 NO_DISPATCHERS: Final[Dispatchers] = MappingProxyType({})
-"""The empty mapping for a node that is not the leader, and so has no dispatchers delivering messages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,10 +89,7 @@ class Internals:
     """Statistics of the embedded NATS server; None with an external one."""
     nats_reconnects: int
     silent_subscriptions: int
-    """Number of times since startup that delivery to a subscription was found stuck, which indicates a bug.
-
-    Stuck means that the subscription received nothing although it had messages due.
-    """
+    """How often since startup a subscription was found idle although it had messages due, which indicates a bug."""
     last_loop_lag_ns: int
     """Delay with which the event loop ran its most recent periodic timer, in nanoseconds."""
     longest_iteration_s: float

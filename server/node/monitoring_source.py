@@ -1,7 +1,6 @@
-"""Supplies monitoring with the status and statistics of this node's components.
+"""Implements `MonitoringSource`: reads the status and statistics of this node's components for monitoring.
 
-This module implements the `MonitoringSource` protocol of `server/monitoring/source.py`. `Server` sets each attribute
-when the component starts. The code here only reads the components.
+`Server` sets each attribute when the component starts.
 """
 
 import asyncio
@@ -52,7 +51,6 @@ class NodeMonitoringSource:
     nats: NatsAccess | None = None
     router: ClientRouter | None = None
     ft_group: FtGroup | None = None
-    """The fault tolerance group (an active server and its standbys), or None if this server is not in one."""
     data: Data | None = None
     raft: RaftNode | None = None
     level: FeatureLevel | None = None

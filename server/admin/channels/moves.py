@@ -33,7 +33,7 @@ from server.protocol.subjects import OUTBOX_PREFIX
 from store.rate_limit import RateLimit
 
 NO_REPLY_TIMEOUT_S: Final = 15.0
-"""Seconds without a reply after which waiting for a channel move fails. Both Raft clusters may be holding elections."""
+"""The time without a reply after which the command stops waiting for a move. It allows for elections in both groups."""
 
 LIMITS: Final = {
     "max_msgs": "older messages are removed sooner",
@@ -77,7 +77,7 @@ def move_channels(
 
 
 class UnansweredMoveError(ServerError):
-    """No cluster group reports on a move, which may therefore still be under way."""
+    """No cluster group replied to the requests for a channel move's progress, so the move may still be under way."""
 
 
 async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, list[dict[str, Any]]]:
@@ -131,7 +131,7 @@ async def move_all(data: DataLink, names: Sequence[str], group: str) -> list[str
 
 
 async def move(data: DataLink, name: str, group: str, on_progress: Callable[[MoveStatus], None]) -> bool:
-    """Move a channel to the Raft cluster named `group`, and wait until it is there. Raises ServerError.
+    """Move a channel to the cluster group `group`, and wait until it is there. Raises ServerError.
 
     `on_progress` is called with each progress report of the server. Returns False if the channel was there already.
     """
@@ -166,6 +166,9 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
         await asyncio.sleep(RETRY_INTERVAL_S)
 
 
+# ---- warnings
+
+
 def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLetterSettings) -> Iterator[str]:
     """Describe how the settings that `group` has for the channel, `after`, differ from those of the donor."""
     subject, channel = f"group {quote(group)} has", f"for channel {quote(name)}"
@@ -191,7 +194,7 @@ def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLe
 
 
 async def warn_of_differences(data: DataLink, name: str, group: str, before: DeadLetterSettings) -> None:
-    """Print the differences between `before` and the settings of `group`, which must exist."""
+    """Warn if the recipient `group`, which must exist, has other settings for a channel than the donor's, `before`."""
     try:
         after = await data.request_named(ReadDeadLetterSettings(name=name, server=group), REPLY_TIMEOUT_S)
         texts = list(differences(name, group, before, after))
@@ -208,6 +211,9 @@ async def warn_of_plan(data: DataLink, names: Iterable[str], group: str) -> None
             await warn_of_differences(
                 data, name, group, await data.request(ReadDeadLetterSettings(name=name, channel=name))
             )
+
+
+# ---- progress
 
 
 @contextmanager

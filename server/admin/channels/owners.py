@@ -40,7 +40,7 @@ def assign_channel(
 
 
 def _loss(plan: Assignment) -> str:
-    """Describe what an assignment keeps and loses, as the predicate of a sentence."""
+    """Describe what giving a channel a new owner keeps and loses. The text continues "Assigning the channel …"."""
     if plan.kept is None:
         text = "restarts it at sequence 1, without its earlier messages and durables"
     else:

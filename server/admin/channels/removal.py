@@ -186,12 +186,12 @@ class MatchedChannels:
 
 
 def unconfirmed(channel: ChannelInfo, end: int) -> range:
-    """Return the stored sequences below `end` that the stream of a mirrored channel has not confirmed."""
+    """Return the sequences below `end` that a mirrored channel stores, but that are not known to be in its stream."""
     return range(max(channel.first, channel.first_uncopied), end)
 
 
 def mirror_fields(channel: ChannelInfo, end: int) -> dict[str, Any]:
-    """Return what a dry run's `--json` adds for a mirrored channel whose messages below `end` are removed."""
+    """Return a dry run's JSON fields for a mirrored channel: its stream, and the unconfirmed messages below `end`."""
     return {"stream": channel.stream, "unconfirmed": len(unconfirmed(channel, end))} if channel.stream else {}
 
 

@@ -101,7 +101,7 @@ class Balancing:
 
     groups: Sequence[GroupStatus]
     traffic: dict[str, Traffic]
-    """The measurement of each cluster group that supports it."""
+    """The measured message rates and load, by cluster group. Groups that cannot report them are missing."""
     transfers: Sequence[Transfer]
     plan: MovePlan
     notes: Sequence[str]
@@ -155,7 +155,7 @@ class Balancing:
 
 
 def describe(step: Step) -> str:
-    """Return a step as an instruction."""
+    """Return the sentence that presents a leadership transfer or a channel move to the operator."""
     if isinstance(step, Transfer):
         return (
             f"Transfer the leadership of {quote(step.group)} from node {quote(step.leader)} to"
@@ -181,7 +181,7 @@ def _step_document(step: Step) -> dict[str, Any]:
 
 
 async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int) -> dict[str, Traffic]:
-    """Measure all cluster groups that support it, at the same time. Raises ServerError."""
+    """Measure the message rates and load of all cluster groups that can report them, at once. Raises ServerError."""
 
     async def measure_group(name: str) -> Traffic:
         request = MeasureTraffic(server=name, duration_ms=duration_s * 1000)
@@ -197,7 +197,10 @@ async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int
 async def propose_checked(
     data: DataLink, groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int
 ) -> Balancing:
-    """Return a plan without moves that a dry check refuses. Each move is checked by itself. Raises ServerError."""
+    """Return a plan that has only moves that the donor and the recipient would accept. Raises ServerError.
+
+    Both are asked about each move separately, without regard to the earlier moves of the plan.
+    """
     checking = {group.name for group in groups if group.info is not None and group.info.checks_moves}
     refusals: dict[Move, str] = {}
     while True:

@@ -39,7 +39,7 @@ MACHINES_TIMEOUT_S: Final = 3.0
 """Seconds to wait for the nodes to report their machines. Nodes of earlier releases never do."""
 
 ENTRIES_SHOWN: Final = 5
-"""Maximum number of entries of a channel list that the table shows."""
+"""The number of a cluster group's configured channel names and patterns that the table shows."""
 
 COLUMNS: Final = (
     Column("GROUP"),
@@ -56,7 +56,7 @@ Node = tuple[str, str]
 """A node's cluster group and ID."""
 
 BOOT_ID_CHARS: Final = 8
-"""Number of characters of a boot ID that name a machine."""
+"""The number of characters of the kernel's boot ID that name a machine whose host name is ambiguous."""
 
 
 @dataclass(slots=True)
@@ -71,7 +71,7 @@ class GroupStatus:
     """The machine of each node for which it is known."""
     refuses_transfers: bool = False
     info: GroupInfo | None = None
-    """None if the leader does not accept the request."""
+    """The group's load and channels, or None if its leader is too old to report them or accepts no data requests."""
     error: str = ""
     """The reason why the cluster group counts as not responding."""
 
@@ -166,7 +166,10 @@ async def _find_groups(
 
 
 async def _read(group: GroupStatus, cluster: Cluster, data: DataLink | None) -> None:
-    """Fill in `group`. Every release reports its members, even without the data API, for which `data` is None."""
+    """Request a cluster group's members, load and channels, and store them or the error in `group`.
+
+    `data` is None if the leader does not accept this release's data requests. Only the members are read then.
+    """
     try:
         members = await asyncio.wait_for(cluster.members(), REPLY_TIMEOUT_S)
         group.leader, group.states = members.leader, members.states
@@ -191,7 +194,7 @@ async def _request_machines(link: Link, cluster_id: str, groups: Sequence[GroupS
 
 
 def problems(groups: Sequence[GroupStatus]) -> Iterator[str]:
-    """Yield a line for each cluster group that does not respond, has a channel in trouble, or is partly unknown."""
+    """Yield warnings about cluster groups that respond incompletely or not at all, and about unserved channels."""
     responding = {group.name for group in groups if not group.error}
     for group in groups:
         name = f"cluster group {quote(group.name)}"
@@ -249,6 +252,9 @@ def _row(group: GroupStatus) -> tuple[str, ...]:
     return *start, f"{info.load:.0%}", short(info.channels), short(info.moves_count), " ".join(entries) + more or "-"
 
 
+# ---- machines
+
+
 class MachineReport(BaseModel):
     """A node's description of its machine, as defined in server/cluster/node.py."""
 
@@ -295,7 +301,7 @@ def reported_machines(reports: Collection[MachineReport]) -> dict[Node, str]:
 def stated_machines(values: Iterable[str], nodes: Collection[Node], *, has_all: bool = True) -> dict[Node, str]:
     """Return the machines that the values of `--machine` assign to `nodes`. Raises ServerError.
 
-    Unless `has_all` is set, other names are ignored, because they may belong to a cluster group that does not respond.
+    `has_all` is false if a cluster group did not respond. An unknown node is then ignored, as it may be in that group.
     """
     machines: dict[Node, str] = {}
     for value in values:

@@ -1,7 +1,8 @@
 """Plans the leadership transfers and channel moves of `stan-admin groups balance` (O801). Pure.
 
-A load is the fraction of the time in which a leader is busy, from 0 to 1. A channel is assumed to cause the same load
-in every cluster group. That is only an estimate, so a move must promise a clear gain.
+A *load* is the fraction of the time in which a leader is busy, from 0 to 1. The *gain* of a move is the amount by which
+it lowers the higher load of its two cluster groups. A channel is assumed to cause the same load in every cluster group.
+That is only an estimate, so a move must promise a clear gain.
 """
 
 from collections import Counter, deque
@@ -19,19 +20,19 @@ GAP_MIN: Final = 0.15
 """The difference in load below which two cluster groups count as even."""
 
 GAIN_MIN: Final = 0.005
-"""The least amount by which a move must lower the higher load of its two cluster groups."""
+"""The smallest gain for which a channel is moved."""
 
 GAIN_SHARE_MIN: Final = 0.25
-"""The least gain as a fraction of the channel's load. A busy channel is not worth moving for a small gain."""
+"""The smallest gain that justifies a move, as a fraction of the channel's load: a busy channel must gain more."""
 
 NEARLY_BEST: Final = 0.8
-"""The fraction of the best gain that is good enough. Of the channels that reach it, the smallest one moves."""
+"""Moves that reach this fraction of the best gain count as equal, and the channel with the fewest bytes is chosen."""
 
 DOMINANT_SHARE: Final = 0.7
-"""The fraction of a leader's load above which one channel is named as its cause."""
+"""If one channel causes more than this fraction of a leader's load, the plan's notes name that channel."""
 
 MESSAGE_COST_MAX_S: Final = 0.002
-"""The most time that is attributed to one message. Any further load has other causes, such as client heartbeats."""
+"""The most busy time that one message is assumed to cause. Further load has other causes, such as heartbeats."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +74,6 @@ class Move:
     recipient: str
 
     def gain(self, loads: Mapping[str, float]) -> float:
-        """Return the amount by which the move lowers the higher load of its two cluster groups."""
         return min(self.channel.load, loads[self.channel.group] - loads[self.recipient] - self.channel.load)
 
     def applied_to(self, loads: Mapping[str, float]) -> dict[str, float]:
@@ -110,10 +110,10 @@ def plan_transfers(placements: Sequence[Placement]) -> list[Transfer]:
 
 
 def _find_chain(placements: Sequence[Placement], leaders: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Return new leaders that take one leader from a machine, and add one to a machine that has at least two fewer.
+    """Return transfers, as (cluster group, new leader), that spread the leaders more evenly, or an empty list.
 
-    A cluster group may have no node on that machine, so the search also passes through machines that gain one leader
-    and lose another.
+    Together they take one leader from a machine, and add one to a machine that has at least two fewer. A cluster group
+    may have no node on that machine, so the search also passes through machines that gain one leader and lose another.
     """
     counts = Counter(placement.machines[leaders[placement.group]] for placement in placements)
     for start, count in counts.most_common():

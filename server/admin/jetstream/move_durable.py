@@ -105,7 +105,7 @@ class _Move:
         return describe_durable(self.durable, self.options.channel)
 
     async def prepare(self, data: DataLink) -> ConsumerPlan:
-        """Request the plan. Raises ServerError."""
+        """Ask the server which consumer would replace the durable, without changing anything. Raises ServerError."""
         with if_unsupported(OLD_SERVER):
             self.plan = await data.request(PlanDurableMove(**self._fields()))
         return self.plan

@@ -50,7 +50,7 @@ def status(
 
 @dataclass(slots=True)
 class Report:
-    """The mirrors and sources, and what is wrong apart from their own errors."""
+    """The result of `jetstream status`: a row for each mirror and source, and messages that belong to no single row."""
 
     rows: list[CopyStatus] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
@@ -65,7 +65,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """A server's `source` and `mirror` entries, and the channels that it serves."""
+    """The `source` and `mirror` entries in a server's configuration, and the channels that it serves."""
 
     server: ServerInfo
     source: Sequence[str] = ()
@@ -134,7 +134,7 @@ async def _request(data: DataLink, request: Request[Result], *, has_old: bool) -
 
 
 async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> Inventory:
-    """Request a server's inventory. If it is not available, return an empty one, and add the reason to `report`."""
+    """Request a server's configured mirrors and sources, and its channels. A failure is only recorded in `report`."""
 
     async def read(kind: NameKind) -> list[str]:
         names, after = [], 0
@@ -159,10 +159,11 @@ async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_
 def not_running(
     inventories: Sequence[Inventory], rows: Sequence[CopyStatus]
 ) -> tuple[list[CopyStatus], list[CopyStatus]]:
-    """Return a row with the reason for each configured mirror and source that is not among the running `rows`.
+    """Return rows that explain why configured mirrors and sources are not among the running ones, `rows`.
 
-    Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move.
-    The second list has the channels that only a wildcard matches, which may be meant for its own cluster group alone.
+    Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move. The
+    first list has the errors. The second has the channels that only a wildcard entry of another cluster group matches:
+    they get just a warning, because that entry may be meant for the group's own channels.
     """
     running = {row.channel: row for row in rows}
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
@@ -218,7 +219,7 @@ def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, re
 
 
 def _unmatched(entries: Sequence[str], rows: Sequence[CopyStatus]) -> Iterator[str]:
-    """Yield a warning for each of the `mirror` entries that matches no channel of another cluster group either."""
+    """Yield a warning for each `mirror` pattern in `entries` that matches no channel in any cluster group."""
     patterns = Sublist(entries)
     matched = {entry for row in rows for entry in patterns.entries_of(row.channel)}
     return (f"`mirror` entry {quote(entry)} matches no channel" for entry in patterns.entries if entry not in matched)

@@ -1,4 +1,8 @@
-"""Drives the server's comparison of a channel with its JetStream stream, and sums it up (`jetstream verify`)."""
+"""`stan-admin jetstream verify`: has the server compare a channel with its stream, and sums up the result.
+
+The server replies with ranges of sequences, each with a *finding*: a word such as `equal` or `missing` that says how
+the two sides compare. A finding is either a difference, or harmless.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -72,7 +76,7 @@ def verify(
 
 @dataclass(slots=True)
 class Summary:
-    """The findings for the channel sequences from `start.first` to just before `next`."""
+    """The result of a comparison so far, for the channel sequences from `start.first` to just before `next`."""
 
     start: ComparisonStart
     next: int
@@ -80,16 +84,19 @@ class Summary:
     """The `count` of messages and their `first` and `last` sequence, for each finding that is not a difference."""
     differences: list[tuple[str, int, int]] = field(default_factory=list)
     trouble: str = ""
-    """The mirror's error, if it outlasted a comparison without differences. The stream may not be the channel's."""
+    """The error that the mirror still had after a comparison that found no differences.
+
+    The verification then fails, because the stream may belong to another channel.
+    """
 
     @property
     def first(self) -> int:
-        """The sequence from which both sides were compared: it follows all messages that were not compared."""
+        """The first sequence after all messages that could not be compared, for example because limits removed them."""
         removed = (total["last"] + 1 for finding, total in self.agreements.items() if finding != "equal")
         return max(removed, default=self.start.first)
 
     def add(self, finding: str, first: int, last: int) -> None:
-        """Record a range that follows all earlier ones. A finding that only a newer server knows is a difference."""
+        """Record the finding for the next range of sequences. An unknown one, from a newer server, is a difference."""
         if finding in AGREEMENTS:
             total = self.agreements.setdefault(finding, {"count": 0, "first": first})
             total |= {"count": total["count"] + last + 1 - first, "last": last}

@@ -107,12 +107,12 @@ class History:
         self._last: Counters | None = None
         self._applied: int | None = None
         self._ever_stored = 0
-        """The sum over all channels at the log index `_applied`. An idle server need not visit its channels again."""
+        """The number of messages ever stored, as of log index `_applied`. An idle node need not count again."""
         self._samples: deque[tuple[int, dict[str, float | None]]] = deque(maxlen=SAMPLES_MAX)
-        """The monotonic time and the rates. The wall clock is read only for a response, because it can be set back."""
+        """The samples, each with its monotonic time. The wall clock is not used, because it can be set back."""
 
     def sample(self) -> Fragments:
-        """Record the rates since the previous call. The fragments have only a cost, and no text."""
+        """Add the rates since the previous call to the history, in time slices."""
         internals = self._source.internals()
         applied = None if internals.raft is None else internals.raft.last_applied
         if applied is None or applied != self._applied:
@@ -136,7 +136,7 @@ class History:
 
 
 def _ever_stored(state: State) -> Generator[Fragment, None, int]:
-    """Return `Totals.ever_stored`, at a fraction of the cost of all totals."""
+    """Return the number of messages ever stored in the existing channels. This is much cheaper than `totals`."""
     channels, total = list(state.channels.values()), 0
     for start in range(0, len(channels), SLICE_SIZE):
         total += sum(map(attrgetter("last_seq"), channels[start : start + SLICE_SIZE]))

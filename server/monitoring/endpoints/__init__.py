@@ -1,1 +1,1 @@
-"""The JSON monitoring endpoints under `/streaming`, compatible with the original Go server, and the health check."""
+"""The JSON monitoring endpoints under `/streaming`, compatible with the original, and the health check."""

@@ -1,6 +1,6 @@
 """Parses the query string of the JSON endpoints (O307, O327, O328, O331). Pure.
 
-Parsing is lenient because dashboards send all kinds of values. As in the original Go server, the first value of a
+Parsing is lenient because dashboards send all kinds of values. As in the original, the first value of a
 parameter is used, a pair that cannot be decoded is ignored, and an invalid number is 0. Unlike that server, this one
 limits the size of the query and validates the callback name, and returns an error if either check fails.
 """

@@ -26,7 +26,7 @@ from store.machine.state import State
 from .envelope import cluster
 
 RUNTIME: Final = f"python{platform.python_version()}"
-"""The Python version, reported in the field where the original Go server reports its Go version (O317)."""
+"""The Python version, reported in the field where the original reports its Go version (O317)."""
 
 _FIELDS: Final = 23
 

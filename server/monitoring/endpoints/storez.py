@@ -24,16 +24,10 @@ from store.machine.state import State
 from .envelope import identity
 
 RULE_US: Final = 1
-"""Measured cost in microseconds of reading the configured limits of one channel name or pattern.
-
-It is used to estimate when generating the response must yield to the event loop.
-"""
+"""Measured cost of reading the configured limits of one channel name or pattern."""
 
 ENTRY_US: Final = 12
-"""Measured cost in microseconds of computing and formatting the effective limits of one channel name or pattern.
-
-It is used to estimate when generating the response must yield to the event loop.
-"""
+"""Measured cost of computing and formatting the effective limits of one channel name or pattern."""
 
 
 def store_fragments(source: MonitoringSource, state: State, zone: tzinfo | None) -> Fragments:
@@ -53,7 +47,7 @@ def _store_type(options: Options) -> str:
 def _limits(limits: StoreLimits) -> Fragments:
     """Generate the JSON for the store's limits, with the effective limits of each configured channel sorted by name.
 
-    The fields are in the same order as in the original Go server.
+    The fields are in the same order as in the original.
     """
     rules = limits.rules()
     opened = open_object([("max_channels", str(limits.max_channels)), *_limit_fields(rules.global_limits)], INDENT)

@@ -123,10 +123,7 @@ class StreamingEndpoints:
             return text_response(error.status, str(error))
 
     def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:  # noqa: PLR0911  a case per endpoint
-        """Return the body of a JSON endpoint as lazily generated pieces of text.
-
-        Raises NotFoundError if the requested client or channel is unknown.
-        """
+        """Return the body of a JSON endpoint. Raises NotFoundError if the requested client or channel is unknown."""
         # Before recovery, the endpoints report an empty state (O310).
         state = self.source.state() or State()
         match endpoint:
@@ -161,10 +158,7 @@ class StreamingEndpoints:
         yield Fragment(json.dumps(document, separators=(",", ":")), CHUNK_US)
 
     def _is_recovered(self) -> bool:
-        """Return whether startup recovery has finished, so that the channels, clients and subscriptions are complete.
-
-        Until then, some of them may exist only in Raft log entries that are not applied yet.
-        """
+        """Return whether the node has applied its log since startup, so that no channel or client is still missing."""
         return self.source.state() is not None and self.source.internals().is_caught_up
 
 

@@ -17,7 +17,7 @@ from server.monitoring.source import NO_DISPATCHERS, Dispatchers
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
 
 SLICE_SIZE: Final = 1000
-"""Number of subscriptions that are looked up in one batch, after which the event loop may run other work."""
+"""The number of subscriptions that are looked up in one time slice."""
 
 LOOK_UP_US: Final = 0.3
 """Measured cost of looking up one subscription, in microseconds."""
@@ -64,11 +64,7 @@ class SubscriptionWriter:
     def look_up(
         self, state: State, subscription_ids: Iterable[int], group_ids: Iterable[int] = ()
     ) -> Generator[Fragment, None, list[Entry]]:
-        """Look up the subscriptions to list in a monitoring response, in slices so as not to block the event loop.
-
-        The generator yields only estimates of its CPU time. It returns the subscriptions with these IDs in order,
-        followed by those of the queue groups `group_ids` that have no members.
-        """
+        """Return the subscriptions with these IDs, then the queue groups in `group_ids` that have no members."""
         self._channels = state.channels_by_id
         entries: list[Entry] = []
         ids, remaining_groups = iter(list(subscription_ids)), iter(list(group_ids))
@@ -134,10 +130,7 @@ class SubscriptionWriter:
         return text
 
     def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:
-        """Return the number of unacknowledged messages of each queue member, and the CPU cost in microseconds.
-
-        The counts are keyed by slot, the number that identifies a member within its queue group.
-        """
+        """Return each queue member's number of pending messages by slot, and the cost of counting in microseconds."""
         pending = self._pending.get(group.group_id)
         if pending is not None:
             return pending, 0

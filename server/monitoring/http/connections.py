@@ -77,8 +77,7 @@ class HttpConnection(web.RequestHandler, asyncio.BufferedProtocol):
         self._ignores_rest = False
         self.is_responding = False
         self.idle_since = loop.time()
-        """Event loop time at which the connection began to wait for a request. Not meaningful while it is responding.
-        """
+        """The event loop time at which the connection began to wait for a request. Unused while it is responding."""
         self._deadline: asyncio.TimerHandle | None = loop.call_later(limits.head_s, self.abort)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -57,10 +57,7 @@ CHUNK_BYTES: Final = 64 * 1024
 """Amount of generated output at which it is written to the socket, in bytes (characters, for text)."""
 
 PRODUCE_NS: Final = 2_000_000
-"""Time in nanoseconds that all HTTP responses together may spend generating output per event loop iteration (O311).
-
-The limit prevents monitoring requests from delaying message traffic.
-"""
+"""The time per loop iteration in which all responses may generate output, so as not to delay messages (O311)."""
 
 BACKLOG: Final = 512
 """Listen backlog: the number of connections that the kernel queues until they are accepted."""

@@ -17,11 +17,11 @@ from store.tls import load_certificate
 from .limits import BACKLOG
 
 WILDCARDS: Final = ("", "0.0.0.0", "::")  # noqa: S104  only compared with the configured host
-"""Host values that mean all addresses, both IPv4 and IPv6, as in the original Go server."""
+"""Host values that mean all addresses, both IPv4 and IPv6, as in the original."""
 
 
 class MonitorPortError(ServerError):
-    """The server cannot listen on `host` and `port` (O302). The reason is worded as in the original Go server."""
+    """The server cannot listen on `host` and `port` (O302). The reason is worded as in the original."""
 
     def __init__(self, host: str, port: int, reason: str) -> None:
         super().__init__(f"can't listen to the monitor port: {reason}")

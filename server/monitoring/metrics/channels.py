@@ -23,7 +23,7 @@ from .exposition import Metric, MetricType, escaped, sample, sample_prefix
 from .node import StateTotals
 
 SLICE_SIZE: Final = 250
-"""Number of channels read, or samples written, in one batch, after which the event loop may run other work."""
+"""The number of channels that are read, or of samples that are written, in one time slice."""
 
 CHANNEL_US: Final = 0.7
 """Measured cost of reading one channel's values, in microseconds."""
@@ -182,7 +182,7 @@ _COPY_VALUES: Final[Sequence[tuple[Metric, Callable[[CopyStatus], int | None]]]]
 COPY_METRICS: Final = tuple(metric for metric, _ in _COPY_VALUES)
 
 COPY_SAMPLE_US: Final = 3
-"""Measured time to format one metric sample, in microseconds. It is used to decide when to yield to other work."""
+"""Measured cost of formatting one sample of a mirror or source."""
 
 
 def channel_metric_fragments(
@@ -229,10 +229,7 @@ class _Channels:
         self.messages = self.counted_bytes = self.offline_groups = 0
 
     def collect(self, channels: Sequence[Channel]) -> Fragments:
-        """Add a row of metric values for each channel.
-
-        The generator yields no text, only estimates of its CPU time, so that the caller can let the event loop run.
-        """
+        """Add a row of metric values for each channel, in time slices."""
         for start in range(0, len(channels), SLICE_SIZE):
             current_slice = channels[start : start + SLICE_SIZE]
             for channel in current_slice:
@@ -265,10 +262,7 @@ class _Subscriptions:
         """The label sets already in `rows`, for detecting duplicates."""
 
     def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Fragments:
-        """Add the rows of metric values for all subscriptions and queue groups.
-
-        The generator yields no text, only estimates of its CPU time, so that the caller can let the event loop run.
-        """
+        """Add the rows of metric values for all subscriptions and queue groups, in time slices."""
         cost_us = 0.0
         for step_us in self._steps(subscriptions, groups):
             cost_us += step_us

@@ -32,7 +32,7 @@ class ProcessStatistics:
     """Resource use of this process, excluding the embedded NATS server. An unknown value is 0."""
 
     cpu_s: float
-    """User and system CPU time, in seconds."""
+    """User plus system CPU time."""
     resident_bytes: int
     """Resident memory, or its peak on systems that report only the peak, such as macOS."""
     open_fds: int

@@ -38,7 +38,7 @@ SUBSCRIPTIONS: Final = "subs"
 
 
 _NODE_US: Final = 100
-"""Measured time to format all node-level metrics, in microseconds. It is used to decide when to yield to other work."""
+"""Measured cost of formatting all node-level metrics."""
 
 
 def metrics(

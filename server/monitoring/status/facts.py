@@ -1,4 +1,6 @@
-"""The facts from which the list of problems is derived. Pure.
+"""The facts from which the console and `stan-admin status` derive their list of problems. Pure.
+
+A *consumer* here is a plain subscription or a queue group.
 
 Nodes send `Report` to each other as JSON, with these field names as keys. A receiver ignores unknown keys, so a field
 may be added if it has a default, but not renamed or removed.
@@ -19,7 +21,7 @@ _COPY_KEYS: Final = {name: name for name in ("channel", "stream", "direction", "
 
 @dataclass(frozen=True, kw_only=True)
 class NodeFacts:
-    """What a node knows about itself."""
+    """The summary of its own status that a node sends to the other nodes."""
 
     id: str
     """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
@@ -31,7 +33,7 @@ class NodeFacts:
     shortage: str = ""
     """The description of a lack of storage space, and of its effect."""
     stream_advice: str = ""
-    """The JetStream streams that fill its volume, and what shrinks them. `shortage` includes this where it applies."""
+    """A text that names the streams that fill the disk, and says how to shrink them. `shortage` may repeat it."""
     is_backlog_full: bool = False
     """Whether publishes are refused because the Raft log does not keep up with them."""
     is_nats_unresponsive: bool = False
@@ -41,7 +43,7 @@ class NodeFacts:
     is_member: bool = True
     """False if the node was removed from its cluster, or has not finished joining it."""
     snapshot_space: SnapshotSpace | None = None
-    """None if it is unknown, or the cluster has no other member that could need a snapshot."""
+    """The disk space that a snapshot needs and has. None if it is unknown, or no other member could need a snapshot."""
 
 
 @dataclass(frozen=True)
@@ -56,16 +58,16 @@ class Member:
 
 @dataclass(frozen=True)
 class Loss:
-    """Messages that a consumer, a mirror or a source has recently failed to process, or that could not be stored."""
+    """A count of messages that a consumer, mirror or source recently missed, or that the leader refused to store."""
 
     kind: str
     """A consumer's `lost`, `dead_letters` or `dropped`, a mirror's or source's `copy_lost`, or `RefusedWrite.kind`."""
     channel: str
     consumer: str
-    """The description of the consumer, such as `queue group "workers"`. Empty for a refusal."""
+    """Who missed the messages, such as `queue group "workers"`. Empty if the leader refused to store them."""
     count: int
     reason: str = ""
-    """The reason for a refusal."""
+    """Why the leader refused to store the messages, if it did."""
 
 
 def copy_document(copy: CopyStatus) -> dict[str, object]:
@@ -101,7 +103,7 @@ class FutureTimestamp:
 
 @dataclass(frozen=True, kw_only=True)
 class LeaderFacts:
-    """What only the node that serves clients knows. The lists are truncated, and their worst entries come first."""
+    """The facts that only the leader knows. The lists are truncated, and their worst entries come first."""
 
     members: Sequence[Member] = ()
     awaited: Sequence[str] = ()
@@ -118,7 +120,7 @@ class LeaderFacts:
     copy_count: int = 0
     move_count: int = 0
     problem_count: int = 0
-    """The number of problems in the lists about channels, consumers, copies and moves before truncation."""
+    """The number of problems with channels, consumers, mirrors, sources and moves, before the lists were cut."""
 
 
 @dataclass(frozen=True)
@@ -131,7 +133,7 @@ class Report:
 
 @dataclass(frozen=True, kw_only=True)
 class Facts:
-    """Everything that is known at one node."""
+    """The input of `find_problems`: a node's own facts, and those that the other nodes have reported to it."""
 
     own: NodeFacts
     has_leader: bool = True
@@ -139,9 +141,9 @@ class Facts:
     is_standby: bool = False
     leader_id: str = ""
     leader: LeaderFacts | None = None
-    """The node's own findings if it serves clients, or else those in a current report from its leader."""
+    """The facts that only the leader knows: this node's own if it leads, or else those in the leader's report."""
     peers: Mapping[str, NodeFacts] = field(default_factory=dict)
-    """The other members, and the nodes that regard themselves as non-members, that have sent a current report."""
+    """The facts that other nodes have recently sent, by node ID. This includes removed and joining nodes."""
     unreachable: Sequence[str] = ()
     """The IDs of the members that this node cannot reach."""
     is_partial: bool = False

@@ -33,7 +33,7 @@ SNAPSHOT_SHARE_MAX: Final = 0.8
 """The share of the available disk space above which the size of a snapshot causes a warning."""
 
 SERVER: Final = "this server"
-"""The place of a problem of a server that has no node ID."""
+"""The name by which a problem refers to a server that has no node ID."""
 
 CLUSTER: Final = "cluster"
 
@@ -60,7 +60,7 @@ _LOSSES: Final = {
     ),
     "copy_lost": (ERROR, "lost instead of copied", "See `stan-admin jetstream status` for the sequences"),
 }
-"""The severity, the fate of the messages and the advice, by `Loss.kind`."""
+"""For each kind of loss, its severity, the words that say what happened to the messages, and the advice."""
 
 _REFUSALS: Final = {
     "dead_letters_refused": (
@@ -69,7 +69,7 @@ _REFUSALS: Final = {
     ),
     "publishes_refused": ("to publish", "Raise `max_channels`, or delete channels that are no longer needed"),
 }
-"""What was attempted, and the advice, by `Loss.kind`."""
+"""For each kind of refused write, the words that describe the attempt, and the advice to the operator."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ class Problem:
     text: str
     """What is wrong."""
     advice: str
-    """The next step. Backticks mark commands and configuration keys."""
+    """What the operator should do. Backticks mark commands and configuration keys."""
     node: str = ""
     channel: str = ""
 

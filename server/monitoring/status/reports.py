@@ -43,7 +43,7 @@ class Reports:
             report = replace(report, leader=halved)
 
     def receive(self, message: bytes, now_ns: int) -> bool:
-        """Keep the report in `message` if it is valid. Return whether it is the only current one from its sender."""
+        """Keep the report in `message` if it is valid. Return True if its sender had not reported recently."""
         mac, body = message[:_MAC_BYTES], message[_MAC_BYTES:]
         if not hmac.compare_digest(mac, self._mac(body)):
             return False
@@ -77,6 +77,6 @@ def _adapter() -> TypeAdapter[Report]:
 
 
 def _halved(facts: LeaderFacts) -> LeaderFacts:
-    """Drop half of each list that has a count, from which the receiver can tell that entries are missing."""
+    """Shorten a report by halving its lists. The counts stay, so the receiver can tell that entries are missing."""
     lists = {name: getattr(facts, name) for name in ("unowned", "stale", "future", "losses", "copies", "moves")}
     return replace(facts, **{name: items[: len(items) // 2] for name, items in lists.items()})

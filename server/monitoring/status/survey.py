@@ -1,7 +1,7 @@
-"""Examines the channels, consumers, mirrors, sources and moves of a leader, in slices (O350, O351). Pure.
+"""Surveys a leader's channels, consumers, mirrors, sources and moves for problems (O350, O351). Pure.
 
-The store has only totals of lost messages. A loss is recent if a total has grown since an earlier survey, so the first
-survey of a leadership only records the totals.
+A *consumer* here is a plain subscription or a queue group. The store has only totals of lost messages. A loss is recent
+if a total has grown since an earlier survey, so the first survey of a leadership only records the totals.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -61,15 +61,15 @@ class Survey:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self._lost: dict[int | str, tuple[Loss, RecentCount]] = {}
-        """The totals that are not 0, by the ID of a consumer, or by the channel name of a mirror or source."""
+        """The counters of lost messages that are not 0, by consumer ID or by the channel of a mirror or source."""
         self._applied: int | None = None
-        """The log index at which the consumers were last examined. Only a log entry can remove messages."""
+        """The log index at which the consumers were last examined. They cannot lose messages until it changes."""
         self._has_totals = False
         self.latest: LeaderFacts | None = None
         """The result of the last run, without the facts about cluster members. None if that run has failed."""
 
     def run(self) -> Generator[Fragment, None, LeaderFacts]:
-        """Examine everything, and return the findings. The fragments have only a cost, and no text."""
+        """Run one survey in time slices, and return its result."""
         try:
             self.latest = yield from self._findings(is_first=not self._has_totals)
         except Exception:
@@ -160,7 +160,7 @@ class Survey:
             counter.add(total - counter.total, self._monotonic_ns())
 
     def _recent_losses(self, state: State, *, is_first: bool) -> Generator[Fragment, None, list[_Worst[Loss]]]:
-        """Return the largest recent losses of each kind, and forget the old losses of what no longer exists."""
+        """Return the largest recent losses of each kind, and drop old counters of deleted consumers and channels."""
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
         existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
         kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_refused", "publishes_refused")

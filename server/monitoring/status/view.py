@@ -33,16 +33,16 @@ class StatusView:
         """The reports of the other nodes; None until this node is connected to a cluster."""
 
     def survey(self) -> Fragments:
-        """Renew the findings about consumers, mirrors and moves, if this node serves clients."""
+        """Run a survey in time slices, if this node serves clients."""
         if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
             yield from survey.run()
 
     def has_findings(self) -> bool:
-        """Return whether this node serves clients, and has completed a survey since it began to."""
+        """Return whether this node serves clients, and has completed a survey in its current term."""
         return self.report().leader is not None
 
     def report(self) -> Report:
-        """Return what this node has to tell the others. The leader's findings are those of its last survey."""
+        """Return the report that this node sends to the others. A leader's includes the result of its last survey."""
         return self._report(self._source.internals(), self._source.status())
 
     def document(self, *, is_fresh: bool = True) -> Generator[Fragment, None, dict[str, object]]:
@@ -148,7 +148,7 @@ def members(raft: NodeStatistics, node_id: str) -> list[Member]:
 
 
 def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]:
-    """Return the entries of `nodes`: the leader's view of the other members if it is known, with their reports."""
+    """Return the list `nodes` of `/streaming/statusz`, with the leader's view of each member where it is known."""
     if raft is None or not facts.own.id:
         return []
     seen = {member.id: member for member in (facts.leader or LeaderFacts()).members if member.id != facts.own.id}

@@ -22,7 +22,7 @@ SURVEY_SHARE: Final = 0.005
 
 
 class StatusWatch:
-    """Runs on every cluster node, even without a monitoring port, and on any other server that has such a port."""
+    """Runs the periodic surveys and reports of a cluster node, or of any other server that has a monitoring port."""
 
     def __init__(self, source: MonitoringSource) -> None:
         self.view = StatusView(source, monotonic_ns)
