@@ -20,6 +20,7 @@ from raft.node.statistics import NodeStatistics
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
+from server.cluster.step_down import StepDown
 from server.config.cluster import ClusterOptions
 from server.config.units import quote
 from server.errors import OptionError
@@ -38,25 +39,23 @@ class MemberRequests:
     """The subscriptions and handlers for membership requests. They are open only while this node is the leader."""
 
     def __init__(
-        self, connection: RaftConnection, node: RaftNode, level: FeatureLevel, *, allows_changes: bool, transfer: Change
+        self,
+        connection: RaftConnection,
+        node: RaftNode,
+        level: FeatureLevel,
+        step_down: StepDown,
+        *,
+        allows_changes: bool,
     ) -> None:
-        """Create the handlers without subscribing yet.
-
-        `allows_changes` enables operators' add, remove and transfer requests. `transfer` transfers leadership to the
-        given node, or to any other node if the ID is empty.
-        """
         self._connection = connection
         self._node = node
         self._level = level
         self._allows_changes = allows_changes
-        self._transfer = transfer
+        self._step_down = step_down
         self._sids: list[int] = []
 
     def open(self) -> None:
-        """Subscribe to membership requests.
-
-        Add, remove and transfer requests are included only if the configuration allows operators to change the cluster.
-        """
+        """Subscribe to membership requests. Add, remove and transfer requests need `allows_changes`."""
         connection, subjects = self._connection, self._connection.subjects
         self._sids.append(connection.listen(subjects.join, self._join))
         self._sids.append(connection.listen(subjects.peers, self._peers))
@@ -64,7 +63,7 @@ class MemberRequests:
             for subject, verb, change in (
                 (subjects.add, "adding", self._node.add_node),
                 (subjects.remove, "removing", self._node.remove_node),
-                (subjects.transfer, "transferring leadership to", self._transfer),
+                (subjects.transfer, "transferring leadership to", self._step_down.request),
             ):
                 self._sids.append(connection.listen(subject, partial(self._change, verb, change)))
 

@@ -11,18 +11,18 @@ from typing import Final, Unpack
 
 from raft.node import RaftNode
 from raft.peers.peers import Network
-from raft.snapshot.exchange import SnapshotPorts
 from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap, announce_bootstrap
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.limits import digest_of, limits_mismatch_warning
-from server.cluster.members import Change, MemberRequests
+from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
+from server.cluster.step_down import StepDown
 from server.cluster.subjects import RaftSubjects, machines_subject
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
-from server.nats.connection import ConnectOptions, NatsConnection
+from server.nats.connection import ConnectOptions
 from server.runtime.timer import RepeatingTimer
 from server.storage.opening import Data
 from store.entries.operations import FEATURE_LEVEL
@@ -61,8 +61,8 @@ class ClusterNode:
         self._members: MemberRequests | None = None
         self._last_session = 0
         self._limits_digest = 0
-        self._snapshots = Snapshots(data.store, data.directory, loop, data.store.copy_bytes)
-        self._connection = RaftConnection(
+        self.snapshots = Snapshots(data.store, data.directory, loop)
+        self.link = RaftConnection(
             subjects=RaftSubjects(cluster_id, options.group),
             node_id=data.node_id,
             on_payloads=self._received,
@@ -73,9 +73,9 @@ class ClusterNode:
             machine = machine_reply(options.group, data.node_id)
 
             def report_machine(_payload: bytes, reply: bytes) -> None:
-                self._connection.publish(reply, machine)
+                self.link.publish(reply, machine)
 
-            self._connection.listen(machines_subject(cluster_id), report_machine)
+            self.link.listen(machines_subject(cluster_id), report_machine)
         self._server_id = server_id
         self._announcements: RepeatingTimer | None = None
         self.level = FeatureLevel(
@@ -87,24 +87,12 @@ class ClusterNode:
         self.network = Network(
             cluster_id=cluster_id,
             secret=secret.encode() if secret else None,
-            carrier=self._connection,
+            carrier=self.link,
             new_session=self._new_session,
             settings_digest=lambda: self._limits_digest,
             feature_level=FEATURE_LEVEL,
             accepts_level=self.level.accepts,
         )
-
-    @property
-    def snapshots(self) -> SnapshotPorts:
-        return self._snapshots
-
-    @property
-    def connection(self) -> NatsConnection:
-        return self._connection.connection
-
-    @property
-    def link(self) -> RaftConnection:
-        return self._connection
 
     def adopt_limits(self, limits: StoreLimits) -> None:
         """Set the digest of channel limits that this node announces to its peers.
@@ -118,20 +106,20 @@ class ClusterNode:
 
         Raises NatsUnavailableError, or OptionError if the NATS server's max_payload is too small.
         """
-        await self._connection.connect()
-        await self.connection.barrier()  # the limit of an account arrives in a second INFO
-        name = f"max_payload of the NATS server {self.connection.connected_url}"
-        self._options.check_max_payload(self.connection.max_payload, self._data.node_id, name)
+        await self.link.connect()
+        await self.link.connection.barrier()  # the limit of an account arrives in a second INFO
+        name = f"max_payload of the NATS server {self.link.connection.connected_url}"
+        self._options.check_max_payload(self.link.connection.max_payload, self._data.node_id, name)
 
-    def start(self, node: RaftNode, transfer: Change) -> None:
-        """Begin to form or join the cluster with the newly started `node`. `transfer` handles leadership transfers."""
+    def start(self, node: RaftNode, step_down: StepDown) -> None:
+        """Begin to form or join the cluster with the newly started `node`."""
         self._node = node
         self._members = MemberRequests(
-            self._connection, node, self.level, allows_changes=self._options.allow_add_remove_node, transfer=transfer
+            self.link, node, self.level, step_down, allows_changes=self._options.allow_add_remove_node
         )
         if self._options.bootstrap and not self._options.peers:
-            self._announcements = announce_bootstrap(self._connection, self._server_id, self._on_fatal)
-        self._bootstrap = Bootstrap(node, self._connection)
+            self._announcements = announce_bootstrap(self.link, self._server_id, self._on_fatal)
+        self._bootstrap = Bootstrap(node, self.link)
         self._task = self._loop.create_task(self._run_bootstrap(self._bootstrap))
 
     def on_leadership_gained(self) -> None:
@@ -166,8 +154,8 @@ class ClusterNode:
 
     async def close(self) -> None:
         """Disconnect, and wait for snapshot work in progress. Call this after the Raft node is closed."""
-        await self._connection.close()
-        self._snapshots.close()
+        await self.link.close()
+        self.snapshots.close()
 
     async def _run_bootstrap(self, bootstrap: Bootstrap) -> None:
         assert self._node is not None

@@ -21,18 +21,7 @@ T = TypeVar("T")
 class Snapshots:
     """Creates and installs the snapshots of one store."""
 
-    def __init__(
-        self,
-        store: SnapshotStore,
-        data_directory: Path,
-        loop: asyncio.AbstractEventLoop,
-        copy_bytes: Callable[[], int] = lambda: 0,
-    ) -> None:
-        """Set up snapshots of `store`.
-
-        `copy_bytes` returns the estimated size of a snapshot. It is called on the event loop's thread.
-        """
-        self._copy_bytes = copy_bytes
+    def __init__(self, store: SnapshotStore, data_directory: Path, loop: asyncio.AbstractEventLoop) -> None:
         self._store = store
         self._directory = data_directory
         self._files = SnapshotFiles(data_directory / SNAPSHOT_DIRECTORY)
@@ -59,12 +48,12 @@ class Snapshots:
         the size of their reserve, so this node's is assumed.
         """
         try:
-            return self._copy_bytes() < read_volume(self._directory).reserve_bytes
+            return self._store.copy_bytes() < read_volume(self._directory).reserve_bytes
         except OSError:
             return False
 
     def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
-        size = self._copy_bytes()
+        size = self._store.copy_bytes()
 
         def copy(directory: Path) -> tuple[int, int]:
             check_free_space(directory, size, reserve_share=1)  # using the reserve would block publishes (O608)

@@ -29,9 +29,7 @@ from server.node.listeners import HOLD_MAX_S
 from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
 from server.node.raft_role import RaftRole
-from server.node.reloader import ReloadPlan
 from server.node.routing import ClientRouter
-from server.node.stream_storage import current_directory
 from server.protocol.subjects import Subjects
 from server.runtime import memory
 from server.runtime.background import start_in_thread
@@ -66,11 +64,9 @@ class Server:
             self._server_id, lambda: self._reloader.options, self.shutdown, loop, selector, early.nats
         )
         self._stops = early.stops
-        self._slow_stops = early.slow_stops
         self._ft_group: FtGroup | None = None
         self._role: RaftRole | None = None
         self._watch: StatusWatch | None = None
-        early.on_reload = self._apply_reload
 
     async def start(self) -> None:
         """Start the components, and return once clients are served or a shutdown has been requested.
@@ -164,19 +160,16 @@ class Server:
         extensions = partial(
             build_extensions, jetstream=jetstream, meter=meter, heard_groups=exchange.groups if exchange else ()
         )
-        self._role = role = RaftRole(
-            lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
+        self._role = self._reloader.role = role = RaftRole(
+            self._reloader, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
         )
-        role.space.stream_directory = lambda: current_directory(self._reloader.options, self._reloader.stream_storage)
         self._source.raft, self._source.level = role.raft, role.level
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:
             self._status_watch().connect(cluster.link, options.cluster.secret.get_secret_value().encode())
-        if self._watch is not None:
-            role.on_serving = self._watch.on_leadership_gained
         if cluster is not None and options.store == "SQL":
             self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
-        await role.start(self._early.listeners.lobby)
+        await role.start(self._early.listeners.lobby, self._watch)
 
     def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
         self._stops.callback(timer.stop)
@@ -212,7 +205,7 @@ class Server:
         if self._ft_group is not None:
             self._stops.callback(self._ft_group.stop_heartbeats)
         if data.archiving is not None:
-            self._slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
+            self._early.slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
         return data
 
     def _connect_jetstream(self, options: Options, nats: NatsAccess) -> JetStreamConnection:
@@ -270,7 +263,7 @@ class Server:
             on_fatal=self.shutdown.fail,
             **nats.dialling(),
         )
-        nats.connections.append(node.connection)
+        nats.connections.append(node.link.connection)
         self._stops.push_async_callback(node.close)
         await node.connect()
         return node
@@ -303,7 +296,3 @@ class Server:
             self._role.raft.fail(error)
         else:
             self.shutdown.fail(error)
-
-    def _apply_reload(self, plan: ReloadPlan) -> None:
-        if self._role is not None:
-            self._role.apply_reload(plan)

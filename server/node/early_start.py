@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
@@ -12,14 +11,13 @@ from server.clock import now_ns
 from server.config.model import Options
 from server.monitoring.http.listener import MonitoringPort, tls_context
 from server.nats.address import parse
-from server.nats.dial import Security
 from server.nats.embedded import binary
 from server.nats.embedded.command import join
 from server.node import banner, stream_storage
 from server.node.component_options import child_config, lobby
 from server.node.listeners import HOLD_MAX_S, Listeners
 from server.node.nats_access import NatsAccess
-from server.node.reloader import ConfigReader, Reloader, ReloadPlan
+from server.node.reloader import ConfigReader, Reloader
 from server.node.shutdown import Shutdown
 from server.protocol.tokens import new_token
 from server.runtime import signals
@@ -44,13 +42,12 @@ class EarlyStart:
         self._loop = loop
         self.server_id = new_token()
         self.started_ns = now_ns()
-        self.shutdown = Shutdown(loop, lambda: self.reloader.options)
+        self.shutdown = Shutdown(loop, options)
         self.notifications = Notifications(
             loop, ports_file_dir=options.ports_file_dir, is_healthy=lambda: not self.shutdown.is_fatal
         )
-        self.reloader = Reloader(read_config, options, self._apply_reload, self.notifications)
-        self.on_reload: Callable[[ReloadPlan], None] = lambda _plan: None
-        self.nats = NatsAccess(lambda: self.reloader.options, self.shutdown)
+        self.nats = NatsAccess(options, self.shutdown)
+        self.reloader = Reloader(read_config, options, self.nats, self.notifications)
         self.stops = AsyncExitStack()
         self.slow_stops = AsyncExitStack()
         """Stop callbacks that may take a long time. They run after the embedded NATS server has stopped."""
@@ -61,7 +58,7 @@ class EarlyStart:
         Raises the error that prevents startup (O255).
         """
         options = self.reloader.options
-        signals.install(self._loop, self.shutdown.request, output.reopen, self._reload)
+        signals.install(self._loop, self.shutdown.request, output.reopen, self.reloader.request)
         self.stops.callback(self.notifications.close)
         self.notifications.starting()
         self.stops.push_async_exit(self.slow_stops)
@@ -113,15 +110,6 @@ class EarlyStart:
         self.notifications.stopping()
         self.nats.shorten_timeouts()
         await self.reloader.stop()
-
-    def _reload(self) -> None:
-        """Handle SIGHUP."""
-        self.reloader.request(self._loop, self.nats.child)
-
-    def _apply_reload(self, plan: ReloadPlan, identity: Security | None) -> None:
-        if identity is not None:
-            self.nats.set_security(identity)
-        self.on_reload(plan)
 
 
 async def _bind_monitoring(options: Options) -> MonitoringPort | None:

@@ -1,7 +1,5 @@
 """Tracks this node's NATS server, embedded or external, and all of the node's connections to it."""
 
-from collections.abc import Callable
-
 from server.config.model import Options
 from server.nats.connection import ConnectOptions, NatsConnection
 from server.nats.dial import Security
@@ -13,7 +11,7 @@ from server.node.shutdown import Shutdown
 class NatsAccess:
     """Supplies the settings for new NATS connections, and applies changes to all existing ones."""
 
-    def __init__(self, options: Callable[[], Options], shutdown: Shutdown) -> None:
+    def __init__(self, options: Options, shutdown: Shutdown) -> None:
         self._options = options
         self._shutdown = shutdown
         self.connections: list[NatsConnection] = []
@@ -25,10 +23,9 @@ class NatsAccess:
 
         Raises OptionError if a credentials, key or certificate file cannot be used.
         """
-        options = self._options()
         return {
-            "servers": options.nats_urls if self.child is None else (self.child.url,),
-            "security": security(options),
+            "servers": self._options.nats_urls if self.child is None else (self.child.url,),
+            "security": security(self._options),
             "follows_announced": self.child is None,
             "on_closed": self._shutdown.connection_closed,
         }
@@ -38,13 +35,15 @@ class NatsAccess:
         """The error with which the NATS server is rejecting one of the connections, or an empty string."""
         return next((connection.refusal for connection in self.connections if connection.refusal), "")
 
-    def set_security(self, identity: Security) -> None:
-        """Give every connection new credentials after a reload has changed the embedded NATS server's settings.
+    def apply_reload(self, options: Options, identity: Security | None) -> None:
+        """Use `options` for new connections, and give the existing ones the credentials `identity`, if there are any.
 
-        The NATS server closes connections that are no longer authorized, which may include these.
+        After a reload, the embedded NATS server closes connections that are no longer authorized, including these.
         """
-        for connection in self.connections:
-            connection.set_security(identity)
+        self._options = options
+        if identity is not None:
+            for connection in self.connections:
+                connection.set_security(identity)
 
     def shorten_timeouts(self) -> None:
         """Shorten the timeouts of all connections, so that an unresponsive NATS server does not delay the shutdown."""

@@ -3,8 +3,7 @@
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raft.journal.sizing import trailing_bounds_for
 from raft.journal.trailing import TrailingBounds
@@ -17,7 +16,6 @@ from server.cluster.ft.group import FtGroup
 from server.cluster.node import ClusterNode
 from server.cluster.partitioning.exchange import Exchange
 from server.cluster.step_down import TRANSFER_TIMEOUT_S, StepDown
-from server.config.model import Options
 from server.errors import NatsUnavailableError
 from server.extensions.port import BuildExtensions
 from server.nats.lobby import Lobby
@@ -26,7 +24,7 @@ from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import FtLease
-from server.node.reloader import ReloadPlan
+from server.node.reloader import Reloader, ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
 from server.node.space_guard import SpaceGuard
@@ -34,6 +32,9 @@ from server.storage.damage_advice import advice_on
 from server.storage.opening import Data
 from store.errors import CorruptionError
 from store.files.volume import read_volume
+
+if TYPE_CHECKING:
+    from server.monitoring.status.watch import StatusWatch
 
 logger = logging.getLogger(__name__)
 
@@ -55,18 +56,18 @@ class RaftRole:
 
     def __init__(
         self,
-        options: Callable[[], Options],
+        reloader: Reloader,
         data: Data,
         cluster: ClusterNode | None,
         group: FtGroup | None,
         router: ClientRouter,
         shutdown: Shutdown,
         extensions: BuildExtensions,
-        exchange: Exchange | None = None,
+        exchange: Exchange | None,
     ) -> None:
         self._exchange = exchange
         self._extensions = extensions
-        self._options = options
+        self._reloader = reloader
         self._data = data
         self._cluster = cluster
         self._ft_group = group
@@ -74,8 +75,7 @@ class RaftRole:
         self._shutdown = shutdown
         self._loop = loop = asyncio.get_running_loop()
         self._limit_warnings = LimitWarnings()
-        self.on_serving: Callable[[], None] = lambda: None
-        """Called when this node has begun to serve clients."""
+        self._watch: StatusWatch | None = None
         self._is_damage_logged = False
         self._lobby: Lobby | None = None
         self._promotion: asyncio.Task[None] | None = None
@@ -84,7 +84,7 @@ class RaftRole:
 
         On a standalone server, startup includes becoming the leader and starting to serve clients.
         """
-        clustering, trailing = options().cluster, None
+        clustering, trailing = reloader.options.cluster, None
         if clustering is not None and data.journal_directory is not None:
             wanted = TrailingBounds(entries_max=clustering.trailing_logs)
             trailing = trailing_bounds_for(read_volume(data.journal_directory), wanted)
@@ -100,7 +100,7 @@ class RaftRole:
             timing=None if clustering is None else clustering.timing(),
         )
         self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
-        self.space = SpaceGuard(data, self.raft, router, loop, options())
+        self._space = SpaceGuard(data, self.raft, router, loop, reloader)
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
         self._apply_limits()
@@ -109,16 +109,17 @@ class RaftRole:
     def has_started(self) -> bool:
         return self._started.done() and self._started.exception() is None
 
-    async def start(self, lobby: Lobby | None) -> None:
+    async def start(self, lobby: Lobby | None, watch: "StatusWatch | None") -> None:
         """Start the Raft node.
 
         A standalone server then waits until it serves clients or a shutdown has been requested, and raises the error
         that prevents it from serving.
         """
-        self.space.start()
+        self._watch = watch
+        self._space.start()
         if self._cluster is not None:
             self.raft.start()
-            self._cluster.start(self.raft, self.step_down.request)
+            self._cluster.start(self.raft, self.step_down)
             self._started.set_result(None)  # startup does not wait for leadership; a failed promotion is fatal (O424)
             return
         self._lobby = lobby
@@ -133,7 +134,7 @@ class RaftRole:
 
     async def stop(self) -> None:
         """Finish the client requests in progress, transfer leadership and close the Raft node."""
-        self.space.stop()
+        self._space.stop()
         await self.step_down.stop()
         await self._end_leadership()
         if self._cluster is not None:
@@ -162,9 +163,9 @@ class RaftRole:
     def _apply_limits(self) -> None:
         """Pass the configured channel limits to the cluster and archiving components, which followers also run."""
         if self._cluster is not None:
-            self._cluster.adopt_limits(self._options().limits)
+            self._cluster.adopt_limits(self._reloader.options.limits)
         if self._data.archiving is not None:
-            self._data.archiving.adopt_limits(self._options())
+            self._data.archiving.adopt_limits(self._reloader.options)
 
     def on_fatal(self, error: BaseException) -> None:
         self._shutdown.fail(error)
@@ -175,7 +176,7 @@ class RaftRole:
     def on_link_changed(self) -> None:
         if self._cluster is not None:
             self._cluster.link_changed()
-            self.space.update()
+            self._space.update()
 
     def on_leading(self, term: int) -> None:
         """Start the broker, because this node is now the leader and has applied every entry committed before `term`."""
@@ -188,10 +189,10 @@ class RaftRole:
         store, ft_group = self._data.store, self._ft_group
         wall_ns, monotonic_ns = clock_functions()
         try:
-            self.space.leading()
+            self._space.leading()
             self._router.leadership = leadership = Leadership(
                 NodeServices(
-                    options=self._options(),
+                    options=self._reloader.options,
                     parser=self._router.parser,
                     store=store,
                     connection=self._router.connection,
@@ -213,7 +214,8 @@ class RaftRole:
                 )
             )
             await leadership.begin()
-            self.on_serving()
+            if self._watch is not None:
+                self._watch.on_leadership_gained()
             if self._lobby is not None:
                 await self._lobby.close()
             await self._router.connection.wait_permitted()  # a subscription that NATS denies leaves clients unserved
@@ -260,7 +262,7 @@ class RaftRole:
         """Handle a corrupt stored message: step down in a cluster, or log recovery advice once if standalone."""
         if self._cluster is not None:
             self.step_down.begin()
-        elif not self._is_damage_logged and (advice := advice_on(error, self._options())):
+        elif not self._is_damage_logged and (advice := advice_on(error, self._reloader.options)):
             self._is_damage_logged = True
             logger.error("unreadable messages are blocking their subscribers: %s", advice)
 

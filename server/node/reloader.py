@@ -9,13 +9,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 from server.config.model import Evaluation, Options
 from server.errors import ConfigError, OptionError
-from server.nats.dial import Security
 from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import child_config, log_options, security
+from server.node.nats_access import NatsAccess
 from server.node.stream_storage import StreamStorage, check_reload
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
@@ -82,31 +82,33 @@ def plan(old: Options, new: Options) -> ReloadPlan:
     )
 
 
+class Reloadable(Protocol):
+    """The components that run on the recovered store. `RaftRole` implements this, and is imported much later."""
+
+    def apply_reload(self, plan: ReloadPlan) -> None: ...
+
+
 @dataclass(slots=True)
 class Reloader:
-    """Runs configuration reloads, one at a time.
-
-    `apply(plan, security)` passes the changes to the server's components, and is called only after every other step has
-    succeeded. `security` holds the credentials for NATS from then on. It is None if the embedded NATS server's settings
-    have not changed.
-    """
+    """Holds the options that are in effect, and replaces them when a reload has succeeded."""
 
     read: ConfigReader
     options: Options
-    """The options currently in effect."""
-    apply: Callable[[ReloadPlan, Security | None], None]
+    nats: NatsAccess
     notifications: Notifications
+    role: Reloadable | None = None
+    """The node's `RaftRole`, or None until the store has been recovered."""
     stream_storage: StreamStorage = field(default_factory=StreamStorage)
     """The directory and the key with which the embedded JetStream was started."""
     _task: asyncio.Task[None] | None = None
     _is_queued: bool = False
 
-    def request(self, loop: asyncio.AbstractEventLoop, child: Supervisor | None) -> None:
+    def request(self) -> None:
         """Start a reload. If one is already running, run one more after it."""
         if self._task is not None and not self._task.done():
             self._is_queued = True
             return
-        self._task = loop.create_task(self._run(child), name="reload")
+        self._task = asyncio.create_task(self._run(self.nats.child), name="reload")
 
     async def stop(self) -> None:
         if self._task is not None:
@@ -150,7 +152,9 @@ class Reloader:
         if changes.changes_levels:
             output.set_levels(log_options(changes.options))
         self.options = changes.options
-        self.apply(changes, identity)
+        self.nats.apply_reload(changes.options, identity)
+        if self.role is not None:
+            self.role.apply_reload(changes)
         changed = [
             name
             for name, is_changed in (

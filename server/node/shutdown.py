@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
 from typing import Final
 
 from raft.errors import RaftError
@@ -18,9 +17,9 @@ EXIT_FATAL: Final = 1
 
 
 class Shutdown:
-    """The shutdown state of the server process. `options` returns the current options."""
+    """The shutdown state of the server process. It uses only options that a reload cannot change."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, options: Callable[[], Options]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, options: Options) -> None:
         self._options = options
         self.status: asyncio.Future[int] = loop.create_future()
         """A future that completes with the exit status when a shutdown is requested."""
@@ -40,7 +39,7 @@ class Shutdown:
         """
         if not self.is_fatal:
             is_expected = isinstance(error, (OSError, ServerError, StoreError, RaftError))
-            logger.critical("%s", with_advice(error, self._options()), exc_info=None if is_expected else error)
+            logger.critical("%s", with_advice(error, self._options), exc_info=None if is_expected else error)
         self.is_fatal = True
         self.request(EXIT_FATAL)
 

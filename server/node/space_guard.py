@@ -5,8 +5,6 @@ Depending on which nodes are affected, it refuses publishes, pauses replication 
 
 import asyncio
 import logging
-from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from raft.engine import Role
@@ -20,14 +18,15 @@ from raft.space import (
     members_blocking_publishes,
     quorum_headroom_mib,
 )
-from server.config.model import Options
 from server.config.units import quote
+from server.node.reloader import Reloader
 from server.node.routing import ClientRouter
+from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
 from server.storage.archiving import Archiving
 from server.storage.compaction import compactor
-from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage
+from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace
 from server.storage.opening import Data
 from server.storage.streams.usage import describe_streams, measure_streams
 
@@ -60,8 +59,9 @@ class SpaceGuard:
     """Protects a node from a full disk: refuses publishes, pauses replication or shrinks the Raft log (O600-O603)."""
 
     def __init__(
-        self, data: Data, raft: RaftNode, router: ClientRouter, loop: asyncio.AbstractEventLoop, options: Options
+        self, data: Data, raft: RaftNode, router: ClientRouter, loop: asyncio.AbstractEventLoop, reloader: Reloader
     ) -> None:
+        self._reloader = reloader
         self._data = data
         self._raft = raft
         self._router = router
@@ -78,24 +78,15 @@ class SpaceGuard:
         self._last_lsn = data.log.lsn
         self._idle_rounds = 0
         self._storage_space = StorageSpace(
-            store_directory=None if options.store == "SQL" else data.directory,
+            store_directory=None if reloader.options.store == "SQL" else data.directory,
             journal_directory=data.journal_directory,
-            usage=Usage(
-                store_free=data.store.free_bytes,
-                reusable=data.store.reusable_bytes,
-                waiting=self._waiting_bytes,
-                unstored=self._unstored_bytes,
-                message_max=lambda: router.parser.max_payload,
-                is_follower=lambda: raft.role is not Role.LEADER,
-            ),
+            store=data.store,
+            user=self,
             loop=loop,
-            on_change=self.update,
         )
         self._quorum = DiskWatch(self._quorum_space, loop, lambda _before, _space: self.update())
-        self._compactor = compactor(loop, data.store, options.file, self._storage_space)
+        self._compactor = compactor(loop, data.store, reloader.options.file, self._storage_space)
         self._archive_watch: asyncio.Task[None] | None = None
-        self.stream_directory: Callable[[], Path | None] = lambda: None
-        """Returns the directory of the embedded JetStream, which a reload can change."""
         self._stream_watch: asyncio.Task[None] | None = None
         self._stream_advice = ""
         """The description of the streams that fill a volume that is low on space. Otherwise empty."""
@@ -120,10 +111,13 @@ class SpaceGuard:
 
     async def _watch_streams(self) -> None:
         """Measure JetStream's streams in a thread, and report them if they fill a volume that is low (O614)."""
+        reloader = self._reloader
         space, due_s = self._storage_space, 0.0
         while True:
             start_s, low = self._loop.time(), space.directories(SpaceLevel.LOW)
-            if (low or start_s >= due_s) and (directory := self.stream_directory()) is not None:
+            if (low or start_s >= due_s) and (
+                directory := current_directory(reloader.options, reloader.stream_storage)
+            ):
                 due_s = 0.0 if low else start_s + STREAMS_INTERVAL_S
                 try:
                     sizes = await asyncio.to_thread(measure_streams, directory, low or space.directories())
@@ -248,13 +242,19 @@ class SpaceGuard:
         configuration, mib = self._raft.configuration, PLENTY_MIB
         if configuration is not None and self._raft.role is Role.LEADER:
             mib = quorum_headroom_mib(configuration, self._headrooms())
-        return Space(QUORUM_RESERVE_BYTES + (mib << 20) - 2 * self._waiting_bytes(), QUORUM_RESERVE_BYTES)
+        return Space(QUORUM_RESERVE_BYTES + (mib << 20) - 2 * self.waiting_bytes(), QUORUM_RESERVE_BYTES)
 
-    def _waiting_bytes(self) -> int:
+    def waiting_bytes(self) -> int:
         leadership = self._router.leadership
         return 0 if leadership is None else leadership.components.batches.waiting_bytes
 
-    def _unstored_bytes(self) -> int:
+    def message_max_bytes(self) -> int:
+        return self._router.parser.max_payload
+
+    def is_follower(self) -> bool:
+        return self._raft.role is not Role.LEADER
+
+    def unstored_bytes(self) -> int:
         log, store = self._data.log, self._data.store
         first = max(store.last_applied()[0] + 1 - log.first_index, 0)
         return store.pending_bytes + sum(len(entry.command) for entry in log[first : first + UNAPPLIED_COUNTED_MAX])

@@ -64,42 +64,6 @@ else:
         signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
 
 
-class _SignalHandlers:
-    """The actions for each signal, which run on the event loop. `on_stop` is called at most once."""
-
-    __slots__ = ("_on_reload", "_on_reopen", "_on_stop", "_stopping")
-
-    def __init__(
-        self, on_stop: Callable[[int], None], on_reopen: Callable[[], None], on_reload: Callable[[], None]
-    ) -> None:
-        self._on_stop = on_stop
-        self._on_reopen = on_reopen
-        self._on_reload = on_reload
-        self._stopping = False
-
-    def stop(self, number: signal.Signals) -> None:
-        if self._stopping:
-            self._log_ignored(number)
-            return
-        self._stopping = True
-        self._on_stop(_STOPS[number])
-
-    def reopen(self, _number: signal.Signals) -> None:
-        self._on_reopen()
-
-    def reload(self, number: signal.Signals) -> None:
-        if self._stopping:
-            self._log_ignored(number)
-        else:
-            self._on_reload()
-
-    def ignore(self, number: signal.Signals) -> None:
-        logger.info("%s ignored", number.name)
-
-    def _log_ignored(self, number: signal.Signals) -> None:
-        logger.info("%s ignored: the server is already stopping", number.name)
-
-
 @contextmanager
 def held() -> Iterator[None]:
     """Protect the process from signals during startup, until `install` sets the real handlers.
@@ -176,23 +140,29 @@ def install(
     `on_reload` for each SIGHUP before the shutdown. All three run as callbacks of `loop`, never inside a signal
     handler.
     """
-    signals = _SignalHandlers(on_stop, on_reopen, on_reload)
-    effects: dict[signal.Signals, Callable[[signal.Signals], None]] = dict.fromkeys(_STOPS, signals.stop)
-    if sys.platform != "win32":
-        effects |= {
-            signal.SIGUSR1: signals.reopen,
-            signal.SIGUSR2: signals.ignore,
-            signal.SIGHUP: signals.reload,
-        }
+    is_stopping = False
+
+    def handle(received: signal.Signals) -> None:
+        nonlocal is_stopping
+        if received.name == "SIGUSR1":  # compared by name, because Windows does not define these signals
+            on_reopen()
+        elif received.name == "SIGUSR2":
+            logger.info("%s ignored", received.name)
+        elif is_stopping:
+            logger.info("%s ignored: the server is already stopping", received.name)
+        elif received.name == "SIGHUP":
+            on_reload()
+        else:
+            is_stopping = True
+            on_stop(_STOPS[received])
 
     def dispatch(number: int, _frame: FrameType | None) -> None:
-        received = signal.Signals(number)
         # A closed loop means that the process is about to exit, so there is nothing left to stop or reopen.
         if not loop.is_closed():
-            loop.call_soon_threadsafe(effects[received], received)
+            loop.call_soon_threadsafe(handle, signal.Signals(number))
 
     _install_wakeup_pipe(loop)
-    for number in effects:
+    for number in (*_STOPS, *_HELD):
         signal.signal(number, dispatch)
     for number in ignored_signals():
         signal.signal(number, signal.SIG_IGN)

@@ -52,6 +52,11 @@ class LockedDatabase:
     database: Database
     keeper: LockKeeper
 
+    def close(self) -> None:
+        """Unlock and close the database. Do not call this once a backend owns it. Repeated calls do nothing."""
+        self.keeper.release()
+        self.database.close()
+
 
 def connect(options: SqlOptions) -> Database:
     """Connect to the configured database. Raises StoreError if it is unreachable (O565)."""
@@ -70,31 +75,31 @@ def open_standalone(
     already locked it. The store takes ownership of it, and it is closed if this function raises.
     """
     if locked is None:
-        database, keeper, found = open_locked(options.sql, callbacks.post_fatal)
+        locked, found = open_locked(options.sql, callbacks.post_fatal)
     else:
-        database, keeper, found = locked.database, locked.keeper, find(locked.database)
+        found = find(locked.database)
     try:
-        _reject_clustered_original(found, database.place)
+        _reject_clustered_original(found, locked.database.place)
         if found is not None and found.is_clustered:
             raise DataError(NOT_STANDALONE_TEXT)  # noqa: TRY301
         identity = _identity(found, options.cluster_id)
     except BaseException:
-        close_locked(database, keeper)
+        locked.close()
         raise
-    backend = SqlBackend(database, identity, keeper, is_caching=not options.sql.no_caching, operator_key=operator_key)
+    backend = SqlBackend(
+        locked.database, identity, locked.keeper, is_caching=not options.sql.no_caching, operator_key=operator_key
+    )
     store = open_store(None, identity, callbacks, database=backend, is_commit_point=True)
     store.read_in_background(backend.reader)
     return SqlData(identity, found is None, _log_after(*store.last_applied()), store)
 
 
 @dataclass(frozen=True, slots=True)
-class ClusteredDatabase:
+class ClusteredDatabase(LockedDatabase):
     """The locked database of a clustered node, and the directory that holds the node's files."""
 
     options: Options
     """The server's options, with the node ID filled in if none was configured."""
-    database: Database
-    keeper: LockKeeper
     stored: StoreIdentity | None
     """The identity of the node that owns the database, or None if the database is new."""
     keys: bytes | None
@@ -113,10 +118,6 @@ class ClusteredDatabase:
             operator_key=operator_key,
         )
 
-    def close(self) -> None:
-        """Unlock and close the database. Do not call this once a backend owns it. Repeated calls do nothing."""
-        close_locked(self.database, self.keeper)
-
 
 def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -> ClusteredDatabase:
     """Open and lock the database of a clustered node. Raises StoreError, DataError.
@@ -126,9 +127,9 @@ def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -
     """
     cluster = options.cluster
     assert cluster is not None
-    database, keeper, found = open_locked(options.sql, on_lost)
+    locked, found = open_locked(options.sql, on_lost)
     try:
-        _reject_clustered_original(found, database.place)
+        _reject_clustered_original(found, locked.database.place)
         if found is not None and not found.is_clustered:
             raise DataError(NOT_CLUSTERED_TEXT)  # noqa: TRY301
         stored = None if found is None else found.identity
@@ -137,12 +138,12 @@ def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -
         if stored is not None and read_record(directory) is None:
             raise DataError(missing_log_text(directory))  # noqa: TRY301
     except BaseException:
-        close_locked(database, keeper)
+        locked.close()
         raise
     if not cluster.node_id:  # the default log path contains the node ID
         options = options.model_copy(update={"cluster": cluster.model_copy(update={"node_id": node_id})})
     keys = None if found is None else wrapped_keys(found.info)
-    return ClusteredDatabase(options, database, keeper, stored, keys, directory)
+    return ClusteredDatabase(locked.database, locked.keeper, options, stored, keys, directory)
 
 
 def read_keys(options: SqlOptions) -> bytes | None:
@@ -157,22 +158,17 @@ def read_keys(options: SqlOptions) -> bytes | None:
 
 def open_locked(
     options: SqlOptions, on_lost: Callable[[BaseException], None]
-) -> tuple[Database, LockKeeper, StoredInfo | None]:
-    """Connect to the database and lock it. Return it with its lock and the record of the server that last wrote it."""
+) -> tuple[LockedDatabase, StoredInfo | None]:
+    """Connect to the database and lock it. Return it with the record of the server that last wrote it."""
     database = connect(options)
-    keeper = LockKeeper(database, on_lost)
+    locked = LockedDatabase(database, LockKeeper(database, on_lost))
     try:
         find(database)
-        keeper.take()
-        return database, keeper, find(database)
+        locked.keeper.take()
+        return locked, find(database)
     except BaseException:
-        close_locked(database, keeper)
+        locked.close()
         raise
-
-
-def close_locked(database: Database, keeper: LockKeeper) -> None:
-    keeper.release()
-    database.close()
 
 
 def _reject_clustered_original(found: StoredInfo | None, place: str) -> None:

@@ -6,12 +6,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from raft.space import SpaceLevel, headroom_mib
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
 from store.files.volume import RESERVE_MAX_BYTES, Volume, read_volume
+from store.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -70,24 +71,22 @@ def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, messag
     return Space(max(free + min(reusable_bytes, free), 0), max(volume.reserve_bytes, for_messages))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Usage:
-    """Callbacks for the sizes that adjust a measurement of free disk space, such as data not yet written.
+class SpaceUser(Protocol):
+    """The node that is about to write to the measured volumes. `SpaceGuard` implements this."""
 
-    All sizes are in bytes.
-    """
+    def waiting_bytes(self) -> int:
+        """Return the size of the accepted publishes that are not yet in the journal."""
 
-    store_free: Callable[[], int]
-    """Returns how much the store can still hold before it reaches its own size limit."""
-    reusable: Callable[[], int]
-    """Returns the size of the free pages in the store's file."""
-    waiting: Callable[[], int]
-    """Returns the size of the accepted publishes that are not yet in the journal or the store."""
-    unstored: Callable[[], int]
-    """Returns the size in bytes of the Raft log entries that are not yet written to the store's file or database."""
-    message_max: Callable[[], int]
-    is_follower: Callable[[], bool]
-    """Returns whether this node is a Raft follower, which keeps receiving data even when its disk space is low."""
+    def unstored_bytes(self) -> int:
+        """Return the size of the log entries that are not yet written to the store's backend."""
+
+    def message_max_bytes(self) -> int: ...
+
+    def is_follower(self) -> bool:
+        """Return whether this node is a follower, which keeps receiving entries while its level is LOW."""
+
+    def update(self) -> None:
+        """React to a change of the level or the headroom."""
 
 
 @dataclass(slots=True)
@@ -140,23 +139,19 @@ class StorageSpace:
         *,
         store_directory: Path | None,
         journal_directory: Path | None,
-        usage: Usage,
+        store: Store,
+        user: SpaceUser,
         loop: asyncio.AbstractEventLoop,
-        on_change: Callable[[], None],
     ) -> None:
-        """Set up one free space monitor for the store's size limit and one for each disk volume.
-
-        A directory is None if that component is not on disk. `on_change` is called when `level` or `headroom_mib` may
-        have changed.
-        """
-        self._usage = usage
+        """Set up the measurements. A directory is None if that component is not on disk."""
+        self._store = store
+        self._user = user
         self._store_directory = store_directory
-        self._on_change = on_change
         reserve = RESERVE_MAX_BYTES
         if store_directory is None:  # an in-memory store is still empty here, and its capacity may be small
-            reserve = min(reserve, usage.store_free() // 4)
-        store = DiskWatch(lambda: Space(usage.store_free(), reserve), loop, self._store_changed, usage.is_follower)
-        self._watches: dict[Path | None, DiskWatch] = {None: store}
+            reserve = min(reserve, store.free_bytes() // 4)
+        limit = DiskWatch(lambda: Space(store.free_bytes(), reserve), loop, self._store_changed, user.is_follower)
+        self._watches: dict[Path | None, DiskWatch] = {None: limit}
         """The space monitor for each directory. The key None stands for the store's own size limit."""
         if store_directory and journal_directory and store_directory.stat().st_dev == journal_directory.stat().st_dev:
             journal_directory = store_directory
@@ -168,7 +163,7 @@ class StorageSpace:
                 has_journal=directory == journal_directory,
             )
             changed = partial(self._disk_changed, directory)
-            self._watches[directory] = DiskWatch(measure, loop, changed, usage.is_follower)
+            self._watches[directory] = DiskWatch(measure, loop, changed, user.is_follower)
 
     @property
     def level(self) -> SpaceLevel:
@@ -232,8 +227,8 @@ class StorageSpace:
         if self._store_directory is None:
             return False
         level, volume = self._watches[self._store_directory].level, read_volume(self._store_directory)
-        reusable = self._usage.reusable()
-        space = partial(space_on, promised_bytes=0, message_max_bytes=self._usage.message_max())
+        reusable = self._store.reusable_bytes()
+        space = partial(space_on, promised_bytes=0, message_max_bytes=self._user.message_max_bytes())
         returned = space(replace(volume, free_bytes=volume.free_bytes + reusable), reusable_bytes=0)
         return returned.level(level) < min(level, space(volume, reusable_bytes=reusable).level(level))
 
@@ -251,13 +246,13 @@ class StorageSpace:
             watch.timer.stop()
 
     def _measure(self, directory: Path, *, has_store: bool, has_journal: bool) -> Space:
-        usage = self._usage
-        waiting = usage.waiting()
+        waiting = self._user.waiting_bytes()
         return space_on(
             read_volume(directory),
-            promised_bytes=(waiting if has_journal else 0) + (waiting + usage.unstored() if has_store else 0),
-            reusable_bytes=usage.reusable() if has_store else 0,
-            message_max_bytes=usage.message_max(),
+            promised_bytes=(waiting if has_journal else 0)
+            + (waiting + self._user.unstored_bytes() if has_store else 0),
+            reusable_bytes=self._store.reusable_bytes() if has_store else 0,
+            message_max_bytes=self._user.message_max_bytes(),
         )
 
     def _disk_changed(self, directory: Path, before: SpaceLevel, space: Space) -> None:
@@ -266,7 +261,7 @@ class StorageSpace:
             logger.error("disk space is low, publishes are refused: directory=%s free=%d", directory, free)
         elif before is not SpaceLevel.OK and is_ok:
             logger.info("disk space is sufficient, publishes are accepted: directory=%s free=%d", directory, free)
-        self._on_change()
+        self._user.update()
 
     def _store_changed(self, before: SpaceLevel, space: Space) -> None:
         is_ok = self._watches[None].level is SpaceLevel.OK
@@ -274,4 +269,4 @@ class StorageSpace:
             logger.error("the store is nearly full, publishes are refused: free=%d", space.available_bytes)
         elif before is not SpaceLevel.OK and is_ok:
             logger.info("the store has free space again, publishes are accepted: free=%d", space.available_bytes)
-        self._on_change()
+        self._user.update()

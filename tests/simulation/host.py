@@ -117,12 +117,12 @@ class Process(Server):
         self.trip: str | None = None
         """The moment at which the process will be killed, or None."""
         options = group.options_of(host)
-        shutdown = _Shutdown(loop, lambda: options)
+        shutdown = _Shutdown(loop, options)
         early = SimpleNamespace(
             server_id=f"{host.node_id}-{loop.number}",
             shutdown=shutdown,
             reloader=SimpleNamespace(options=options, stream_storage=StreamStorage()),
-            nats=NatsAccess(lambda: options, shutdown),
+            nats=NatsAccess(options, shutdown),
             stops=AsyncExitStack(),
             slow_stops=AsyncExitStack(),
             listeners=SimpleNamespace(lobby=None, monitoring=None),
@@ -235,8 +235,8 @@ class Process(Server):
         """Adopt the cluster group's current options, as on SIGHUP."""
         changes = plan(self._reloader.options, self.group.options_of(self.host))
         self._reloader.options = changes.options
-        if not self.is_stopping:
-            self._apply_reload(changes)
+        if not self.is_stopping and self._role is not None:
+            self._role.apply_reload(changes)
 
     # ---- ending
 

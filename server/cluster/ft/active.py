@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Final, Protocol
 
 from server.clock import Clock
 from server.cluster.ft.election import (
@@ -35,11 +35,18 @@ LOST_TEXT: Final = "lost store lock, aborting"
 """The fatal error for a lost store lock. It must match the original Go server's message exactly (O566)."""
 
 
-class Active:
-    """The active server's side of fault tolerance: it renews the shared store's lock and sends heartbeats.
+class Group(Protocol):
+    """The active server's access to its FT group. `FtGroup` implements this."""
 
-    `on_lost` is called if the lock is lost. It must exit the process before any further write to the store.
-    """
+    def send(self, heartbeat: Heartbeat) -> bool:
+        """Publish a heartbeat to the FT group, including this server. Return False if NATS is disconnected."""
+
+    def abort(self, error: FtGroupError) -> None:
+        """Exit the process at once. Another server may hold the store, so writes in progress must not complete."""
+
+
+class Active:
+    """The active server's role: it renews the store lock and sends heartbeats."""
 
     def __init__(
         self,
@@ -49,15 +56,13 @@ class Active:
         loop: asyncio.AbstractEventLoop,
         *,
         server_id: str,
-        send: Callable[[Heartbeat], bool],
-        on_lost: Callable[[FtGroupError], None],
+        group: Group,
     ) -> None:
         self._lock = lock
         self._clock = clock
         self._chance = chance
         self._loop = loop
-        self._send = send
-        self._on_lost = on_lost
+        self._group = group
         self._own = Heartbeat(server_id=server_id, activated_ns=clock.now_ns())
         self._failures = 0
         """The number of consecutive failed lock renewals."""
@@ -85,7 +90,7 @@ class Active:
     def beat(self) -> None:
         """Send a heartbeat, start a lock renewal, and schedule the next call."""
         self._timer = self._loop.call_later(jittered(HEARTBEAT_NS, self._chance()) / 1e9, self.beat)
-        if self._send(self._own):
+        if self._group.send(self._own):
             self._unsent_log.reset()
         elif self._unsent_log.admit("unsent", self._clock.monotonic_ns()):
             logger.error("Unable to send FT heartbeat: not connected to the NATS server")
@@ -108,13 +113,13 @@ class Active:
         if self._own.rival_id != heartbeat.server_id:
             self._own = replace(self._own, rival_id=heartbeat.server_id)
             if not self._lock.expires:
-                self._send(self._own)  # both may be writing, so do not wait for the next heartbeat
+                self._group.send(self._own)  # both may be writing, so do not wait for the next heartbeat
         if not is_alive(self._own, heartbeat):
             return
         text = f'ft: serverID "{heartbeat.server_id}" claims to be active'
         # An expiring lock has exactly one owner, and the other server detects its loss at its next renewal.
         if not self._lock.expires and is_later(self._own, heartbeat):
-            self._on_lost(FtGroupError(f"{text}, aborting"))
+            self._group.abort(FtGroupError(f"{text}, aborting"))
         elif self._claims_log.admit(text, self._clock.monotonic_ns()):
             logger.error("%s", text)
 
@@ -130,7 +135,7 @@ class Active:
 
     def leave(self) -> None:
         """Send a final heartbeat after the lock is released, so that a standby takes over at once."""
-        self._send(replace(self._own, is_last=True))
+        self._group.send(replace(self._own, is_last=True))
 
     def _renewed(self, renewal: asyncio.Future[None]) -> None:
         self._renewal = None
@@ -142,7 +147,7 @@ class Active:
             self._certain_ns = self._renewal_ns + CERTAIN_NS
         elif isinstance(error, LockLostError):
             logger.error("%s", error)
-            self._on_lost(FtGroupError(LOST_TEXT))
+            self._group.abort(FtGroupError(LOST_TEXT))
         else:
             self._failed(str(error))
 
@@ -150,4 +155,4 @@ class Active:
         self._failures += 1
         logger.error("Unable to update store lock (failed=%d err=%s)", self._failures, reason)
         if self._failures >= RENEWAL_FAILURES_MAX:
-            self._on_lost(FtGroupError(LOST_TEXT))
+            self._group.abort(FtGroupError(LOST_TEXT))

@@ -63,16 +63,12 @@ class FtGroup:
         self._loop = loop
         self._server_id = server_id
         self._on_fatal = on_fatal
-        self._link = HeartbeatLink(
-            cluster_id=options.cluster_id,
-            group=options.ft_group,
-            on_heartbeat=self._on_heartbeat,
-            on_connected=self._connected,
-            **dialling,
-        )
+        self._link = Link(name=f"_NSS-{options.cluster_id}-ft", on_connected=self._connected, **dialling)
+        self._subject = group_subject(options.cluster_id, options.ft_group)
+        self._link.listen(self._subject, self._on_heartbeat)
         self.connection = self._link.connection
         """The NATS connection that carries the FT heartbeats."""
-        self._standby = Standby(self._lock, clock, random.random, is_connected=lambda: self.connection.is_connected)
+        self._standby = Standby(self._lock, clock, random.random, self.connection)
         self._active: Active | None = None
         self._serving: asyncio.Task[None] | None = None
 
@@ -133,13 +129,7 @@ class FtGroup:
             if not await self._standby.acquire_lock():
                 return
             self._active = Active(
-                self._lock,
-                self._clock,
-                random.random,
-                self._loop,
-                server_id=self._server_id,
-                send=self._link.send,
-                on_lost=_abort,
+                self._lock, self._clock, random.random, self._loop, server_id=self._server_id, group=self
             )
             self._active.beat()
             logger.info(ACTIVE_LINE)
@@ -147,51 +137,19 @@ class FtGroup:
         except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node
             self._on_fatal(error)
 
-    def _on_heartbeat(self, heartbeat: Heartbeat | None) -> None:
-        if self._active is not None:
-            self._active.on_heartbeat(heartbeat)
-        else:
-            self._standby.on_heartbeat(heartbeat)
+    def send(self, heartbeat: Heartbeat) -> bool:
+        return self._link.publish(self._subject, heartbeat_pb2.Heartbeat(**asdict(heartbeat)).SerializeToString())
+
+    def abort(self, error: FtGroupError) -> None:
+        logger.critical("%s", error)
+        output.tear_down()
+        os._exit(EXIT_LOST)
+
+    def _on_heartbeat(self, payload: bytes, _reply: bytes) -> None:
+        (self._active or self._standby).on_heartbeat(decode(payload))
 
     def _connected(self) -> None:
         self._standby.connected()
-
-
-def _abort(error: FtGroupError) -> None:
-    """Exit the process immediately. Another server may hold the store, so writes in progress must not complete."""
-    logger.critical("%s", error)
-    output.tear_down()
-    os._exit(EXIT_LOST)
-
-
-class HeartbeatLink(Link):
-    """The NATS connection on which the active and standby servers of a fault tolerance group exchange heartbeats.
-
-    `on_heartbeat` receives each heartbeat, or None for one that cannot be decoded. `on_connected` is called on every
-    connect and reconnect.
-    """
-
-    def __init__(
-        self,
-        *,
-        cluster_id: str,
-        group: str,
-        on_heartbeat: Callable[[Heartbeat | None], None],
-        on_connected: Callable[[], None],
-        **dialling: Unpack[ConnectOptions],
-    ) -> None:
-        super().__init__(
-            name=f"_NSS-{cluster_id}-ft",
-            on_connected=on_connected,
-            **dialling,
-        )
-        self._subject = group_subject(cluster_id, group)
-        self.listen(self._subject, lambda payload, _reply: on_heartbeat(decode(payload)))
-
-    def send(self, heartbeat: Heartbeat) -> bool:
-        """Publish a heartbeat to the FT group, including this server. Return False if NATS is disconnected."""
-        payload = heartbeat_pb2.Heartbeat(**asdict(heartbeat))
-        return self.publish(self._subject, payload.SerializeToString())
 
 
 def group_subject(cluster_id: str, group: str) -> str:

@@ -13,6 +13,7 @@ from enum import Enum, auto
 
 from server.clock import Clock
 from server.cluster.ft.election import Heartbeat, LogBackoff, Watch
+from server.nats.connection import NatsConnection
 from server.runtime.background import start_in_thread
 from server.storage.lock import StoreLock
 from store.errors import ForeignDirectoryError
@@ -31,13 +32,11 @@ class _Outcome(Enum):
 class Standby:
     """A standby server: it watches the heartbeats, and tries to acquire the store lock when they stop."""
 
-    def __init__(
-        self, lock: StoreLock, clock: Clock, chance: Callable[[], float], *, is_connected: Callable[[], bool]
-    ) -> None:
+    def __init__(self, lock: StoreLock, clock: Clock, chance: Callable[[], float], connection: NatsConnection) -> None:
         self._lock = lock
         self._clock = clock
         self._chance = chance
-        self._is_connected = is_connected
+        self._connection = connection
         self._watch = Watch(due_ns=0)
         self._log_backoff = LogBackoff()
         self._changed = asyncio.Event()
@@ -72,7 +71,7 @@ class Standby:
     async def acquire_lock(self) -> bool:
         """Wait until this server holds the lock. Return False if `cancel` was called. Raises ForeignDirectoryError."""
         while not self._is_cancelled:
-            if self._is_connected() and self._watch.is_due(self._clock.monotonic_ns()):
+            if self._connection.is_connected and self._watch.is_due(self._clock.monotonic_ns()):
                 if await self._try_lock():
                     return True
             else:
@@ -84,7 +83,7 @@ class Standby:
         self._changed.clear()
         left_s = (self._watch.due_ns - self._clock.monotonic_ns()) / 1e9
         with suppress(TimeoutError):
-            async with asyncio.timeout(left_s if self._is_connected() else None):
+            async with asyncio.timeout(left_s if self._connection.is_connected else None):
                 await self._changed.wait()
 
     async def _try_lock(self) -> bool:

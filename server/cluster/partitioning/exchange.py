@@ -80,7 +80,7 @@ class Exchange:
         self._is_clustered = clients is not None
         self._loop = loop
         self._on_fatal = on_fatal
-        self._may_speak = may_send
+        self._may_send = may_send
         self._subject = f"{lists.PREFIX}.{cluster_id}"
         self._inbox = new_inbox()
         self._link = Link(
@@ -162,7 +162,7 @@ class Exchange:
 
     def _send_again(self) -> None:
         self._timer = None
-        if self._startup_failure is None and not self._may_speak():
+        if self._startup_failure is None and not self._may_send():
             return
         try:
             self._send_list()
@@ -206,7 +206,7 @@ class Exchange:
 
     def _answer(self, server_id: str, channels: list[str], reply: bytes, part: int) -> None:
         have_epochs = self._channels.is_group and part != lists.WHOLE
-        if not self._may_speak() or (have_epochs and part == lists.MOVED):
+        if not self._may_send() or (have_epochs and part == lists.MOVED):
             return
         common = self._channels.common_with(channels, may_lag=have_epochs or server_id.endswith(STARTING))
         if common is not None and self._log_limit.admit(server_id, monotonic_ns()) is not None:

@@ -13,7 +13,6 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -154,8 +153,7 @@ class SyslogHandler(logging.Handler):
         super().__init__()
         self._header = _Header(receiver, is_utc=is_utc)
         self._backlog = Backlog(self._describe_gap)
-        self._writer = _Writer(receiver, link, self._backlog.take)
-        self._writer.start()
+        self._writer = _Writer(receiver, link, self._backlog)
 
     def emit(self, record: logging.LogRecord) -> None:
         """Queue a record. Never blocks and never raises."""
@@ -205,18 +203,16 @@ class _Header:
 
 
 class _Writer:
-    """A thread that sends the messages from `next_message` until that function returns None."""
+    """A thread that sends the messages in `backlog` until it is closed and empty."""
 
-    def __init__(self, receiver: Receiver, link: "_Link", next_message: Callable[[], bytes | None]) -> None:
+    def __init__(self, receiver: Receiver, link: "_Link", backlog: Backlog) -> None:
         self._receiver = receiver
         self._link: _Link | None = link
-        self._next_message = next_message
+        self._backlog = backlog
         self._backoff_s = 0.0
         self._finishing = threading.Event()
         self._abandoned = threading.Event()
         self._thread = threading.Thread(target=self._run, name="syslog", daemon=True)
-
-    def start(self) -> None:
         self._thread.start()
 
     def finish(self) -> None:
@@ -228,7 +224,7 @@ class _Writer:
         self._thread.join(2 * _POLL_MS / 1000)
 
     def _run(self) -> None:
-        while (message := self._next_message()) is not None and self._deliver(message):
+        while (message := self._backlog.take()) is not None and self._deliver(message):
             pass
         self._disconnect()
 

@@ -18,7 +18,7 @@ from raft.journal.identity import read_identity
 from raft.snapshot.files import SnapshotFiles
 from server.config.sql import SqlOptions
 from server.errors import DataError
-from server.storage.database import close_locked, open_locked
+from server.storage.database import open_locked
 from server.storage.location import find_data_paths
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
@@ -114,7 +114,8 @@ def reencrypt_database(
 
     The arguments and exceptions are those of `reencrypt`, and this also raises OptionError.
     """
-    database, keeper, found = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
+    locked, found = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
+    database = locked.database
     try:
         if found is None or found.identity is None:
             raise DataError(
@@ -128,12 +129,12 @@ def reencrypt_database(
             )
         result = _plan(database.place, operator_key, store_dir)
         if not dry_run:
-            convert_tables(database, keeper.lock_row, operator_key, on_progress)
+            convert_tables(database, locked.keeper.lock_row, operator_key, on_progress)
             if store_dir is not None:
                 reencrypt_streams(store_dir, operator_key)
         return result
     finally:
-        close_locked(database, keeper)
+        locked.close()
 
 
 def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None) -> Reencrypted:

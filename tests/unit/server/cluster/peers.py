@@ -113,7 +113,7 @@ class Peer:
         )
         step_down = StepDown(self._raft, loop, end_leadership=one_turn, on_fatal=self._failed)
         self._raft.start()
-        cluster.start(self._raft, step_down.request)
+        cluster.start(self._raft, step_down)
         return self
 
     async def __aexit__(

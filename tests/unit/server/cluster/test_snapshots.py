@@ -106,10 +106,11 @@ async def test_start_removes_what_an_earlier_process_left(tmp_path: Path) -> Non
 
 
 @pytest.mark.asyncio
-async def test_copy_that_would_fill_the_disk_is_not_begun(tmp_path: Path) -> None:
+async def test_copy_that_would_fill_the_disk_is_not_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """O604: this holds for both the leader and the follower, and nothing is left."""
     data, size = opened(tmp_path, "a"), read_volume(tmp_path).total_bytes
-    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop(), lambda: size)
+    monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
+    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
     with pytest.raises(OSError, match="bytes are needed"):
         await ended(snapshots.create)
     with pytest.raises(OSError, match="bytes are needed"):
@@ -125,7 +126,8 @@ async def test_copy_leaves_the_whole_reserve(tmp_path: Path, monkeypatch: pytest
     data, volume = opened(tmp_path, "a"), Volume(400 << 20, 170 << 20)
     monkeypatch.setattr("store.files.volume.read_volume", lambda _directory: volume)
     size = volume.free_bytes - volume.reserve_bytes + 1
-    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop(), lambda: size)
+    monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
+    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
     with pytest.raises(OSError, match="bytes are needed"):
         await ended(snapshots.create)
     snapshots.close()

@@ -71,7 +71,7 @@ def alone(**options: object) -> NodeMonitoringSource:
     """A server whose parts the test sets."""
     loop = MovedLoop()
     given = Options(cluster_id="orders", **options)  # type: ignore[arg-type]
-    return NodeMonitoringSource("me", lambda: given, Shutdown(loop, Options), loop, TimedSelector())
+    return NodeMonitoringSource("me", lambda: given, Shutdown(loop, Options()), loop, TimedSelector())
 
 
 def router(

@@ -14,7 +14,7 @@ from server.node.shutdown import Shutdown
 async def test_refusals_of_the_nats_server() -> None:
     """O244, O304: whichever connection it is."""
     options = Options(nats_urls=("nats://127.0.0.1:4222",))
-    nats = NatsAccess(lambda: options, Shutdown(asyncio.get_running_loop(), Options))
+    nats = NatsAccess(options, Shutdown(asyncio.get_running_loop(), Options()))
     assert nats.refusal == ""
     links = [SimpleNamespace(refusal="") for _ in range(3)]
     nats.connections += links  # type: ignore[arg-type]

@@ -4,12 +4,15 @@ import asyncio
 import socket
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Evaluation, Options, StoreLimits
+from server.node.nats_access import NatsAccess
 from server.node.reloader import Reloader, plan
+from server.node.shutdown import Shutdown
 from server.runtime.notifications import Notifications
 
 DEADLINE_S = 20
@@ -28,14 +31,15 @@ async def test_only_a_server_that_is_ready_says_so(tmp_path: Path, monkeypatch: 
         reloader = Reloader(
             lambda: Evaluation(Options(), ()),
             Options(),
-            lambda _plan, _identity: reloads.put_nowait(None),
+            NatsAccess(Options(), Shutdown(loop, Options())),
             notifications,
+            SimpleNamespace(apply_reload=lambda _plan: reloads.put_nowait(None)),
         )
 
         async def told_by(act: Callable[[], None]) -> list[str]:
             """Return the notifications that the service manager gets from `act` and a subsequent reload."""
             act()
-            reloader.request(loop, None)
+            reloader.request()
             async with asyncio.timeout(DEADLINE_S):
                 await reloads.get()
             await reloader.stop()

@@ -12,7 +12,7 @@ from store.errors import StoreError
 @pytest.mark.asyncio
 async def test_first_fatal_error_is_the_reason(caplog: pytest.LogCaptureFixture) -> None:
     """O196: logged once, status 1; what follows from it is not told again."""
-    shutdown = Shutdown(asyncio.get_running_loop(), Options)
+    shutdown = Shutdown(asyncio.get_running_loop(), Options())
     shutdown.fail(StoreError("disk full"))
     shutdown.fail(StoreError("consequence"))
     shutdown.request(0)
@@ -24,7 +24,7 @@ async def test_first_fatal_error_is_the_reason(caplog: pytest.LogCaptureFixture)
 async def test_connection_that_is_closed_for_good() -> None:
     """It is fatal, unless we closed it."""
     for is_stopping in (True, False):
-        shutdown = Shutdown(asyncio.get_running_loop(), Options)
+        shutdown = Shutdown(asyncio.get_running_loop(), Options())
         shutdown.is_stopping = is_stopping
         shutdown.connection_closed("authorization violation")
         assert shutdown.is_fatal is shutdown.status.done() is not is_stopping

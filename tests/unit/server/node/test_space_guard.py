@@ -12,12 +12,17 @@ from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import RaftNode
 from server.config.model import Options
 from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
+from server.node.stream_storage import StreamStorage
 from server.storage.disk_watch import MEASURE_INTERVAL_S
 from server.storage.opening import open_data
 from tests.support.moved_loop import MovedLoop
 from tests.unit.raft.nodes import node_events
 
 SEGMENT_BYTES = 2 * BALLAST_BYTES
+
+
+def reloader_with(options):
+    return SimpleNamespace(options=options, stream_storage=StreamStorage(is_temporary=True))
 
 
 @pytest.mark.asyncio
@@ -44,7 +49,7 @@ async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_s
         await asyncio.wait_for(done, 30)
     node.trim(data.log[-1].index)
     router = SimpleNamespace(leadership=None, parser=SimpleNamespace(max_payload=1), refuse_publishes=lambda *_: None)
-    guard = SpaceGuard(data, node, router, loop, options)
+    guard = SpaceGuard(data, node, router, loop, reloader_with(options))
     guard.start()
     loop.move(rounds * MEASURE_INTERVAL_S)
     guard.stop()
@@ -63,7 +68,7 @@ def test_archive_watch_is_restarted_after_an_error(monkeypatch, caplog):
         monkeypatch.setattr(f"server.node.space_guard.{name}", MagicMock())
     loop, data = MovedLoop(), MagicMock()
     data.archiving.watch = AsyncMock(side_effect=RuntimeError("can't start new thread"))
-    guard = SpaceGuard(data, MagicMock(), MagicMock(), loop, Options())
+    guard = SpaceGuard(data, MagicMock(), MagicMock(), loop, reloader_with(Options()))
     guard.start()
     loop.move(1.5 * ARCHIVE_RESTART_S)
     guard.stop()

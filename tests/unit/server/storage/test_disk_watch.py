@@ -1,27 +1,29 @@
 """When publishes are refused for lack of disk space."""
 
-from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from raft.space import SpaceLevel
 from server.protocol import responses
 from server.storage import disk_watch
-from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage, space_on
+from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, space_on
 from store.files.volume import Volume
 from tests.support.moved_loop import MovedLoop
 
 OK, LOW, FULL = SpaceLevel
 MIB = 1024 * 1024
 GIB = 1024 * MIB
-UNUSED = Usage(
-    store_free=lambda: GIB,
-    reusable=lambda: 0,
-    waiting=lambda: 0,
-    unstored=lambda: 0,
-    message_max=lambda: MIB,
-    is_follower=lambda: False,
-)
+UNUSED = {
+    "free_bytes": lambda: GIB,
+    "reusable_bytes": lambda: 0,
+    "waiting_bytes": lambda: 0,
+    "unstored_bytes": lambda: 0,
+    "message_max_bytes": lambda: MIB,
+    "is_follower": lambda: False,
+    "update": lambda: None,
+}
+"""The methods of an empty store and of an idle `SpaceUser`."""
 
 
 def made(room, *, reserve=100, is_follower=False):
@@ -119,9 +121,9 @@ def watched(usage, store_directory, journal_directory):
     room = StorageSpace(
         store_directory=store_directory,
         journal_directory=journal_directory,
-        usage=usage,
+        store=SimpleNamespace(**usage),
+        user=SimpleNamespace(**usage),
         loop=loop,
-        on_change=lambda: None,
     )
     room.start()
     return room, loop
@@ -130,7 +132,7 @@ def watched(usage, store_directory, journal_directory):
 def test_store_is_watched_beside_the_disk(tmp_path, caplog):
     """Each has its own error text, and publishes are accepted only when both have space."""
     free = [0]
-    room, loop = watched(replace(UNUSED, store_free=lambda: free[0]), tmp_path, tmp_path)
+    room, loop = watched(dict(UNUSED, free_bytes=lambda: free[0]), tmp_path, tmp_path)
     assert (room.refusal, room.shortage) == (responses.FULL_STORE, "the store is nearly full")
     assert "the store is nearly full, publishes are refused: free=0" in caplog.text
     free[0] = GIB
@@ -150,7 +152,7 @@ def test_unwritten_data_counts(tmp_path, monkeypatch, has_store, waiting_mib, un
     A queued publish needs space in the journal, and in the store unless the store is a database.
     """
     monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, 100 * MIB))
-    usage = replace(UNUSED, waiting=lambda: waiting_mib * MIB, unstored=lambda: unstored_mib * MIB)
+    usage = dict(UNUSED, waiting_bytes=lambda: waiting_mib * MIB, unstored_bytes=lambda: unstored_mib * MIB)
     room, _ = watched(usage, tmp_path if has_store else None, tmp_path)
     room.stop()
     assert room.refusal == (responses.LOW_DISK_SPACE if is_low else "")
@@ -161,7 +163,7 @@ def test_unwritten_data_counts(tmp_path, monkeypatch, has_store, waiting_mib, un
 def test_compaction_is_urgent_although_free_pages_make_room(tmp_path, monkeypatch, free_mib, is_nearly_full):
     """O600: the journal and other programs cannot use them."""
     monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
-    room, _ = watched(replace(UNUSED, reusable=lambda: 900 * MIB), tmp_path, tmp_path)
+    room, _ = watched(dict(UNUSED, reusable_bytes=lambda: 900 * MIB), tmp_path, tmp_path)
     room.stop()
     assert (room.refusal, room.is_nearly_full(), room.resume_bytes()) == ("", is_nearly_full, 80 * MIB)
 
@@ -175,7 +177,7 @@ def test_free_pages_are_needed_if_they_end_a_shortage(
 ):
     """O541: the reserve is 64 MiB. A refusal that a burst of publishes has caused ends without a compaction."""
     monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
-    usage = replace(UNUSED, reusable=lambda: reusable_mib * MIB, waiting=lambda: waiting_mib * MIB)
+    usage = dict(UNUSED, reusable_bytes=lambda: reusable_mib * MIB, waiting_bytes=lambda: waiting_mib * MIB)
     room, _ = watched(usage, tmp_path, tmp_path)
     room.stop()
     assert room.needs_free_pages() is is_needed
@@ -184,7 +186,7 @@ def test_free_pages_are_needed_if_they_end_a_shortage(
 def test_volume_without_a_size_refuses_nothing(tmp_path, monkeypatch):
     """O600: nor does it hurry compaction."""
     monkeypatch.setattr("shutil.disk_usage", lambda _: (0, 0, 0))
-    room, _ = watched(replace(UNUSED, waiting=lambda: GIB, reusable=lambda: GIB), tmp_path, tmp_path)
+    room, _ = watched(dict(UNUSED, waiting_bytes=lambda: GIB, reusable_bytes=lambda: GIB), tmp_path, tmp_path)
     room.stop()
     assert (room.refusal, room.is_nearly_full(), room.needs_free_pages()) == ("", False, False)
 

@@ -28,9 +28,7 @@ class Serving:
             uptime_ns=lambda: self.loop.now_ns + self.suspended_ns,
             now_ns=lambda: 5,
         )
-        self.active = Active(
-            lock, clock, lambda: 0.5, self.loop, server_id="me", send=self.send, on_lost=self.note_loss
-        )
+        self.active = Active(lock, clock, lambda: 0.5, self.loop, server_id="me", group=self)
         self.loop.call_soon(self.active.beat)
         self.loop.run()
 
@@ -38,7 +36,7 @@ class Serving:
         self.sent.append(heartbeat)
         return self.is_connected
 
-    def note_loss(self, error):
+    def abort(self, error):
         self.lost.append(str(error))
         self.active.stop_heartbeats()  # the process ends there
 

@@ -24,7 +24,7 @@ class Waiting:
         self.is_connected = True
         monkeypatch.setattr(module, "start_in_thread", self.threads.begin)
         clock = SimpleNamespace(monotonic_ns=lambda: self.loop.now_ns)
-        self.standby = Standby(lock, clock, lambda: 0.5, is_connected=lambda: self.is_connected)
+        self.standby = Standby(lock, clock, lambda: 0.5, connection=self)
         self.standby.connected()
         self.won = asyncio.Task(self.standby.acquire_lock(), loop=self.loop)
         self.loop.run()
