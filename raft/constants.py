@@ -18,13 +18,9 @@ MEMBERS_MAX: Final = 63
 """Maximum number of cluster members. It is far above any sensible size, and only bounds untrusted input."""
 
 SEGMENT_BYTES: Final = 64 * 1024 * 1024
-"""Size of a journal segment file on a large volume, in bytes (see `raft.journal.sizing`).
-
-A batch of records (write group) that exceeds this size gets a segment file of its own, as large as it needs.
-"""
+"""The size of a segment on a large volume (`raft.journal.sizing`). A larger write group gets a segment of its own."""
 
 SEGMENT_MIN_BYTES: Final = 4096
-"""Minimum size of a journal segment file, in bytes."""
 
 SPARE_SEGMENTS_MAX: Final = 2
 """Maximum number of obsolete journal segment files that are kept to be overwritten later. Others are deleted."""

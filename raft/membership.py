@@ -26,20 +26,10 @@ from raft.errors import WireError
 from raft.journal.identity import INCARNATION_DIGITS, is_incarnation
 
 GENESIS_BYTES: Final = 16
-"""The length in bytes of a cluster's random formation ID, called its genesis.
-
-The ID is chosen when the cluster is formed. It keeps separately formed clusters apart even if they have the same
-cluster ID.
-"""
 
 
 class Member(NamedTuple):
-    """The identity of a cluster member: its node ID and its incarnation, the random ID of its journal.
-
-    A node that loses its journal therefore becomes a different member.
-
-    `incarnation` has 32 hexadecimal digits, or is empty for a member that has never connected.
-    """
+    """A cluster member. `incarnation` has 32 hexadecimal digits, or is empty if the member has never connected."""
 
     node_id: str
     incarnation: str
@@ -52,7 +42,7 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voting members of a cluster, sorted by node ID, and the random ID (`genesis`) chosen at its formation."""
+    """The voting members of a cluster, sorted by node ID, and the cluster's genesis."""
 
     genesis: bytes
     members: tuple[Member, ...]
@@ -116,7 +106,7 @@ def decode_optional_configuration(data: bytes) -> Configuration | None:
 
 
 def check_member(member: Member) -> None:
-    """Raise WireError unless the node ID and the incarnation (journal ID, which may be empty) are well-formed."""
+    """Raise WireError unless the node ID and the incarnation, which may be empty, are well-formed."""
     if not 0 < len(member.node_id.encode()) <= NODE_ID_MAX_BYTES:
         raise WireError(f"node id of {len(member.node_id.encode())} bytes; allowed: 1 to {NODE_ID_MAX_BYTES}")
     if member.incarnation and not is_incarnation(member.incarnation):

@@ -10,10 +10,8 @@ from typing import Final, TypeAlias
 from raft.journal.log import LogEntry
 
 SNAPSHOT_ID_BYTES: Final = 16
-"""The length of a snapshot's random ID, in bytes."""
 
 SNAPSHOT_KEY_MAX_BYTES: Final = 64 * 1024
-"""The maximum length of a snapshot's encryption key, in bytes."""
 
 
 @dataclass(slots=True)
@@ -139,8 +137,7 @@ class SnapshotChunk:
     """The CRC-32C of `data`."""
     data: bytes | memoryview
     key: bytes = field(default=b"", repr=False)
-    """The key that decrypts the snapshot, if it is encrypted. Sent in the first chunk only, and never stored on disk.
-    """
+    """The key that decrypts the snapshot, if any. It is sent in the first chunk only, and never stored on disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +149,6 @@ class SnapshotGone:
 
 
 SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone
-"""The messages of a snapshot transfer."""
 
 Message: TypeAlias = (
     AppendEntries

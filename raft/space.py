@@ -3,6 +3,9 @@
 A follower with a full disk never stops a cluster that has a quorum without it. Publishes are refused before a quorum
 runs out of space, because deleting data also needs a quorum. Members that run an earlier release do not report their
 disk space, and are assumed to have enough.
+
+The *reserve* is the disk space that is set aside for acks, close requests and deletes. *Headroom* is the free space
+above the reserve.
 """
 
 from collections.abc import Mapping
@@ -12,7 +15,7 @@ from typing import Final
 from raft.membership import Configuration, Member
 
 PLENTY_MIB: Final = 4096
-"""The free disk space in MiB, excluding the emergency reserve, at which a node reports "plenty" instead of a number.
+"""The headroom at which a node reports "plenty" instead of a number.
 
 The log entries that a leader has accepted but not yet stored always need far less.
 """
@@ -23,14 +26,13 @@ class SpaceLevel(IntEnum):
 
     OK = 0
     LOW = 1
-    """Disk space is low: only the reserve is left, which is set aside for acks, close requests and deletes."""
+    """Only the reserve is left on the disk."""
     FULL = 2
-    """The disk is treated as full: half of the space reserved for acks, close requests and deletes has been used
-    too."""
+    """Half of the reserve has been used too, so the disk is treated as full."""
 
 
 def headroom_mib(above_reserve_bytes: int) -> int:
-    """Convert a node's free disk space, excluding its emergency reserve, to the MiB value that it reports to its peers.
+    """Convert a node's headroom to the value that it reports to the other nodes.
 
     The value is 0 for PLENTY_MIB or more, and otherwise at least 1. It is rounded down to four significant bits,
     because every change is announced to every node.
@@ -41,10 +43,9 @@ def headroom_mib(above_reserve_bytes: int) -> int:
 
 
 def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member, int]) -> int:
-    """Return how much disk space, in MiB, a quorum of the members still has for new messages.
+    """Return the smallest headroom in the quorum that has the most, or PLENTY_MIB if no quorum is reachable.
 
-    `headrooms` holds each reachable member's free space, not counting the space reserved for acks and deletes. The
-    result is the smallest value in the best quorum, or PLENTY_MIB if no quorum is reachable.
+    `headrooms` holds the value that each reachable member reports.
     """
     known = sorted(
         (headrooms[member] or PLENTY_MIB for member in configuration.members if member in headrooms), reverse=True

@@ -24,7 +24,10 @@ class CommittedEntry(NamedTuple):
 
 
 class StateMachine(Protocol):
-    """Applies committed entries. Its methods are called only on the event loop's thread, and never reentrantly."""
+    """Applies committed entries. `store.store.Store` implements it.
+
+    Its methods are called only on the event loop's thread, and never reentrantly.
+    """
 
     def last_applied(self) -> tuple[int, int]:
         """Return the index and term of the last applied entry, durable or not, or (0, 0) if there is none."""

@@ -6,7 +6,7 @@ Pending changes are dropped when leadership ends. Rules:
 - A node that joins with a member's node ID but a new journal replaces that member in two changes: the old member is
   removed, and then the new one is added. An empty disk must not count as the disk that acknowledged entries. The
   replacement is refused while the old member is alive.
-- If an operator adds a node that does not connect within a second, it is added without an incarnation (journal ID). It
+- If an operator adds a node that does not connect within a second, it is added without an incarnation. It
   cannot vote until it connects and catches up (O430).
 - A change is refused if a quorum of the new configuration is unreachable, because it could never be committed.
 - A change is proposed only after the previous change and the leader's no-op are committed.
@@ -76,10 +76,7 @@ class _Change:
 
 @dataclass(slots=True)
 class Admission:
-    """Adds and removes cluster members while this node is the leader.
-
-    It tracks the pending membership changes, and the learners: joining nodes that receive the log but cannot vote yet.
-    """
+    """Tracks the learners and the pending membership changes while this node is the leader."""
 
     replica: Replica
     peers: Reachability
@@ -124,10 +121,7 @@ class Admission:
             change.done(LEADERSHIP_LOST)
 
     def admit(self, member: Member, done: MembershipCallback) -> None:
-        """Handle a node's request to join the cluster, and report acceptance or refusal to `done` at once.
-
-        An accepted node that is not a member yet becomes a learner: it receives the log, but does not vote.
-        """
+        """Handle a join request, and report the answer to `done` at once. An accepted non-member becomes a learner."""
         configuration = self.replica.configuration
         if not self._is_serving or configuration is None:
             done(NOT_LEADER)
@@ -212,10 +206,7 @@ class Admission:
         return dropped
 
     def _add_awaited_learners(self, configuration: Configuration) -> None:
-        """Start replicating the log to the reachable nodes that must catch up before they can vote.
-
-        These learners are the nodes that an operator is adding, and those that were added before they ever connected.
-        """
+        """Make learners of the reachable nodes that an operator is adding, or added before they ever connected."""
         wanted = {member.node_id for member in configuration.members if not member.incarnation}
         wanted.update(change.node_id for change in self._changes if change.is_addition)
         for member in self.peers.up_members():

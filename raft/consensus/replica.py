@@ -10,8 +10,8 @@
   still votes, based on its log. This is safe because a node that lost its journal is a different member
   (`raft.membership`), whose vote does not count as the old member's.
 - A configuration takes effect when it is in the log, committed or not. Only one change is in progress at a time.
-- A removed node does not receive the entry that removes it. It learns of its removal from the leader's hello (periodic
-  status frame), which affects only the status that it reports.
+- A removed node does not receive the entry that removes it. It learns of its removal from the leader's hello, which
+  affects only the status that it reports.
 """
 
 import logging
@@ -152,7 +152,7 @@ class Replica:
 
     @property
     def lease_until_s(self) -> float:
-        """The clock time at which the leader lease expires. Until then, no other node can become the leader (B401)."""
+        """The clock time at which this leader's lease expires (B401)."""
         sender, configuration = self.sender, self.configuration
         if sender is None or configuration is None:
             return float("-inf")
@@ -277,7 +277,6 @@ class Replica:
             self._leader_term, self._is_excluded = term, False
 
     def set_learners(self, learners: Iterable[Member]) -> None:
-        """Set the learners: the nodes that receive the log but do not count towards a quorum."""
         self._learners = tuple(learners)
         self._set_sender_members()
 

@@ -69,7 +69,7 @@ class PeerNode(Node, int):  # type: ignore[misc]  # pysyncobj has no types
     def __init__(self, key: str, member: Member | None = None) -> None:
         super().__init__(key)
         self.member = member
-        """The cluster member, or None for the two local peers below."""
+        """The cluster member, or None for `OWN_JOURNAL` and `COUNTERWEIGHT`."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PeerNode) and bool(self._id == other._id)
@@ -110,7 +110,6 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     term: int = library_field("raftCurrentTerm")
     commit_index: int = library_field("raftCommitIndex")
-    """The highest index known to be committed."""
     applied_index: int = library_field("raftLastApplied")
     """The index of the last applied entry. It advances after the callback of that entry's proposal."""
     election_deadline_s: float = library_field("raftElectionDeadline")
@@ -382,7 +381,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._ports.on_role_changed(_ROLES[old], self.role)
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None) -> Iterable[object]:  # noqa: N802
-        """Read the log. Only the apply loop requests a counted range of committed entries, and it gets them lazily."""
+        """Return entries to PySyncObj. Only its apply loop requests `count` committed ones, and gets them lazily."""
         if count is not None and first <= self._SyncObj__raftCommitIndex:
             return self._entries_to_apply(first, count)
         position = first - self._log.first_index
@@ -432,7 +431,7 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
         self.receive = callback
 
     def allow_election(self, *, is_allowed: bool) -> None:
-        """Report a connection, or none. PySyncObj starts an election only while it is connected to a peer."""
+        """Make PySyncObj believe that a peer is connected, or that none is. It starts an election only if one is."""
         (self._onNodeConnected if is_allowed else self._onNodeDisconnected)(OWN_JOURNAL)
 
     def destroy(self) -> None:

@@ -84,10 +84,9 @@ def open_journal(
     is_synced: bool = True,
     cipher: EntryCipher | None = None,
 ) -> OpenJournal:
-    """Open and recover the journal (the Raft log on disk) in `directory`, or create it if there is none.
+    """Open and recover the journal in `directory`, or create one with `new_incarnation` if there is none.
 
-    A new journal gets `new_incarnation`, 32 hexadecimal digits that identify this installation of the node. If
-    `is_synced` is false, writes survive a crash of the process but not a power failure (O418). `cipher` encrypts and
+    If `is_synced` is false, writes survive a crash of the process but not a power failure (O418). `cipher` encrypts and
     decrypts entries. By default, `segment_bytes` is derived from the size of the volume.
 
     The call blocks while it reads all segments. Raises JournalInUseError, IdentityError, VersionError, CorruptionError
@@ -194,10 +193,7 @@ class JournalFiles:
             return sum(_size(entry) for entry in entries)
 
     def write(self, group: WriteGroup) -> None:
-        """Write a batch of records as one checksummed frame, which is durable on return unless fsync is disabled.
-
-        Raises SyncFailedError.
-        """
+        """Write `group` as one frame, which is durable on return unless fsync is disabled. Raises SyncFailedError."""
         parts, record_bytes = group.parts, group.record_bytes
         if self._cipher is not None:
             parts = encrypt_parts(parts, self._cipher)
@@ -246,10 +242,7 @@ class JournalFiles:
         return self.has_obsolete_segments or self._is_growing
 
     def shrink(self) -> None:
-        """Free disk space by deleting obsolete segments and spare files. Raises SyncFailedError.
-
-        One small spare file, the ballast, is kept as an emergency reserve of disk space.
-        """
+        """Free disk space by deleting obsolete segments, and all spares but the ballast. Raises SyncFailedError."""
         self.recycle()
         self._is_growing = False
         with self._durably(self._directory):
@@ -259,10 +252,7 @@ class JournalFiles:
                 os.truncate(self._spares[0], BALLAST_BYTES)
 
     def _is_worth_keeping(self, file: Path) -> bool:
-        """Return whether to keep an unused journal file for reuse as a future segment, rather than delete it.
-
-        A file that is larger than a segment is not kept, because it would never shrink.
-        """
+        """Return whether to keep an unused file as a spare. An oversized one is not kept, as it would never shrink."""
         return (
             len(self._spares) < SPARE_SEGMENTS_MAX
             and file.stat().st_size <= self._segment_bytes
@@ -290,12 +280,9 @@ class JournalFiles:
         return self._should_prepare and self._is_usable
 
     def prepare(self) -> None:
-        """Preallocate one more chunk of journal space with zeros, because overwriting is faster than extending a file.
+        """Preallocate one more chunk of the active segment or, once that has its full size, of the next spare.
 
-        The zeros go into the current segment file or, once that has its full size, into the file for the next segment.
-
-        A full disk only stops preallocation: journal writes that still fit are unaffected. Other errors raise
-        SyncFailedError.
+        A full disk only stops preallocation: writes that still fit are unaffected. Other errors raise SyncFailedError.
         """
         try:
             with self._durably(self._directory):
@@ -340,10 +327,7 @@ class JournalFiles:
         self._should_prepare = self._is_growing = True
 
     def _prepare_spare(self, wanted_bytes: int) -> bool:
-        """Preallocate one more chunk of the file for the next journal segment, and return whether it needs more.
-
-        It needs more while it is smaller than `wanted_bytes`.
-        """
+        """Preallocate one more chunk of the next spare, and return whether it is still smaller than `wanted_bytes`."""
         wanted_bytes = min(wanted_bytes, self._segment_bytes)
         if not self._spares:
             with self._durably(self._directory):

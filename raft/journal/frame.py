@@ -84,10 +84,7 @@ class EncodedFrame(NamedTuple):
 
 
 def journal_seed(incarnation: str) -> int:
-    """Return the seed of a journal's header checksums, derived from its random ID (`incarnation`).
-
-    The seed keeps frames of another journal from being accepted as this journal's.
-    """
+    """Return the seed of a journal's header checksums, which keeps another journal's frames from being accepted."""
     return int(google_crc32c.value(incarnation.encode()))
 
 

@@ -19,14 +19,14 @@ from store.files.system import open_file, sync_directory, try_lock
 IDENTITY_FILE: Final = "identity.json"
 LOCK_FILE: Final = "lock"
 INCARNATION_DIGITS: Final = 32
-"""Length of an incarnation, the random 128-bit ID of a journal, in lower-case hexadecimal digits."""
+"""The length of an incarnation, which has 128 bits, in lower-case hexadecimal digits."""
 
 _VERSION_KEY: Final = "format_version"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JournalIdentity:
-    """The cluster and node that own a journal. `incarnation` is a random ID chosen when the journal was created."""
+    """The cluster and node that own a journal, and its incarnation."""
 
     cluster_id: str
     node_id: str
@@ -45,7 +45,6 @@ class JournalIdentity:
 
 
 def is_incarnation(text: str) -> bool:
-    """Return whether `text` is a valid incarnation, the random ID of a journal: 32 lower-case hexadecimal digits."""
     return len(text) == INCARNATION_DIGITS and set(text) <= set("0123456789abcdef")
 
 

@@ -24,10 +24,7 @@ SLOW_SHARE_MAX: Final = 0.1
 """Maximum fraction of recent journal writes that may be slow while writes still run on the event loop."""
 
 GROUP_MAX_BYTES: Final = 32 * 1024
-"""Maximum size in bytes of a batch of journal records that is written inline, on the event loop.
-
-Larger ones go to the writer thread, so that the next batch can be filled during the write.
-"""
+"""The size of the largest batch that is written inline. While the thread writes a larger one, the next can fill."""
 
 
 class InlineRule:

@@ -60,15 +60,11 @@ class WriteGroup:
     """The encoded records. An entry takes two buffers: its header and its command."""
     record_bytes: int
     lsn: int
-    """Log sequence number: the count of journal records produced since startup, up to and including this batch."""
+    """The count of records produced since startup (the log sequence number), up to and including this group."""
     before: StateRecord
-    """State of the log before this batch of records.
-
-    If the batch starts a new journal file, this state is written first, so that the file does not depend on earlier
-    ones.
-    """
+    """The log's state before this group. A new segment starts with it, so as not to depend on earlier segments."""
     first_index: int
-    """Index of the oldest log entry that is still needed once this batch of records is on disk."""
+    """The index of the oldest entry that is still needed once this group is on disk."""
     last_index: int
     """Index of the log's last entry after these records."""
     is_reset: bool
@@ -137,11 +133,7 @@ class Log(list[LogEntry]):
         self.lsn += 1
 
     def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802
-        """Delete the entries from `position` onwards.
-
-        While an AppendEntries message is being handled they are only set aside, and are restored unless a new entry
-        conflicts with them. A delayed or duplicate message therefore cannot delete acknowledged entries.
-        """
+        """Delete the entries from `position` onwards. Between `begin_append` and `end_append`, only detach them."""
         if not 1 <= position <= len(self):
             raise InvariantError(f"cannot truncate the log at list position {position}; allowed: 1 to {len(self)}")
         assert not self._detached
@@ -188,10 +180,7 @@ class Log(list[LogEntry]):
     # AppendEntries messages from the leader.
 
     def begin_append(self) -> None:
-        """Start handling an AppendEntries message: entries that PySyncObj deletes are now only set aside.
-
-        The caller must always call `end_append` afterwards, which restores them unless the message conflicted.
-        """
+        """Start handling an AppendEntries message. The caller must always call `end_append` afterwards."""
         assert not self._is_appending
         self._is_appending = True
         self._truncated_index = None
@@ -209,11 +198,9 @@ class Log(list[LogEntry]):
         return self._truncated_index
 
     def _restore_if_same(self, index: int, term: int) -> bool:
-        """Undo the provisional deletion of the next log entry if the leader has resent it, and return whether it has.
+        """Restore the next detached entry if it has this index and term, and return whether it has.
 
-        PySyncObj deletes the entries that an AppendEntries message overlaps before it adds the message's entries. If
-        the index or term differs, the logs really conflict: the deletion becomes final, and is recorded as a
-        truncation.
+        Otherwise the logs conflict: the remaining detached entries are dropped, which is recorded as a truncation.
         """
         held = self._detached[self._restored_count]
         if held.index == index and held.term == term:
@@ -268,10 +255,7 @@ class Log(list[LogEntry]):
             self._is_trimmed = True
 
     def record_trim(self) -> None:
-        """Queue a journal record of the latest removal of old entries, without waiting for other records.
-
-        This lets old journal files be deleted even while the log is idle.
-        """
+        """Queue the record of the latest trim now, so that old segments can be deleted even while the log is idle."""
         if self._is_trimmed:
             self._emit(encode_trim(self.first_index))
             self._is_trimmed = False
@@ -284,10 +268,7 @@ class Log(list[LogEntry]):
         return bool(self._pending)
 
     def take(self) -> WriteGroup | None:
-        """Remove the unwritten records and return them as one batch to write to disk, or None if there are none.
-
-        The previous batch must have been reported as durable by calling `done`.
-        """
+        """Remove and return the unwritten records, or None if there are none. The previous group must be `done`."""
         assert self._taken is None
         assert not self._is_appending
         if not self._pending:
@@ -311,7 +292,7 @@ class Log(list[LogEntry]):
         return group
 
     def done(self, group: WriteGroup) -> None:
-        """Record that `group`, the batch of records most recently returned by `take`, is on stable storage."""
+        """Record that `group`, which `take` returned last, is on stable storage."""
         assert group is self._taken
         self._taken = None
         self.synced = group.lsn

@@ -42,10 +42,7 @@ INDEX_TERM_END: Final = 17
 """Offset in an entry record's header at which the index and term fields end."""
 
 _NO_VOTE: Final = 0xFFFF
-"""The marker in a journal record for "this node has not voted in this term".
-
-It is stored in the field that otherwise holds the length of the chosen candidate's node ID.
-"""
+"""The value that replaces the length of the candidate's node ID if this node has not voted in the term."""
 assert NODE_ID_MAX_BYTES < _NO_VOTE
 
 
@@ -96,10 +93,7 @@ class TrimRecord:
 
 @dataclass(slots=True)
 class StateRecord:
-    """The first record of each journal file (segment), which summarises the Raft state left by all earlier files.
-
-    It holds the term, the vote, the oldest index that is still needed, and the next index to append.
-    """
+    """The term, vote and range of needed entries that all earlier segments leave. Each segment starts with one."""
 
     term: int
     voted_for: str | None

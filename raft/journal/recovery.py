@@ -26,7 +26,7 @@ from .sealing import EntryCipher, decrypt_record
 
 @dataclass(slots=True)
 class LiveSegment:
-    """One of the journal's segment files that holds part of the current log, as opposed to leftover data."""
+    """A segment that holds part of the current log, as opposed to leftover data."""
 
     number: int
     file: Path
@@ -35,10 +35,7 @@ class LiveSegment:
     end: int = 0
     """Offset at which the segment's last frame ends."""
     last_index: int = 0
-    """Index of the last Raft log entry once this segment file has been replayed.
-
-    It is 0 if the whole log was discarded and restarted later, which made the segment obsolete.
-    """
+    """The log's last index at the end of this segment, or 0 if a later reset of the log made the segment obsolete."""
 
 
 @dataclass(slots=True)
@@ -64,10 +61,7 @@ class JournalRecovery:
     """File and offset of each frame in which a flipped bit was corrected."""
 
     _stopped_at: tuple[Path, int] | None = None
-    """File and offset at which replay stopped because the next frame (checksummed batch of records) was not there.
-
-    That frame may still be found in a later segment file.
-    """
+    """The file and offset at which replay did not find the next frame. It may still be found in a later segment."""
 
     def feed(self, number: int, file: Path, data: bytes) -> None:
         """Replay the next segment, whose content is `data`. Raises CorruptionError."""

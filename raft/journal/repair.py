@@ -34,11 +34,11 @@ class ReadableRecords:
     seed: int
     cipher: EntryCipher | None = None
     sequence: int = 0
-    """Sequence number of the last frame (one checksummed write) that was read from the journal."""
+    """The sequence number of the last frame that was read."""
     term: int = 0
     entries: dict[int, LogEntry] = field(default_factory=dict)
     _newest: int = 0
-    """Highest sequence number in any valid header of a journal frame (one write to the journal file).
+    """The highest sequence number in any valid frame header.
 
     All earlier frames had been fsynced, so damage in them is corruption rather than an interrupted write.
     """

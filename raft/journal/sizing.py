@@ -33,7 +33,7 @@ def trailing_bounds_for(volume: Volume, wanted: TrailingBounds) -> TrailingBound
 
 
 def may_preallocate(volume: Volume) -> bool:
-    """Return whether there is enough free disk space to preallocate the current Raft log segment and the ballast file.
+    """Return whether there is enough free disk space to preallocate the current segment and the ballast file.
 
     The ballast file sets space aside for a full disk. Both are preallocated even while publishes are rejected for lack
     of space. No other program can take that space, so votes and deletes can still be written when the disk is full.
@@ -42,7 +42,7 @@ def may_preallocate(volume: Volume) -> bool:
 
 
 def may_keep_spares(volume: Volume) -> bool:
-    """Return whether the disk has enough free space to keep obsolete Raft log segment files for reuse.
+    """Return whether the disk has enough free space to keep obsolete segments for reuse.
 
     On a fuller disk, the space that they occupy could cause publishes to be refused.
     """

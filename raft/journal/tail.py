@@ -20,11 +20,7 @@ ATTEMPTS_MAX: Final = 5
 
 
 class _End(NamedTuple):
-    """The position at which a journal segment file ends.
-
-    `sequence` is the serial number of its last frame (one checksummed write), and `last_index` is the Raft log's last
-    index after that write.
-    """
+    """The end of a segment: the sequence number of its last frame, and the log's last index after that frame."""
 
     sequence: int
     last_index: int

@@ -31,10 +31,7 @@ class TrailingBounds:
     entries_max: int = TRAILING_ENTRIES_MAX
     bytes_max: int = TRAILING_BYTES_MAX
     hold_bytes_max: int = SNAPSHOT_HOLD_BYTES
-    """Maximum bytes of applied log entries that are kept while another node fetches a snapshot.
-
-    That node needs them to catch up afterwards. During the fetch, this replaces the normal count and size limits.
-    """
+    """The limit that replaces the other two while a member fetches a snapshot, after which it needs the entries."""
 
 
 class TrailingEntries:

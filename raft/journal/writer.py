@@ -1,4 +1,4 @@
-"""Writes batches of records to the journal (the Raft log on disk) in a thread, and reports when each is durable.
+"""Writes batches of records to the journal in a thread, and reports when each is durable.
 
 Rules:
 
@@ -45,7 +45,7 @@ class WriterStatistics:
 
 
 class JournalWriter(Protocol):
-    """The interface for persisting batches of log records. The caller submits one only after the last one is done."""
+    """Persists write groups, one at a time. `FileWriter` and `MemoryWriter` implement it."""
 
     def sync(self) -> None:
         """Request an fsync of everything written so far, without waiting. Used when per-write fsync is turned off."""
@@ -139,10 +139,7 @@ class FileWriter:
         self._jobs.put(_Maintenance.SYNC)
 
     def shrink(self) -> None:
-        """Ask the writer thread to free disk space by deleting obsolete segment files, including those kept for reuse.
-
-        A failure stops the writer.
-        """
+        """Queue the deletion of obsolete and spare segments for the writer thread. A failure stops the writer."""
         self._jobs.put(_Maintenance.SHRINK)
 
     def statistics(self) -> WriterStatistics:

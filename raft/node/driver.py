@@ -1,6 +1,6 @@
 """Schedules a node's work on the event loop: Raft processing, timeouts, network sends and journal writes.
 
-A *tick* is one call of `Replica.tick`. There is no polling: the replica ticks when the journal has fsynced entries that
+A tick is one call of `Replica.tick`. There is no polling: the replica ticks when the journal has fsynced entries that
 the leader is waiting for, when responses allow a commit, when committed entries remain to be applied, or when a timeout
 expires. An idle standalone leader never wakes up.
 
@@ -113,17 +113,17 @@ class Driver:
         self._follow_ups = follow_ups
         self._wakeup = Wakeup(loop, self._on_timer)
         self._timer_role = Role.FOLLOWER
-        """The role for whose deadlines the timer was last set."""
+        """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
         self._is_writing = False
         """Whether a journal write has started, and no step has processed its completion yet."""
         self._written: WriteGroup | None = None
-        """The records of that write, once they are durable."""
+        """The write group whose journal write has finished, until a step has processed it."""
         self._step_is_due = False
         """Whether a step is scheduled or running."""
         self._tick_is_due = False
         """Whether the next step must tick and set the timer, even if there is nothing to commit or apply."""
         self._is_about_to_flush = False
-        """Whether `write` follows in this call, so that buffered messages need no step of their own."""
+        """Whether the links are about to be flushed anyway, so that a buffered message need not schedule a step."""
         self._is_idle = True
         """False from the start of a journal write until the entries that it committed are applied."""
         self._became_idle: asyncio.Event | None = None
@@ -161,13 +161,13 @@ class Driver:
             finish()
 
     def tick(self) -> None:
-        """Run the Raft logic and set the timer: now, or in the step that is already scheduled."""
+        """Tick and set the timer, either now or in the step that is already scheduled."""
         self._tick_is_due = True
         if not self._step_is_due:
             self._step()
 
     def tick_soon(self) -> None:
-        """Schedule a tick of the Raft logic, followed by sending the buffered messages and writing the journal."""
+        """Schedule a step that ticks even if there is nothing to commit or apply."""
         self._tick_is_due = True
         self.step_soon()
 
@@ -225,7 +225,7 @@ class Driver:
                 self._follow_ups.add(self._step)
 
     def _on_written(self, group: WriteGroup) -> None:
-        """Continue after the writer thread has fsynced a batch of journal records."""
+        """Run a step, because the writer thread has fsynced `group`."""
         self._written = group
         if not self._step_is_due:
             self._follow_ups.run(self._step)

@@ -55,10 +55,7 @@ class LeaderRole:
         self._events = events
         self._transfer: LeadershipTransfer | None = None
         self.is_serving = False
-        """Whether this node is the leader and ready for proposals, having applied the first entry of its term.
-
-        It is true from the `on_leading` callback to the application until the `on_lost` callback.
-        """
+        """Whether this node is the leader and has applied the no-op of its term: from `on_leading` until `on_lost`."""
         self.is_stopped = False
         """Whether proposals are refused because the node is shutting down or transferring leadership."""
 
@@ -134,17 +131,13 @@ class LeadershipTransfer:
     """One attempt to transfer leadership, during which no proposal is accepted (Raft dissertation, section 3.10)."""
 
     def __init__(self, replica: Replica, node: LeaderOwner, node_id: str = "") -> None:
-        """Prepare to choose a successor to this leader. If `node_id` is given, only that node is eligible.
-
-        A member whose disk is full is never eligible (O609).
-        """
+        """If `node_id` is given, only that node may take over. A member whose disk is full never may (O609)."""
         self._replica = replica
         self._node_id = node_id
         self._node = node
         self._finished = asyncio.Event()
         self.is_requested = False
-        """Whether Raft's `TimeoutNow` has been sent to the successor. It can then be elected at any moment, so this
-        leader can no longer rely on its lease."""
+        """Whether the successor has been asked to take over. It can then be elected at once, despite the lease."""
 
     def successor(self) -> Member | None:
         """Return an eligible member that has the whole log, once the whole log is committed.

@@ -23,7 +23,7 @@ DRAIN_S: Final = 5.0
 
 
 class LeaseKeeper:
-    """Tracks the leader lease, the time during which no other node can be elected, whenever this node is the leader."""
+    """Tracks the lease whenever this node is the leader. One object serves all terms."""
 
     def __init__(self, replica: Replica, loop: Scheduler, timing: Timing, events: NodeEvents) -> None:
         self._replica = replica
@@ -50,10 +50,7 @@ class LeaseKeeper:
         return not self.is_suspended and self._loop.time() < self._until_s
 
     def begin(self) -> None:
-        """Start tracking the lease, because this node has become the leader.
-
-        Call `update` after the application has been notified of that through its `on_leading` callback.
-        """
+        """Start tracking a new leader's lease. Call `update` once `NodeEvents.on_leading` has been called."""
         self._is_serving = True
         self._until_s = self._replica.lease_until_s
 

@@ -81,7 +81,7 @@ class RaftNode:
         self._loop = asyncio.get_running_loop() if loop is None else loop
         self._timing = Timing() if timing is None else timing
         self.follow_ups = FollowUps(self._loop)
-        """The queue through which the owner can continue the work on an entry in the same loop iteration."""
+        """The follow-up queue, which the server shares so that an entry's stages can run in one loop iteration."""
         self._proposals = Proposals()
         self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
         # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot.
@@ -107,7 +107,7 @@ class RaftNode:
         self._consensus = self._replica.consensus
         self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events)
         self.check_lease = self._lease.is_confirmed
-        """Returns `is_confirmed` in a single call, for callers that check the lease several times for each entry."""
+        """Returns whether the lease is valid. It costs one call less than `is_confirmed`, for use on the hot path."""
         self._exchange = None if snapshots is None else SnapshotExchange(snapshots, self, self._loop.time)
         self._admission = Admission(self._replica, self, self._loop.time)
         self._driver = Driver(
@@ -133,7 +133,7 @@ class RaftNode:
             events=events,
         )
         self.receive = self._driver.receive
-        """Handles packets from other Raft nodes. Responses that need no fsync are sent before it returns."""
+        """Handles frames from other nodes. Responses that need no fsync are sent before it returns."""
         self.configure_peers()
 
     # ---- state
@@ -319,10 +319,7 @@ class RaftNode:
             self.configure_peers()
 
     def link_restarted(self) -> None:
-        """Restart the sessions with the other nodes, because the connection was lost or replaced.
-
-        Packets between the nodes may have been lost with it.
-        """
+        """Start a new link session, because the connection was lost or replaced, and frames may have been lost."""
         if self._peers is not None and not self._driver.is_closed:
             self._peers.restart()
             self._driver.set_timer()
@@ -407,10 +404,7 @@ class RaftNode:
     # ---- snapshots
 
     def install_snapshot(self, prepared: PreparedSnapshot) -> None:
-        """Replace the state machine's data with a snapshot fetched from another node.
-
-        The snapshot is discarded if this node has already applied its last entry.
-        """
+        """Replace the store's state with a fetched snapshot, or discard the snapshot if the store is not older."""
         if self._driver.is_closed or prepared.index <= self.last_applied:
             prepared.discard()
             return

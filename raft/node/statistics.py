@@ -36,7 +36,7 @@ class NodeStatistics:
     leader_id: str | None
     is_serving: bool
     is_suspended: bool
-    """Whether this node is the leader, but has stopped sending to clients until a quorum renews its lapsed lease."""
+    """Whether this node is the leader, but has suspended its output because its lease has lapsed."""
     members: tuple[str, ...]
     last_index: int
     durable_index: int

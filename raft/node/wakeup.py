@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 SLACK_S: Final = 0.001
-"""Seconds added to each deadline. The engine compares times strictly, so a tick exactly on time would do nothing."""
+"""The delay added to each deadline. PySyncObj compares times strictly, so a tick exactly on time would do nothing."""
 
 
 class Cancellable(Protocol):

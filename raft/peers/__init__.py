@@ -1,6 +1,5 @@
 """Communication between cluster nodes: message framing, loss detection, and tracking of reachable nodes.
 
 The layers, from the Raft node down to the bytes, are `peers`, `links`, `session` and `frame`. `wire` encodes the
-messages. Frames travel over a carrier (NATS in production), which may lose them. A hello is the periodic frame with
-which a node announces itself and confirms that it receives from the other side.
+messages. Frames travel over a carrier (NATS in production), which may lose them.
 """

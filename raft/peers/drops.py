@@ -33,18 +33,17 @@ class DropReason(StrEnum):
     TOO_MANY_PEERS = "too_many_peers"
     """The sender is unknown, and the table of known nodes is full."""
     OLD_SESSION = "old_session"
-    """The frame is outdated: its sender has since restarted or reconnected, and so started a newer session."""
+    """The frame's sender has since started a newer link session."""
     RIVAL = "rival"
-    """The sender claims the node ID of a live cluster member, but is another process with a different Raft log."""
+    """The sender has the node ID of a live cluster member, but a different incarnation."""
     NO_HELLO = "no_hello"
-    """The data frame arrived before any hello (announcement frame) since its sender last started or reconnected."""
+    """The data frame arrived before the first hello of its sender's link session."""
     OTHER_DESTINATION = "other_destination"
     """The frame is addressed to another session of this node, such as the one before a restart or reconnect."""
     REPEATED = "repeated"
     """This frame, or one sent after it, has already been accepted."""
     NOT_UP = "not_up"
-    """The frame arrived before the link was up: its sender has not yet confirmed that it receives this node's
-    frames."""
+    """The frame's sender has not yet confirmed that it receives this node's frames, so the link is not up."""
     FRAGMENT = "fragment"
     """A fragment arrived out of order, or the rest of a partly received message never arrived."""
     OVERSIZED = "oversized"
@@ -71,7 +70,7 @@ class Drops:
     """Counts and logs the frames and messages that this node's links have dropped since startup."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """Create empty counters. `clock` returns monotonic time in seconds."""
+        """`clock` returns monotonic time in seconds."""
         self._clock = clock
         self.counts: Counter[DropReason] = Counter()
         self._log_limit = RateLimit(round(LOG_INTERVAL_S * 1e9))

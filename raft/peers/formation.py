@@ -6,7 +6,7 @@ Rules:
 - A new cluster is formed only when all peers are reachable and none of them has ever belonged to a cluster. A quorum is
   not enough: a node that lost its disk and a node that was never started could form a second cluster, while the third
   node holds acknowledged data.
-- The node with the lowest ID forms the cluster. The configuration lists the incarnations (journal IDs) that it has
+- The node with the lowest ID forms the cluster. The configuration lists the incarnations that it has
   seen, so a node with any other journal does not count as a member.
 - Nodes that were started with different peer lists do not form a cluster.
 """

@@ -38,7 +38,6 @@ FRAGMENT_MIN_BYTES: Final = 256
 """Minimum frame body size in bytes that the transport must allow, so that a node's status fits in one frame."""
 
 FRAGMENTS_MAX: Final = -(-MESSAGE_MAX_BYTES // FRAGMENT_MIN_BYTES)
-"""Maximum number of fragments of one message."""
 
 RELEASE_MAX_BYTES: Final = 128
 """Maximum length of the protocol version string that a node announces to its peers, in bytes of UTF-8."""
@@ -67,7 +66,7 @@ _KEY_LABEL: Final = b"streaming.raft frame 1\x00"
 
 
 class FrameKind(IntEnum):
-    """The type of a frame's body: a hello (the sender's periodic status announcement), or a fragment of a message."""
+    """The type of a frame's body: a hello, or a fragment of a message."""
 
     HELLO = 1
     DATA = 2
@@ -80,10 +79,9 @@ _KINDS: Final = {kind.value: kind for kind in FrameKind}
 class Header:
     """The header of a frame: its sender, its destination, and its position among the frames of the link.
 
-    A session lasts until a node restarts or reconnects. `destination_session` is the destination's session from which
-    the sender currently receives hellos (periodic status frames), or 0 if there is none. `sequence` numbers the frames
-    from the sender's session to this destination, starting at 1. `fragment_number` numbers the fragments of one
-    message, starting at 0.
+    `destination_session` is the destination's link session from which the sender currently receives hellos, or 0 if
+    there is none. `sequence` numbers the frames from the sender's session to this destination, starting at 1.
+    `fragment_number` numbers the fragments of one message, starting at 0.
     """
 
     kind: FrameKind
@@ -106,10 +104,10 @@ class Frame:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeInfo:
-    """The status that a node announces to the other nodes in every hello, its periodic liveness frame."""
+    """The status that a node announces in every hello."""
 
     genesis: bytes = b""
-    """Identifier that the node's cluster received when it was formed. Empty while the node knows of no cluster."""
+    """The genesis of the node's cluster. It is empty while the node knows of no cluster."""
     is_fresh: bool = False
     """Whether the node has never belonged to a cluster."""
     peers_digest: int = 0
@@ -126,14 +124,10 @@ class NodeInfo:
     It is the sender's term if the sender is the leader and the recipient is neither a member nor a learner, else 0.
     """
     space: SpaceLevel = SpaceLevel.OK
-    """How short of disk space the node is: OK, LOW or FULL (see `raft.space`)."""
     headroom_mib: int = 0
-    """The node's free disk space in MiB, not counting the space reserved for acks and deletes (see `raft.space`).
-
-    0 means that the node has plenty, or does not report it.
-    """
+    """The node's free disk space above its reserve (`raft.space`), or 0 if it has plenty or does not report it."""
     feature_level: int = 0
-    """Which log entries the node can apply, or 0 if it does not report that. The application defines the numbers."""
+    """The highest feature level that the node can apply, or 0 if it reports none. The server defines the numbers."""
 
 
 _INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))
@@ -303,17 +297,14 @@ def _checked_destination(node_id: str) -> None:
 
 
 def encode_info(info: NodeInfo) -> bytes:
-    """Encode a node's status as the body of a hello, the frame with which it periodically announces itself."""
+    """Encode a node's status as the body of a hello."""
     assert len(info.genesis) in _GENESIS_SIZES
     assert len(info.release.encode()) <= RELEASE_MAX_BYTES
     return pb.NodeInfo(**{name: getattr(info, name) for name in _INFO_FIELDS}).SerializeToString()
 
 
 def decode_info(body: bytes | memoryview) -> NodeInfo:
-    """Decode a node's status from the body of a hello, the frame with which it periodically announces itself.
-
-    Raises WireError with the invalid field, its value and the allowed values.
-    """
+    """Decode the body of a hello. Raises WireError with the invalid field, its value and the allowed values."""
     try:
         encoded = pb.NodeInfo.FromString(bytes(body))
     except DecodeError as error:

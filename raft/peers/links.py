@@ -1,7 +1,6 @@
 """Maintains the links to all other nodes: liveness, hellos, and in-order, at-most-once delivery of messages.
 
-A hello is the periodic frame with which a node announces its status. A session lasts until a node restarts or
-reconnects. A target is a node that is sent hellos even if it does not respond.
+A *session* is a link session. A *target* is a node that is sent hellos even if it does not respond.
 
 The module is pure: the caller provides the clock. All methods run on one thread, and the order of events depends only
 on the order of the calls.
@@ -52,30 +51,25 @@ from .session import AcceptedHello, LinkSession
 from .wire import MESSAGE_MAX_BYTES, decode, encode
 
 HELLO_S: Final = 0.25
-"""Interval in seconds between hellos, the frames with which a node announces its status and shows that it is alive."""
+"""The interval between periodic hellos."""
 
 SILENCE_S: Final = 2.0
 """Time in seconds without a frame from a node after which its link is down."""
 
 FORGET_S: Final = 30.0
-"""Seconds without a frame from a node after which it may return with a lower or previously used session number.
+"""The time without a frame from a node after which it may return with a lower or previously used session number.
 
-Session numbers come from the clock and normally grow with each restart or reconnect. This exception allows for a node
-whose clock was set back in the meantime.
+Session numbers come from the clock, so this allows for a node whose clock was set back.
 """
 
 PEERS_MAX: Final = 4 * MEMBERS_MAX
-"""Maximum number of nodes for which link state is kept.
+"""The maximum number of nodes for which link state is kept.
 
-When the table is full, a new node replaces the node that has been unresponsive for longest, other than those that this
-node must keep contacting. If there is no such node, the new one is rejected.
+Beyond it, a new node replaces the non-target that has been unresponsive for longest, or is rejected if there is none.
 """
 
 OWN_SESSIONS_KEPT: Final = 16
-"""Number of this node's recent session numbers (one per start or reconnect) that are remembered.
-
-They keep the node from mistaking its own delayed frames for those of another process with the same node ID.
-"""
+"""How many of its past sessions a node remembers, so as not to mistake its delayed frames for another process's."""
 
 DUPLICATES_MAX: Final = 64
 """Number of duplicate node ID conflicts that are remembered, so that each is logged only once."""
@@ -132,10 +126,7 @@ class _Peer:
 
     @property
     def heard_session(self) -> int:
-        """The peer's session number, which identifies its latest start or reconnect, or 0 if it has been quiet.
-
-        Frames to the peer echo this number, to confirm that this node is receiving the peer's frames.
-        """
+        """The peer's session, or 0 if it is unresponsive. Frames to the peer echo it, to confirm that it is heard."""
         return self.session.session if self.is_heard else 0
 
 
@@ -180,14 +171,14 @@ class Links:
         self._duplicates: dict[tuple[str, str, str], None] = {}
 
     def set_info(self, info: NodeInfo) -> None:
-        """Set the status that this node periodically announces to the others. A change is announced immediately."""
+        """Set the status that this node's hellos carry. A change is announced immediately."""
         if info != self._info:
             self._info = info
             for peer in self._recipients():
                 self._send_hello(peer)
 
     def set_targets(self, node_ids: Iterable[str]) -> None:
-        """Set the nodes that this node keeps contacting even if they do not respond. New ones are contacted at once."""
+        """Set the targets. A new one is sent a hello at once."""
         known = set(self._targets)
         self._targets = tuple(sorted(set(node_ids) - {self._me.node_id}))
         for node_id in self._targets:
@@ -206,8 +197,7 @@ class Links:
     def set_followers(self, leader_term: int, followers: Iterable[Member]) -> None:
         """Set the nodes to which this leader replicates. `leader_term` is 0 if this node is not the leader.
 
-        Any other node learns from the leader's hellos (periodic status frames) that it is not a cluster member. A node
-        that is added or removed is sent a hello immediately.
+        Any other node learns from the leader's hellos that it is not a cluster member. A change is sent immediately.
         """
         wanted = frozenset(followers)
         if (leader_term, wanted) == (self._leader_term, self._followers):
@@ -219,7 +209,7 @@ class Links:
                 self._send_hello(peer)
 
     def is_alive(self, member: Member) -> bool:
-        """Return whether `member` announced itself within `SILENCE_S`, even if that frame was then dropped."""
+        """Return whether a hello from `member` arrived within `SILENCE_S`, even if it was then dropped."""
         return self._hello_heard_s.get(member, float("-inf")) + SILENCE_S > self._clock()
 
     def restart(self) -> None:
@@ -238,10 +228,7 @@ class Links:
         self._hello_all()
 
     def send(self, member: Member, message: Message) -> None:
-        """Send `message` if the link to `member` is up, and drop it otherwise.
-
-        A node that has the member's node ID but was recreated with a new Raft log does not count as that member.
-        """
+        """Send `message` if the link to `member` is up, and drop it otherwise."""
         if not self.is_up(member):
             self._drops.note(DropReason.UNREACHABLE, f"dropped a message to {member.key!r}: the link is down")
             return
@@ -260,10 +247,7 @@ class Links:
             self._send_frame(peer, FrameKind.DATA, buffers, number=number, count=count)
 
     def is_up(self, member: Member) -> bool:
-        """Return whether the link to `member` works in both directions.
-
-        A node that has the member's node ID but was recreated with a new Raft log does not count as that member.
-        """
+        """Return whether the link to `member`, with this incarnation, works in both directions."""
         peer = self._peers.get(member.node_id)
         return peer is not None and peer.is_up and peer.session.member == member
 
@@ -301,7 +285,7 @@ class Links:
             self._receive_data(frame)
 
     def tick(self) -> None:
-        """Mark the links to unresponsive nodes as down, and send this node's periodic status frames if they are due."""
+        """Mark the links to unresponsive nodes as down, and send hellos if they are due."""
         now = self._clock()
         for peer in [self._peers[node_id] for node_id in sorted(self._peers)]:
             if peer.is_heard and peer.heard_s + SILENCE_S <= now:
@@ -373,11 +357,7 @@ class Links:
             self._events.on_info(header.source, info)
 
     def _is_rival(self, header: Header, member: Member | None) -> bool:
-        """Return whether the frame comes from a second process that uses the node ID of `member`, which is alive.
-
-        Such a process is recognised by the different ID of its Raft log. The conflict is logged, and the frame is
-        counted as dropped.
-        """
+        """Return whether the frame comes from another incarnation of `member`, which is alive. If so, log its drop."""
         is_rival = member is not None and member != header.source and self.is_alive(member)
         if is_rival and member is not None:
             self._warn_of_duplicate_id(header, member)
@@ -446,7 +426,7 @@ class Links:
     def _down(self, peer: _Peer, reason: str, member: Member | None = None) -> None:
         """Mark the link to `peer` as down, and call `on_down` if it was up.
 
-        If the peer has just come back with a new Raft log, and so a new identity, pass its old identity as `member`.
+        If the peer has just come back with a new incarnation, pass its old identity as `member`.
         """
         if peer.is_up:
             peer.is_up = False

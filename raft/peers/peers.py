@@ -35,15 +35,9 @@ class Network:
     secret: bytes | None
     carrier: Carrier
     new_session: Callable[[], int]
-    """Returns a new session number, which distinguishes a node's frames from those before a restart or reconnect.
-
-    It must increase with every call and across restarts, as Unix time in nanoseconds does.
-    """
+    """Returns the number of a new link session. It must rise with every call and across restarts, as Unix time does."""
     settings_digest: Callable[[], int] = lambda: 0
-    """Returns a hash of the settings that should be equal on all cluster members.
-
-    This node includes the hash in its periodic status message, so that a mismatch can be detected.
-    """
+    """Returns a hash of the settings that should be equal on all members. Hellos carry it, to reveal a mismatch."""
     feature_level: int = 0
     """The feature level that this node announces."""
     accepts_level: Callable[[int], bool] = lambda _level: True
@@ -108,10 +102,7 @@ class Peers:
     # ---- queries
 
     def is_up(self, member: Member) -> bool:
-        """Return whether `member` is reachable and not ignored.
-
-        A node that has the member's ID but a different journal (Raft log on disk) does not count as that member.
-        """
+        """Return whether `member`, with this incarnation, is reachable and not ignored."""
         return member not in self._ignored and self._links.is_up(member)
 
     def is_alive(self, member: Member) -> bool:
@@ -136,7 +127,7 @@ class Peers:
     # ---- commands
 
     def set_hello_targets(self, node_ids: Iterable[str], peers_digest: int) -> None:
-        """Set the non-members that also receive this node's periodic status message, from the next `configure` call on.
+        """Set the non-members that also receive this node's hellos, from the next `configure` call on.
 
         These are the peers of a cluster that is to be formed, or a leader that has accepted this node. `peers_digest`
         is a hash of the peer list, and 0 leaves it unchanged. Otherwise a peer that is still waiting to form the
@@ -146,10 +137,9 @@ class Peers:
         self._peers_digest = peers_digest or self._peers_digest
 
     def configure(self, configuration: Configuration | None, *, is_new: bool, newcomers: Iterable[str]) -> None:
-        """Update this node's periodic status message, and its recipients, from the cluster's current membership.
+        """Update the content and the recipients of this node's hellos from the cluster's current membership.
 
-        `is_new` is true if this node has never belonged to a cluster. `newcomers` are non-members that also receive the
-        status.
+        `is_new` is true if this node has never belonged to a cluster. `newcomers` are non-members that get hellos too.
         """
         self._configuration = configuration
         members = () if configuration is None else configuration.members
@@ -178,10 +168,7 @@ class Peers:
         self._links.set_info(self._info)
 
     def send(self, member: Member, message: Message) -> None:
-        """Send `message` to `member`, or drop it if `member` is unreachable.
-
-        A node that has the member's ID but a different journal (Raft log on disk) does not count as that member.
-        """
+        """Send `message` to `member`, or drop it unless `is_up(member)`."""
         if member not in self._ignored:
             self._links.send(member, message)
 
@@ -194,10 +181,7 @@ class Peers:
         self._links.restart()
 
     def tick(self) -> None:
-        """Send this node's periodic status message if it is due, and log a warning about unreachable members.
-
-        The hash of this node's settings, which is part of the status, is recomputed first.
-        """
+        """Send hellos if they are due or this node's settings have changed, and warn about unreachable members."""
         settings_digest = self._settings_digest()
         if settings_digest != self._info.settings_digest:
             self._info = replace(self._info, settings_digest=settings_digest)
@@ -211,7 +195,6 @@ class Peers:
     # ---- link events
 
     def on_up(self, member: Member, info: NodeInfo) -> None:
-        """Report `member` to the Raft node as connected, now that frames are known to flow in both directions."""
         if self._down_since.pop(member, 0.0) == math.inf:
             logger.info('node "%s" can be reached again', member.node_id)
         self._update_info(member, info)
@@ -219,30 +202,23 @@ class Peers:
         self._events.on_link_changed()
 
     def on_down(self, member: Member, reason: str) -> None:
-        """Report a node as disconnected after its link timed out, or either node restarted or reconnected."""
         logger.debug("link is down node=%s reason=%s", member.key, reason)
         self._events.on_disconnected(member)
         self._events.on_link_changed()
 
     def on_info(self, member: Member, info: NodeInfo) -> None:
-        """Record the changed status (`NodeInfo`) that another node has announced, and notify the Raft node."""
         self._update_info(member, info)
         self._events.on_link_changed()
 
     def on_gap(self, member: Member) -> None:
-        """Recover from frames that were lost on the way from `member`, by reporting it to the Raft node as reconnected.
-
-        Frames sent to it may have been lost too.
-        """
+        """Treat the loss of frames from `member` as a reconnect, because frames sent to it may have been lost too."""
         self._events.on_connected(member)
 
     def on_fragment(self, member: Member) -> None:
-        """Report that part of a large message has arrived, unless its sender is ignored."""
         if member not in self._ignored:
             self._events.on_fragment(member)
 
     def on_message(self, member: Member, message: Message) -> None:
-        """Pass a received message to the Raft node, unless its sender is ignored."""
         if member not in self._ignored:
             self._events.on_message(member, message)
 

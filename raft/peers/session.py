@@ -1,8 +1,7 @@
 """Decides which frames from one node are accepted, and reassembles fragmented messages. Pure.
 
 A node starts a new session, with a higher number than any before, whenever its process starts or it reconnects. Every
-frame, including a hello (the periodic status frame), carries the next sequence number of the sender's session, so the
-next hello reveals a lost message.
+frame, including a hello, carries the next sequence number of the sender's session, so the next hello reveals a loss.
 
 Rules:
 
@@ -28,18 +27,12 @@ from .frame import Frame, Header
 from .wire import MESSAGE_MAX_BYTES
 
 REPLACED_KEPT: Final = 16
-"""Number of a peer's earlier sessions that are remembered, so that delayed frames cannot reinstate them.
-
-A session lasts until the peer restarts or reconnects.
-"""
+"""Number of a peer's earlier sessions that are remembered, so that delayed frames cannot reinstate them."""
 
 
 @dataclass(frozen=True, slots=True)
 class AcceptedHello:
-    """The result of accepting a peer's status frame (hello): whether the peer began a new session or frames were lost.
-
-    A peer begins a new session whenever it restarts or reconnects.
-    """
+    """The result of accepting a hello: whether the peer has begun a new session, and whether frames were lost."""
 
     is_new: bool
     is_gap: bool
@@ -62,8 +55,7 @@ class FragmentResult:
 class LinkSession:
     """The sequence numbers and the reassembly buffer of the link to one node ID.
 
-    `member` is the peer's current identity, and `session` identifies its latest start or reconnect. They are None and 0
-    until the peer first announces itself.
+    `member` and `session` are the peer's current identity and session. They are None and 0 until its first hello.
     """
 
     member: Member | None = None
@@ -86,10 +78,9 @@ class LinkSession:
         self._discard_fragments()
 
     def accept_hello(self, header: Header, *, own_session: int, is_forgotten: bool) -> AcceptedHello | DropReason:
-        """Accept a peer's periodic status frame (hello), or return the reason to drop it.
+        """Accept a peer's hello, or return the reason to drop it.
 
-        A hello from a session that the peer has since replaced, by restarting or reconnecting, is normally dropped.
-        `is_forgotten` allows such a session to return, for example after the peer has long been unresponsive.
+        `is_forgotten` allows a replaced session to return, for example after the peer has long been unresponsive.
         """
         is_known = header.source == self.member and header.source_session == self.session
         if is_known:

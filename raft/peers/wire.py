@@ -97,7 +97,7 @@ def check_integer(field: str, value: int, low: int = 0, high: int = INTEGER_MAX)
 
 
 def check_integers(*fields: tuple[str, int, int, int]) -> None:
-    """Call `check_integer` with each tuple of arguments, but without a call for those that are valid."""
+    """Raise WireError unless each (name, value, minimum, maximum) is in range. Valid fields cost no Python call."""
     for field, value, low, high in fields:
         if not low <= value <= high:
             check_integer(field, value, low, high)

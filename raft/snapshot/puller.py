@@ -39,16 +39,13 @@ All chunks are checked against the first one, so a faulty first chunk would othe
 DISK_RETRY_S: Final = 5.0
 """Initial delay in seconds before fetching a snapshot again after a disk error."""
 DISK_RETRY_MAX_S: Final = 60.0
-"""Maximum delay in seconds after a disk error.
-
-The delay doubles with each error, because the leader copies its store for each attempt.
-"""
+"""The maximum delay after a disk error. The delay doubles, because the leader copies its store for each attempt."""
 
 assert CHUNK_BYTES <= CHUNK_MAX_BYTES
 
 
 class Sink(Protocol):
-    """The destination to which an incoming snapshot is written. `write` and `finish` raise OSError."""
+    """The destination of an incoming snapshot. `FileSink` implements it. `write` and `finish` raise OSError."""
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write `data` at `offset`."""
@@ -125,8 +122,7 @@ class SnapshotPuller:
         self._request_at = 0.0
         """Clock time at which to repeat the request for a snapshot's first chunk, if that chunk has not arrived."""
         self._refusal = ""
-        """The leader's last reason for not providing a snapshot. Only a change is logged, since refusals can last
-        hours."""
+        """The leader's last reason for refusing a snapshot. Only a change is logged, as refusals can last hours."""
         self._disk_error = ""
         """The error that ended the last attempt, or empty if the leader has answered since."""
         self._disk_failed_until = 0.0

@@ -38,7 +38,7 @@ LOG_INTERVAL_S: Final = 30.0
 
 
 class OpenSnapshot(Protocol):
-    """A snapshot that is open for reading. Its owner must close it."""
+    """A snapshot that is open for reading. Its owner must close it. `FileSnapshot` implements it."""
 
     @property
     def snapshot_id(self) -> bytes:
