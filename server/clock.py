@@ -60,7 +60,7 @@ def monotonic_ns() -> int:
 
 
 def clock_functions() -> tuple[Callable[[], int], Callable[[], int]]:
-    """Return the equivalents of `now_ns` and `monotonic_ns` without a Python wrapper, for the path of a log entry."""
+    """Return `now_ns` and `monotonic_ns` as built-in functions, which are cheaper to call on the hot path."""
     return time.time_ns, time.monotonic_ns
 
 

@@ -48,7 +48,7 @@ class ConfigError(ServerError):
 class OptionError(ConfigError):
     """An invalid option. `option` is the name of the flag or configuration key.
 
-    `text` is the complete message and gets no prefix, because scripts match the wording of the original Go server (O5,
+    `text` is the complete message and gets no prefix, because scripts match the wording of the original server (O5,
     O20-O29).
     """
 
@@ -138,10 +138,7 @@ class FtGroupError(ServerError):
 
 
 class PartitioningError(ServerError):
-    """Another server with this cluster ID owns one of this server's channels, or the check failed (O467 to O469).
-
-    The check fails if this server cannot send its channel list.
-    """
+    """Another server owns one of this server's channels, or this server cannot send its channel list (O467 to O469)."""
 
 
 class JoinError(ServerError):

@@ -38,23 +38,17 @@ The leader may have changed. If it has not, the repeated request has no effect.
 """
 
 REPORT_DELAY_S: Final = 3.0
-"""Delay before logging that a peer, a peer's list of peers or a leader is missing, in seconds.
-
-Nodes that start at the same time therefore log nothing.
-"""
+"""The delay before a node logs why it has no cluster yet, so that nodes that start together log nothing."""
 
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
-"""Interval between bootstrap announcements, in seconds (O408)."""
+"""The interval at which a node tells the others that it was started with --cluster_bootstrap (O408)."""
 
 SERVER_ID_MAX_BYTES: Final = 64
 
 
 class Bootstrap:
-    """Makes one node a member of its cluster.
-
-    Call `changed` when another node connects, disconnects or changes state.
-    """
+    """Makes one node a member of its cluster."""
 
     def __init__(self, node: RaftNode, connection: RaftConnection) -> None:
         self._node = node
@@ -70,7 +64,7 @@ class Bootstrap:
         """
 
     def changed(self) -> None:
-        """Wake up `run`, so that it re-evaluates the state of the other nodes."""
+        """Notify `run` that another node has connected, disconnected or changed state."""
         self._changed.set()
 
     async def run(self, *, peers: Sequence[str], bootstrap: bool, has_joined: bool = True) -> None:

@@ -24,19 +24,18 @@ from server.cluster.members import is_node_id
 from server.errors import NatsUnavailableError
 
 OWN_HELLOS: Final = round(SILENCE_S / HELLO_S)
-"""Number of its own periodic status frames that a new node must receive back to conclude that no cluster exists.
+"""The number of its own hellos that a listening node must receive back to conclude that no cluster exists.
 
-The count serves as a timer while the node listens for members. Unlike a timeout, it does not advance while the node is
-disconnected, stalled or denied the subscription.
+Unlike a timeout, this count does not advance while the node is disconnected, stalled or denied the subscription.
 """
 
 
 class Survey:
-    """Finds out whether a cluster already has members, so that a new node does not form a second cluster. Pure.
+    """Decides from the hellos that a new node overhears whether its cluster already has members. Pure.
 
-    It listens to the nodes' periodic status frames (hellos) on a wildcard subject. That subject also matches other
-    cluster groups and longer cluster IDs, and a frame does not name its cluster. A hello therefore counts only when it
-    also arrives on its destination node's exact subject in this cluster.
+    The node listens on a wildcard subject, which also matches other cluster groups and longer cluster IDs, and a frame
+    does not name its cluster. A hello therefore counts only when it also arrives on its destination node's exact
+    subject in this cluster.
     """
 
     def __init__(self, me: Member) -> None:
@@ -52,10 +51,10 @@ class Survey:
         return self.has_members or self._own_hellos >= OWN_HELLOS
 
     def overhear(self, payload: bytes) -> str | None:
-        """Look for signs of existing cluster members in a frame from the wildcard subscription to all nodes' subjects.
+        """Examine a frame from the wildcard subscription, which may belong to another cluster.
 
-        The frame may be from another cluster. If this returns a node ID, the caller must subscribe to that node's exact
-        subject in this cluster, and pass the frames from there to `confirm`, which decides whether members exist.
+        If this returns a node ID, the caller must subscribe to that node's exact subject in this cluster, and pass the
+        frames from there to `confirm`.
         """
         hello = _hello(payload)
         if hello is None:
@@ -72,7 +71,7 @@ class Survey:
         return None
 
     def confirm(self, payload: bytes) -> None:
-        """Record that the cluster already has members if `payload`, sent to one of its nodes, is a member's status."""
+        """Record that the cluster has members if `payload`, which was sent to one of its nodes, is a member's hello."""
         hello = _hello(payload)
         if hello is not None and hello[1].genesis:
             self.has_members = True
@@ -113,7 +112,7 @@ async def may_have_members(connection: RaftConnection, me: Member) -> bool:
 
 
 def _hello(payload: bytes) -> tuple[Header, NodeInfo] | None:
-    """Decode a node's periodic status frame (hello), or return None for any other payload.
+    """Decode a hello, or return None for any other payload.
 
     The frame is not authenticated, because a node with the wrong cluster secret must not form a second cluster either.
     """

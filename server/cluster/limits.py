@@ -18,10 +18,9 @@ from server.config.units import quote
 ALWAYS_IN_DIGEST: Final = frozenset(
     ("max_channels", "max_subs", "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
 )
-"""The store limits that always go into the checksum by which nodes compare their limits.
+"""The limits that the first release had, which are part of the digest even if they have their default values.
 
-These are the limits that this project's first release had. Newer limits are included only if they are set, because
-nodes that run that release would otherwise appear to have different limits.
+Newer limits are included only if they are set, or else nodes of that release would appear to have different limits.
 """
 
 

@@ -29,7 +29,6 @@ logger = logging.getLogger(__name__)
 
 
 JOIN_VERSION: Final = 1
-"""Version of the join request format."""
 
 Change = Callable[[str, MembershipCallback], None]
 """Carries out an operator's request for the given node ID, and reports the result to the callback."""
@@ -145,7 +144,7 @@ def peers_reply(leader_id: str, statistics: NodeStatistics, *, allows_changes: b
 
 
 def is_node_id(text: str) -> bool:
-    """Return whether `text` is a valid, non-empty value for --cluster_node_id."""
+    """Return whether an ID that was received from the network is a valid, non-empty value for --cluster_node_id."""
     try:
         return ClusterOptions(node_id=text).node_id != ""
     except OptionError:

@@ -95,10 +95,7 @@ class ClusterNode:
         )
 
     def adopt_limits(self, limits: StoreLimits) -> None:
-        """Set the digest of channel limits that this node announces to its peers.
-
-        A new leader compares the digests, and logs a warning if the nodes are configured with different limits.
-        """
+        """Announce a digest of `limits` to the other nodes, so that a new leader can warn if their limits differ."""
         self._limits_digest = digest_of(limits)
 
     async def connect(self) -> None:

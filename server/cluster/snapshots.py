@@ -1,7 +1,4 @@
-"""Creates and installs store snapshots for Raft.
-
-Blocking work runs in a thread, and its callbacks on the event loop.
-"""
+"""Creates and installs store snapshots for Raft. Blocking work runs in a thread, and callbacks on the event loop."""
 
 import asyncio
 from collections.abc import Callable
@@ -42,10 +39,9 @@ class Snapshots:
         self._thread.shutdown()
 
     def is_small(self) -> bool:
-        """Return whether a snapshot might fit on a member whose disk is nearly full.
+        """Return whether a snapshot is smaller than the disk reserve, and so might fit on a nearly full member.
 
-        It might if it is smaller than the reserve, the disk space that a node tries to keep free. Members do not report
-        the size of their reserve, so this node's is assumed.
+        Members do not report the size of their reserve, so this node's is assumed.
         """
         try:
             return self._store.copy_bytes() < read_volume(self._directory).reserve_bytes

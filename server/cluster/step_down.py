@@ -20,10 +20,9 @@ logger = logging.getLogger(__name__)
 
 PAUSE_S: Final = 60.0
 PAUSE_MAX_S: Final = 3600.0
-"""Maximum delay between a node's automatic step-downs, in seconds. The delay starts at `PAUSE_S` and doubles.
+"""The longest delay between a node's automatic step-downs. The delay starts at `PAUSE_S` and doubles.
 
-A leader steps down automatically if, for example, it cannot read a stored message. The delay keeps leadership from
-rotating constantly if every node has the same fault. Operators' requests are not delayed.
+It keeps leadership from rotating constantly if every node has the same fault. Operators' requests are not delayed.
 """
 
 TRANSFER_TIMEOUT_S: Final = 2.0
@@ -37,10 +36,10 @@ The target receives them while this leader finishes its work for clients.
 
 
 DATABASE_CHECK_S: Final = 1.0
-"""The interval between checks of the database's state, in seconds."""
+"""The interval at which a clustered node checks whether it can write to its SQL database."""
 
 FAILED_CHECKS_MAX: Final = 5
-"""The number of consecutive failed checks that count as an outage. A database restart should not change the leader."""
+"""The number of consecutive failed database checks at which a leader steps down. A database restart takes fewer."""
 
 
 class StepDown:
@@ -57,10 +56,7 @@ class StepDown:
         end_leadership: Callable[[], Awaitable[None]],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        """Set up the leadership transfers of `node`.
-
-        `end_leadership` is awaited before a transfer, to finish the client requests in progress and stop serving.
-        """
+        """Set up transfers. Each first awaits `end_leadership`, which finishes client requests and stops serving."""
         self._node = node
         self._loop = loop
         self._end_leadership = end_leadership

@@ -8,10 +8,7 @@ PREFIX: Final = "_STAN.raft"
 
 @dataclass(frozen=True, slots=True)
 class RaftSubjects:
-    """The NATS subjects of one Raft cluster.
-
-    `group` names this cluster if channels are partitioned across several that share a cluster ID (O474).
-    """
+    """The NATS subjects of one Raft cluster. `group` is the name of its cluster group, if it is one (O474)."""
 
     cluster_id: str
     group: str = ""
@@ -53,7 +50,7 @@ class RaftSubjects:
 
     @property
     def reports(self) -> str:
-        """The subject on which every node publishes its status for the others. No node ID contains a slash."""
+        """The subject on which nodes exchange status reports. Its slash keeps it from colliding with a node ID."""
         return self.node("status/report")
 
 
@@ -68,7 +65,10 @@ def moves_subject(cluster_id: str, group: str) -> str:
 
 
 def marker_subject(cluster_id: str) -> str:
-    """Return the prefix of the subjects on which clients answer a move's probes. Clients may not use `PREFIX`."""
+    """Return the prefix of the reply subjects for the probes that a channel move sends to clients.
+
+    It is an inbox, because clients may lack the permission to publish under `PREFIX`.
+    """
     return f"_INBOX.moves.{cluster_id}"
 
 

@@ -124,7 +124,10 @@ class Server:
         monitoring.start(port, accepting)
 
     def _status_watch(self) -> "StatusWatch":
-        """Start the watch on first use. A server needs none unless it has a monitoring port or is in a cluster."""
+        """Return the task that gathers the node's status and finds problems, and start it on first use.
+
+        A server needs it only if it has a monitoring port or is in a cluster.
+        """
         if self._watch is None:
             from server.monitoring.status.watch import StatusWatch  # noqa: PLC0415  often unused
 
@@ -176,11 +179,7 @@ class Server:
         return timer
 
     async def _connect(self, connection: NatsConnection) -> None:
-        """Connect to NATS.
-
-        If that fails while the lobby (the temporary connection that holds early client requests) is open, close the
-        lobby and retry once, because it may be using the last connection that NATS allows (O611).
-        """
+        """Connect to NATS. On failure, retry once without the lobby, which may hold the last free connection (O611)."""
         try:
             await connection.connect()
         except NatsUnavailableError:

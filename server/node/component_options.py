@@ -33,7 +33,7 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
     """Return the configuration of the embedded NATS server.
 
     Its monitoring port is internal, because this server listens on the public one (O303). `storage` is the result of
-    `stream_storage.prepare`, which only a NATS server that is not going to run JetStream can do without.
+    `stream_storage.prepare`. It may be omitted if the NATS server will not run JetStream.
     """
     nats = NatsJetStream.of(options)
     if storage is None or not nats.is_enabled:
@@ -82,7 +82,10 @@ def security(options: Options) -> Security:
 
 
 def queue_groups(options: Options) -> QueueGroupMode:
-    """Return the mode for the client connection. Another server that takes over may use any NATS server (O766)."""
+    """Return when the client connection subscribes through NATS queue groups (O766).
+
+    "auto" becomes "always" unless the server is standalone, because a server that takes over may use any NATS server.
+    """
     is_standalone = options.cluster is None and not options.ft_group and not options.partitioning
     return "always" if options.nats_queue_groups == "auto" and not is_standalone else options.nats_queue_groups
 
@@ -90,7 +93,7 @@ def queue_groups(options: Options) -> QueueGroupMode:
 def opens_early(options: Options) -> bool:
     """Return whether the embedded NATS server may start while Python is still importing the streaming server.
 
-    If so, a temporary NATS connection buffers clients' publishes until the streaming server is ready (O610, O613).
+    If so, the lobby also buffers clients' publishes (O610, O613).
     """
     if options.nats_urls or options.cluster is not None or options.ft_group or options.partitioning:
         return False
@@ -98,11 +101,7 @@ def opens_early(options: Options) -> bool:
 
 
 def lobby(options: Options) -> Lobby | None:
-    """Return a temporary NATS connection that buffers clients' connect requests during startup, or None.
-
-    Only a standalone server has this connection, called the lobby. In a cluster or a fault tolerance group, another
-    server may already have answered the requests. Raises OptionError.
-    """
+    """Return the lobby, or None if another node of a cluster or FT group may answer the clients. Raises OptionError."""
     if options.cluster is not None or options.ft_group:
         return None
     identity = security(options)

@@ -25,10 +25,7 @@ async def run(
     on_ready: Callable[[], None],
     head_start: Listeners | None = None,
 ) -> int:
-    """Run the server until a signal or a fatal error, and return the exit status.
-
-    `on_ready` is called when startup is complete.
-    """
+    """Run the server until a signal or a fatal error, and return the exit status. Call `on_ready` after startup."""
     if not (options.nats_urls or opens_early(options)):
         _load(options)  # before the port opens, because no lobby buffers the publishes of reconnecting clients
     loop = asyncio.get_running_loop()

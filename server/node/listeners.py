@@ -1,8 +1,7 @@
 """Opens the client port and the monitoring port in an order that lets early clients wait (O611, O612).
 
-The order is: bind the monitoring port, start the NATS server, open the lobby (a NATS connection that buffers early
-client requests), listen on the monitoring port. The module takes plain values instead of `Options`, because it may run
-before pydantic is imported (O610).
+The order is: bind the monitoring port, start the NATS server, open the lobby, listen on the monitoring port. The module
+takes plain values instead of `Options`, because it may run before pydantic is imported (O610).
 """
 
 import asyncio
@@ -30,9 +29,7 @@ If a step such as recovery takes longer, monitoring starts without waiting, to a
 
 
 class Listeners:
-    """Starts and stops a node's network listeners: the embedded NATS server and the monitoring socket.
-
-    It also opens the lobby, a NATS connection that buffers client requests until the server is ready.
+    """Starts and stops the embedded NATS server, the lobby and the monitoring socket.
 
     Call `start_child` or `use_external`, and then `opened`, `report`, `started` and `stop`. `attach` must precede
     `report`.
@@ -58,11 +55,11 @@ class Listeners:
         )
 
     def use_external(self, address: Address) -> None:
-        """Connect to an external NATS server in the background, to hold client requests until this server is ready."""
+        """Open the lobby on an external NATS server, in the background."""
         self._begin(self._open_lobby(address))
 
     async def opened(self, timeout_s: float | None = None) -> None:
-        """Wait until early client requests are being buffered or startup has failed, but no longer than `timeout_s`."""
+        """Wait until the attempt to open the lobby has ended or startup has failed, but no longer than `timeout_s`."""
         assert self._starting is not None
         await asyncio.wait((self._starting, self._lobby_tried), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 

@@ -80,10 +80,7 @@ class RaftRole:
         self._lobby: Lobby | None = None
         self._promotion: asyncio.Task[None] | None = None
         self._started: asyncio.Future[None] = loop.create_future()
-        """Completes when startup has succeeded or failed.
-
-        On a standalone server, startup includes becoming the leader and starting to serve clients.
-        """
+        """Completes when startup has succeeded or failed. A standalone server has started once it serves clients."""
         clustering, trailing = reloader.options.cluster, None
         if clustering is not None and data.journal_directory is not None:
             wanted = TrailingBounds(entries_max=clustering.trailing_logs)

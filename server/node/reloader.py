@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 
 EXTERNAL_NATS_WARNING: Final = "Reload supported only for embedded NATS Server's configuration"
-"""The original Go server's warning about a configuration reload with an external NATS server (O227)."""
+"""The original server's warning about a configuration reload with an external NATS server (O227)."""
 
 
 ConfigReader = Callable[[], Evaluation]
@@ -32,7 +32,6 @@ ConfigReader = Callable[[], Evaluation]
 
 
 LOG_LEVEL_FIELDS: Final = ("stan_debug", "stan_trace", "nats_debug", "nats_trace", "nats_trace_verbose")
-"""The option fields that set log levels."""
 
 CHILD_FIELDS: Final = (
     "nats_settings",
@@ -64,7 +63,7 @@ class ReloadPlan:
 
 
 def plan(old: Options, new: Options) -> ReloadPlan:
-    """Return the plan that applies every reloadable difference between `old` and `new`."""
+    """Return the plan that applies every reloadable difference between `old` and `new`. Pure."""
     differing = [name for name in Options.model_fields if getattr(old, name) != getattr(new, name)]
     applied = {name: getattr(new, name) for name in differing if name in _RELOADABLE}
     if old.partitioning and old.limits.channels.keys() != new.limits.channels.keys():
@@ -168,7 +167,7 @@ class Reloader:
 
 
 def _refuse_empty(path: str) -> None:
-    """Raise ConfigError if `path` is set, which means that this configuration file is empty.
+    """Reject the reload of an empty configuration file with ConfigError. `path` names that file, or is "" if none is.
 
     An editor may be about to write the file, and replacing its limits with the defaults could delete messages.
     """

@@ -13,7 +13,6 @@ from store.errors import StoreError
 logger = logging.getLogger(__name__)
 
 EXIT_FATAL: Final = 1
-"""Exit status after a fatal error."""
 
 
 class Shutdown:

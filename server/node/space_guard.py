@@ -48,10 +48,9 @@ This bounds the cost of a free-space check while the node is catching up.
 """
 
 QUORUM_RESERVE_BYTES: Final = 16 * 1024 * 1024
-"""The free disk space that each follower is assumed to keep unused as a safety margin, in bytes.
+"""The disk reserve that the leader assumes for its followers, which do not report theirs.
 
-Followers do not report their margin. This value only determines the hysteresis of the leader's low-space check and the
-frequency of its measurements.
+It only determines the hysteresis of the leader's check of their space, and the frequency of that check.
 """
 
 
@@ -68,10 +67,7 @@ class SpaceGuard:
         self._loop = loop
         self._timer = RepeatingTimer(loop, MEASURE_INTERVAL_S, self._tick)
         self._is_first_round_over = False
-        """False until the first periodic check of free disk space.
-
-        Until then, a node whose disk is full assumes that cluster members that have not reported yet have free space.
-        """
+        """False until the first periodic check. Until then, members that have not reported count as having space."""
         self._is_paused = False
         self._blocking: list[str] = []
         """The IDs of the other cluster members whose low disk space makes this leader refuse publishes."""
@@ -228,10 +224,7 @@ class SpaceGuard:
         }
 
     def _headrooms(self) -> dict[Member, int]:
-        """Return the disk space that each reachable cluster member has left above its reserve, in MiB (0 if plenty).
-
-        This node counts as having plenty, because its own space is monitored separately.
-        """
+        """Return each reachable member's headroom in MiB, or 0 for plenty. This node, which is checked apart, has 0."""
         return {member: info.headroom_mib for member, info in self._infos().items()} | {self._raft.member: 0}
 
     def _quorum_space(self) -> Space:

@@ -30,7 +30,7 @@ class StreamStorage:
     """The directory and the key that this server adds to the settings of the embedded JetStream."""
 
     directory: Path | None = None
-    """None leaves the choice to nats-server, unless `is_temporary` is set."""
+    """The directory for the streams. If it is None and `is_temporary` is false, nats-server uses its default."""
     is_temporary: bool = False
     """Whether the streams are kept in a private directory that is removed when the server exits."""
     key: str = field(default="", repr=False)
@@ -156,7 +156,7 @@ def _choose_directory(options: Options) -> StreamStorage:
 
 
 def _lasting_temporary_directory(options: Options) -> Path:
-    """Return a path that is the same at each start, but differs between users and between servers on one machine."""
+    """Return a temporary directory for streams that is the same at each start, and unique to this user and server."""
     identity = f"{getattr(os, 'getuid', int)()} {options.cluster_id} {options.port}"
     return Path(tempfile.gettempdir(), f"stan-jetstream-{sha256(identity.encode()).hexdigest()[:16]}")
 
@@ -186,7 +186,7 @@ def _check_stopped(options: Options, directory: Path) -> None:
 
 
 def _follow_rotation(directory: Path | None, operator_key: OperatorKey | None) -> None:
-    """Keep streams that are not in use readable after the operator has replaced the key."""
+    """Protect the key of a disabled JetStream's streams with the operator's new key, so that they stay readable."""
     if directory is not None and operator_key is not None and has_key(directory):
         from server.storage.streams.encryption import rotate_key  # noqa: PLC0415  as above
 

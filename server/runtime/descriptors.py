@@ -33,10 +33,7 @@ _HOW_TO_RAISE: Final = "raise it with ulimit -n, or LimitNOFILE= in a systemd un
 
 
 def open_count(directory: Path = OPEN_DIRECTORY) -> int:
-    """Return the number of open file descriptors, or 0 if `directory` does not exist.
-
-    The descriptors of the embedded NATS server are not included.
-    """
+    """Return the number of open file descriptors, without nats-server's, or 0 if `directory` does not exist."""
     try:
         # The listing itself uses one descriptor.
         return len(os.listdir(directory)) - 1  # noqa: PTH208  only the names are needed

@@ -22,10 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 ITERATION_MAX_S: Final = 0.25
-"""The duration above which an event loop iteration is logged as slow, in seconds.
-
-It is half of the Raft leader's default lease.
-"""
+"""The duration above which a loop iteration is logged as slow. It is half of the default lease."""
 
 REPORT_INTERVAL_NS: Final = 10_000_000_000
 """The minimum interval between two log lines of the same kind about slow iterations, in nanoseconds."""
@@ -126,7 +123,7 @@ class LoadMeter:
     busy_s: Callable[[], float] = float
     """Returns the total time for which the loop has been busy, in seconds."""
     share: Callable[[], float] = float
-    """Returns `LoopLoad.share`."""
+    """Returns the load, from 0 to 1."""
 
 
 IDLE: Final = LoadMeter()
@@ -146,10 +143,7 @@ class LoopLoad:
 
     @property
     def share(self) -> float:
-        """The fraction of the last minute, from 0 to 1, that the event loop was busy.
-
-        The time before the first sample counts as idle.
-        """
+        """The load, from 0 to 1. The time before the first sample counts as idle."""
         if not self._samples:
             return 0.0
         (first_s, before_s), (last_s, busy_s) = self._samples[0], self._samples[-1]

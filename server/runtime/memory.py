@@ -41,19 +41,19 @@ MALLOC_THRESHOLDS: Final = {M_MMAP_THRESHOLD: 8 * 1024 * 1024, M_TRIM_THRESHOLD:
 entry, and the amount of free memory at the end of a heap from which it is returned to the kernel."""
 
 OPERATOR_SETTINGS: Final = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_")
-"""The environment variables with which an operator sets the same thresholds. They take precedence."""
+"""The environment variables with which an operator sets malloc's thresholds. They override `MALLOC_THRESHOLDS`."""
 
 CHECK_S: Final = 2.0
 """The interval between checks of whether the server is idle, in seconds."""
 
 IDLE_MAX_S: Final = 0.15
-"""The event loop is idle if it was busy for less than this many seconds between two checks.
+"""The event loop counts as idle if it was busy for less than this time within `CHECK_S`.
 
 The limit allows for heartbeats, which cost the leader of an idle cluster about 0.03 s.
 """
 
 WORK_MIN_S: Final = 0.5
-"""The busy time, in seconds, that must accumulate while the loop is not idle before memory is released again."""
+"""The time that the event loop must have spent on work since free memory was last released, before the next release."""
 
 
 def pause_gc() -> None:
@@ -76,7 +76,7 @@ def _freeze(phase: str, info: dict[str, int]) -> None:
 
 
 def tune_malloc(environment: Mapping[str, str]) -> Callable[[], object] | None:
-    """Set the thresholds, and return a function that releases free memory in a thread.
+    """Raise malloc's thresholds, and return a function that releases free memory in a thread.
 
     Do nothing and return None if the C library is not glibc, or if `environment` configures the thresholds.
     """

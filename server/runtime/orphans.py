@@ -21,10 +21,7 @@ logger = logging.getLogger(__name__)
 INIT_PID: Final = 1
 
 CHECK_INTERVAL_S: Final = 5.0
-"""The interval between two checks for zombies, in seconds.
-
-It is much longer than the event loop takes to wait for one of the server's own children.
-"""
+"""The interval between checks for zombies. The server waits for its own children much sooner than this."""
 
 
 def orphan_reaper(loop: asyncio.AbstractEventLoop) -> RepeatingTimer:

@@ -19,10 +19,7 @@ Such a slice grows beyond `TIME_SLICE_NS` when the other work in each loop itera
 
 
 def run_slice(steps: Iterator[object], monotonic_ns: Callable[[], int], slice_ns: int = 0) -> bool:
-    """Advance `steps` for one time slice, and return whether it is exhausted.
-
-    The slice lasts for `TIME_SLICE_NS` or `slice_ns`, whichever is longer.
-    """
+    """Advance `steps` for `TIME_SLICE_NS` or `slice_ns`, whichever is longer, and return whether it is exhausted."""
     pause_ns = monotonic_ns() + max(TIME_SLICE_NS, slice_ns)
     for _ in steps:  # noqa: SIM110  a generator expression would add a call to each step
         if monotonic_ns() >= pause_ns:

@@ -3,8 +3,6 @@
 From then on, the script owns the slice's files. If the script could not be started, or did not finish before the server
 stopped, it is run again for that slice at the next start. Worker threads wait for the scripts, so a script cannot block
 the event loop.
-
-An archive slice holds consecutive messages that retention limits have removed from a channel.
 """
 
 import logging
@@ -49,10 +47,9 @@ SIGNAL_WAIT_S: Final = 1.0
 
 
 class ArchiveScripts:
-    """Runs the operator's archive script on each file of messages that retention limits have removed.
+    """A queue of archive slices, and the threads that run the script on them, without a shell and in `environment`.
 
-    The script runs without a shell and with the given environment variables. The queue initially holds the files that
-    the previous run of the server left unfinished.
+    The queue initially holds the slices that the previous run of the server left `unfinished`.
     """
 
     def __init__(self, script: str, environment: Mapping[str, str], unfinished: Iterable[ArchivedSlice]) -> None:
@@ -81,10 +78,7 @@ class ArchiveScripts:
             self._threads.append(thread)
 
     def call(self, archived: ArchivedSlice) -> None:
-        """Queue a file of removed messages (an archive slice) for the archive script. Thread-safe.
-
-        The script runs as soon as fewer than SCRIPTS_MAX are running.
-        """
+        """Queue an archive slice. Its script starts as soon as fewer than SCRIPTS_MAX are running. Thread-safe."""
         self._queue.put(archived)
 
     def stop(self) -> None:
@@ -151,7 +145,7 @@ class ArchiveScripts:
             self._log_failure(f"signal: {(signal.strsignal(-process.returncode) or '').lower()}", output)
 
     def _log_failure(self, reason: str, output: str) -> None:
-        """Log a script failure with the original Go server's exact message and log level (O552)."""
+        """Log a script failure with the original server's exact message and log level (O552)."""
         logger.info("Error invoking archive script %s: %s (output=%s)", quote(self._script), reason, output)
 
     def _read_output(self, process: Popen[bytes], archived: ArchivedSlice) -> str:

@@ -35,18 +35,12 @@ refused.
 """
 
 BOUNDS_MAX: Final = 64 * 1024
-"""The number of channels for which the size and age limits of archive files are cached.
-
-The cache needs a limit because channels are created and deleted for as long as the server runs.
-"""
+"""The number of channels whose archive slice limits are cached. Without a bound, deleted channels would pile up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Archiving:
-    """The components that archive the messages that limits remove from a FILE store.
-
-    `archiver` writes the messages to files, and `scripts` runs the operator's archive script on each file.
-    """
+    """The `archiver`, which writes the archive slices of a FILE store, and the `scripts` that process them."""
 
     archiver: Archiver
     scripts: ArchiveScripts
@@ -70,10 +64,7 @@ class Archiving:
         self.archiver.bounds_of = _bounds_of(options)
 
     async def watch(self, store: Store, storage_space: StorageSpace) -> None:
-        """Archive removed messages early to free their space while the disk is nearly full (O606, O607).
-
-        This runs until it is cancelled.
-        """
+        """Until cancelled, archive removed messages early whenever the disk is nearly full (O606, O607)."""
         loop = asyncio.get_running_loop()
         drain_s, has_warned = 0.0, False
         while True:

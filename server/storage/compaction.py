@@ -21,11 +21,9 @@ RETRY_S: Final = 30
 """The minimum delay before a failed compaction is retried, in seconds, unless messages were deleted in between."""
 
 WORKING_MAX_BYTES: Final = 4 * PENDING_MAX_BYTES
-"""The amount of unused space in the store's LMDB file that is normal under write traffic, in bytes.
+"""The amount of unused space in the LMDB file that is normal, because a freed page is reused only two commits later.
 
 Up to this size, fragmentation alone does not trigger a compaction, since the file would grow back.
-
-LMDB reuses a page two commits after it was freed.
 """
 
 
@@ -51,9 +49,7 @@ def is_due(
 
 
 def repeats_failure(space: Space, attempted_bytes: int) -> bool:
-    """Return whether another compaction would probably fail like the last one. Pure.
-
-    That is assumed if the last one failed and less than 1 % of the data has been deleted since.
+    """Return whether the last compaction failed and, with under 1 % of the data deleted since, would fail again. Pure.
 
     `attempted_bytes` is the size of the live data when that compaction started.
     """

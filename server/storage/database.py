@@ -122,7 +122,7 @@ class ClusteredDatabase(LockedDatabase):
 def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -> ClusteredDatabase:
     """Open and lock the database of a clustered node. Raises StoreError, DataError.
 
-    Without --dir, the node's files are kept in the cluster log path (O569), the only directory that the original Go
+    Without --dir, the node's files are kept in the cluster log path (O569), the only directory that the original
     server uses in this mode. `on_lost` is called from another thread if another server takes over the database.
     """
     cluster = options.cluster
@@ -172,7 +172,7 @@ def open_locked(
 
 
 def _reject_clustered_original(found: StoredInfo | None, place: str) -> None:
-    """Raise DataError if a clustered node of the original Go server wrote the database.
+    """Raise DataError if a clustered node of the original server wrote the database.
 
     The database then holds only part of that node's data. Also log a warning if it is impossible to check whether the
     Go server is still using the database.
@@ -206,11 +206,7 @@ def _log_after(index: int, term: int) -> Log:
 
 
 class DatabaseLock:
-    """The `StoreLock` of an SQL database.
-
-    It connects in `acquire` rather than in the constructor, so that a standby can wait for a database that is down
-    (O453).
-    """
+    """The `StoreLock` of a database (O566). It connects in `acquire`, so a standby can wait out an outage (O453)."""
 
     expires = True
 
@@ -218,10 +214,7 @@ class DatabaseLock:
         self._options = options
         self._database: Database | None = None
         self.held: LockedDatabase | None = None
-        """The database, once its lock has been acquired, or None.
-
-        The code that opens the store takes ownership of it, and releases the lock when the store is closed.
-        """
+        """The database while it is locked. The store takes it over when it is opened, and unlocks it when it closes."""
 
     def acquire(self) -> bool:
         """Try to acquire the lock. This takes several seconds if the previous owner did not release it."""
@@ -245,8 +238,4 @@ class DatabaseLock:
         self.held = None
 
     def store_id(self) -> None:
-        """Return None, because a database needs no store ID.
-
-        The ID serves to check that all servers of a fault tolerance group share one store. Here the lock is in the same
-        database as the data, which already ensures that.
-        """
+        """Return None. The lock is in the same database as the data, so servers that share it also share the store."""

@@ -1,4 +1,8 @@
-"""Measures the free space on a node's volumes and in its store, and reports threshold crossings (O532, O600)."""
+"""Measures the free space on a node's volumes and in its store, and reports threshold crossings (O532, O600).
+
+The *level* is OK while the disk reserve is free, LOW once part of it is used, and FULL once half of it is. A leader
+refuses publishes unless its level is OK. The space below the store's own size limit is treated like another volume.
+"""
 
 import asyncio
 import logging
@@ -40,16 +44,13 @@ Small entries, such as acks and deletions, fit in the preallocated journal and i
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """A measurement of free storage space: the bytes available, and how many of them (the reserve) must stay free."""
+    """One measurement: the available bytes, and how many of them are the disk reserve."""
 
     available_bytes: int
     reserve_bytes: int
 
     def level(self, before: SpaceLevel) -> SpaceLevel:
-        """Return whether free space is OK, LOW or FULL relative to the reserve, given the previous level `before`.
-
-        Returning to a better level requires an extra quarter of the reserve. This hysteresis prevents flapping.
-        """
+        """Return the level that follows `before`. To avoid flapping, improving takes an extra quarter reserve."""
         quarter = self.reserve_bytes // 4
         if self.available_bytes < (3 if before is SpaceLevel.FULL else 2) * quarter:
             return SpaceLevel.FULL
@@ -96,20 +97,14 @@ class DiskWatch:
     measure: Callable[[], Space]
     loop: asyncio.AbstractEventLoop
     on_change: Callable[[SpaceLevel, Space], None]
-    """Called when the free disk space changes level (OK, LOW or FULL), or its reported headroom in MiB changes.
-
-    The headroom is the space above the minimum that must stay free. The callback receives the previous level and the
-    new measurement.
-    """
+    """Called with the previous level and the new measurement when the level or the headroom in MiB has changed."""
     is_follower: Callable[[], bool] = lambda: False
     level: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
     unclaimed_bytes: int = 0
-    """The disk space in bytes that a follower may still fill with replicated entries while the level is FULL.
+    """The space that a follower may still fill with entries before the next measurement, while the level is FULL.
 
-    It keeps the follower from running out of space between two measurements. Each measurement resets it to the
-    available space minus an eighth of the reserve (the amount that should stay free), and each accepted append reduces
-    it.
+    Each measurement sets it to the available space minus an eighth of the reserve, and each accepted append reduces it.
     """
     timer: RepeatingTimer = field(init=False)
 
@@ -129,10 +124,7 @@ class DiskWatch:
 
 
 class StorageSpace:
-    """Monitors a node's free disk space, so that publishes can be refused before it runs out.
-
-    It covers the store's volume, the journal's volume and the space left below the store's own size limit.
-    """
+    """Combines the measurements of the store's volume, the journal's volume and the store's own size limit."""
 
     def __init__(
         self,
@@ -171,10 +163,7 @@ class StorageSpace:
 
     @property
     def headroom_mib(self) -> int:
-        """The free disk space in MiB that is left before publishes are refused, or 0 if there is plenty.
-
-        This is the smallest value among the store's size limit and the monitored volumes.
-        """
+        """The smallest headroom of any volume or of the store's size limit, or 0 if all have plenty."""
         return min((watch.headroom_mib for watch in self._watches.values() if watch.headroom_mib), default=0)
 
     @property
@@ -220,10 +209,7 @@ class StorageSpace:
         return bool(self.refusal) or read_volume(self._store_directory).free_bytes < 2 * self.resume_bytes()
 
     def needs_free_pages(self) -> bool:
-        """Return whether disk space is low, and returning the store file's unused pages to the file system would help.
-
-        It helps if the volume would move to a better free space level, such as from LOW to OK.
-        """
+        """Return whether giving the store file's unused pages back to the file system would improve the level."""
         if self._store_directory is None:
             return False
         level, volume = self._watches[self._store_directory].level, read_volume(self._store_directory)

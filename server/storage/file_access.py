@@ -51,10 +51,7 @@ def explain_os_error(error: OSError, file: Path) -> str:
 
 
 def check_files(directory: Path) -> None:
-    """Raise PermissionError if a file in `directory` is not readable and writable.
-
-    LMDB's own error does not name the file.
-    """
+    """Raise PermissionError if a file in `directory` is not readable and writable. LMDB's error would not name it."""
     for file in directory.iterdir():
         if not os.access(file, os.R_OK | os.W_OK):
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(file))

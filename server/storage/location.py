@@ -34,7 +34,7 @@ JOURNAL_DIRECTORY: Final = "journal"
 """The subdirectory of the data directory that holds a standalone node's journal."""
 
 NOT_CLUSTERED_TEXT: Final = "stan: cannot restart server in clustered mode if it was not previously clustered"
-"""The original Go server's exact error message for a clustered start on standalone data (O257)."""
+"""The original server's exact error message for a clustered start on standalone data (O257)."""
 
 NOT_STANDALONE_TEXT: Final = "stan: cannot restart server in standalone mode if it was previously clustered"
 """The error message for a standalone start on data of a cluster that had, or may have had, other nodes (O257)."""
@@ -116,17 +116,11 @@ class DataLocation:
     journal_directory: Path
     has_store: bool
     record: ClusterRecord | None = None
-    """New content for the file that records the data directory's cluster, node ID and Raft log path.
-
-    It must be written once the journal is open. None means that no write is needed.
-    """
+    """The cluster record that must be written once the journal is open, or None if no write is needed."""
     has_joined: bool = True
     """Whether this node has ever joined its cluster with this journal. Only meaningful in clustered mode."""
     was_clustered: bool = False
-    """Whether the server is starting in standalone mode on data that a clustered node wrote.
-
-    This is allowed only if that cluster had a single node.
-    """
+    """Whether a standalone server is starting on a clustered node's data. That node must have been the only member."""
 
 
 def find_location(directory: DataDirectory, options: Options, stored: StoreIdentity | None) -> DataLocation:
@@ -264,7 +258,7 @@ def _check_same_identity(journal: Path, found: journal_identity.JournalIdentity,
 
 
 def missing_log_text(log_path: Path) -> str:
-    """Return the original Go server's exact error message for a store whose Raft log is missing (O409)."""
+    """Return the original server's exact error message for a store whose Raft log is missing (O409)."""
     return f"streaming state was recovered but cluster log path {quote(str(log_path))} is empty"
 
 

@@ -78,10 +78,7 @@ class FileLock:
         self.held = None
 
     def store_id(self) -> str | None:
-        """Return the random ID that the on-disk Raft log (the journal) got at creation, which identifies the data.
-
-        It is "" if there is no journal, or None if the journal's identity file is unreadable.
-        """
+        """Return the journal's incarnation, "" if there is no journal, or None if its identity file is unreadable."""
         try:
             identity = read_identity(self._directory / JOURNAL_DIRECTORY)
         except RaftError:

@@ -41,7 +41,7 @@ class Clustered:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewNode:
-    """The identity of a node that a restore or import creates, and the location of its on-disk Raft log (journal)."""
+    """The identity of a node that a restore or import creates, and the location of its journal."""
 
     cluster_id: str
     member: Member
@@ -150,10 +150,7 @@ def _check_empty(directory: Path, purpose: str, *, ignore: tuple[str, ...] = ())
 
 
 def create_journal(directory: Path, node: NewNode, index: int, term: int) -> None:
-    """Create an empty on-disk Raft log in `directory` that continues after entry `index` of `term`.
-
-    Files left there by an interrupted attempt are deleted.
-    """
+    """Create an empty journal that continues after entry `index` of `term`, replacing whatever is in `directory`."""
     if directory.exists():
         shutil.rmtree(directory)
     opened = open_journal(

@@ -24,14 +24,11 @@ MARKER_FILE: Final = "truncated"
 """The file in the data directory that records that the previous start used --file_truncate_bad_eof."""
 
 REPEATED_TEXT: Final = "file store should not be opened consecutively with the TruncateUnexpectedEOF option set to true"
-"""The original Go server's exact error for using --file_truncate_bad_eof on two consecutive starts (O556)."""
+"""The original server's exact error for using --file_truncate_bad_eof on two consecutive starts (O556)."""
 
 
 class Repair:
-    """Repairs the data in `directory` before it is opened, if repair is enabled.
-
-    The methods block and read all data.
-    """
+    """Repairs the data in `directory` before it is opened, if that is enabled. The methods block and read all data."""
 
     def __init__(self, directory: Path, *, is_enabled: bool, operator_key: OperatorKey | None = None) -> None:
         """Record on disk whether repair is enabled for this start. Raises DataError if it is enabled twice in a row."""
@@ -51,10 +48,7 @@ class Repair:
         logger.warning("Option --file_truncate_bad_eof drops unreadable data; remove it before the next start")
 
     def repair_store(self, store_directory: Path, *, was_clustered: bool) -> None:
-        """Drop the unreadable data from the store. Call this before the other repair methods.
-
-        Raises StoreError, DataError.
-        """
+        """Drop the unreadable data from the store. This is the first repair step. Raises StoreError, DataError."""
         if not self._is_enabled:
             return
         if was_clustered:

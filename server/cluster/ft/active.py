@@ -32,7 +32,7 @@ assert CERTAIN_NS < LOCK_POLLS * LOCK_POLL_INTERVAL_S * SECOND_NS
 logger = logging.getLogger(__name__)
 
 LOST_TEXT: Final = "lost store lock, aborting"
-"""The fatal error for a lost store lock. It must match the original Go server's message exactly (O566)."""
+"""The fatal error for a lost store lock. It must match the original's message exactly (O566)."""
 
 
 class Group(Protocol):
@@ -68,9 +68,9 @@ class Active:
         """The number of consecutive failed lock renewals."""
         self._renewal: asyncio.Future[None] | None = None
         self._renewal_ns = 0
-        """The uptime at which the latest lock renewal began, in nanoseconds."""
+        """The value of `Clock.uptime_ns` when the latest lock renewal began."""
         self._certain_ns = 0
-        """The uptime until which no other server can have acquired the lock, in nanoseconds."""
+        """The value of `Clock.uptime_ns` until which no other server can have acquired the lock."""
         self._unsent_log = LogBackoff()
         self._claims_log = LogBackoff()
         self._timer: asyncio.TimerHandle | None = None
@@ -84,11 +84,11 @@ class Active:
         return self._clock.uptime_ns() < self._certain_ns
 
     def serve(self, store_id: str) -> None:
-        """Include `store_id` in fault tolerance heartbeats, so standbys can check that they share this store."""
+        """Include `store_id` in the heartbeats, so that standbys can check that they share this store."""
         self._own = replace(self._own, store_id=store_id)
 
     def beat(self) -> None:
-        """Send a heartbeat, start a lock renewal, and schedule the next call."""
+        """Send a heartbeat, start a lock renewal, and schedule the next call after an interval with random jitter."""
         self._timer = self._loop.call_later(jittered(HEARTBEAT_NS, self._chance()) / 1e9, self.beat)
         if self._group.send(self._own):
             self._unsent_log.reset()
@@ -102,10 +102,7 @@ class Active:
             self._failed("no answer")
 
     def on_heartbeat(self, heartbeat: Heartbeat | None) -> None:
-        """Handle a heartbeat, which may be this server's own.
-
-        One from another server means that two claim to be active.
-        """
+        """Handle a heartbeat. Unless it is this server's own, it means that two servers claim to be active."""
         if heartbeat is None or heartbeat.is_last or heartbeat.server_id == self._own.server_id:
             return
         if not self.is_certain:
@@ -124,10 +121,7 @@ class Active:
             logger.error("%s", text)
 
     def stop_heartbeats(self) -> None:
-        """Stop heartbeats and lock renewals before the store is closed.
-
-        Another server may become active from now on.
-        """
+        """Stop heartbeats and lock renewals before the store is closed. Another server may then become active."""
         self._certain_ns = 0
         if self._timer is not None:
             self._timer.cancel()

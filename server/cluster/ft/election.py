@@ -29,10 +29,7 @@ Taking over a database lock takes longer than this (O566), and file servers wait
 
 REPEAT_MIN_NS: Final = SECOND_NS
 REPEAT_MAX_NS: Final = 60 * SECOND_NS
-"""Maximum interval between repeats of a log line, in nanoseconds (O452).
-
-The interval starts at `REPEAT_MIN_NS` and doubles with each repeat.
-"""
+"""The longest interval between repeats of a log line. The interval starts at `REPEAT_MIN_NS` and doubles (O452)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,15 +51,12 @@ class Heartbeat:
 
 
 def jittered(interval_ns: int, chance: float) -> int:
-    """Return `interval_ns`, varied by up to `JITTER` in either direction. `chance` is a random number in [0, 1)."""
+    """Return `interval_ns`, varied by up to `JITTER` in either direction."""
     return round(interval_ns * (1 + JITTER * (2 * chance - 1)))
 
 
 def is_later(own: Heartbeat, other: Heartbeat) -> bool:
-    """Return whether this server became active after the other one.
-
-    Of two active servers, only the later exits (O456).
-    """
+    """Return whether this server became active after the other one, and so is the one that must exit (O456)."""
     return (own.activated_ns, own.server_id) > (other.activated_ns, other.server_id)
 
 
@@ -81,10 +75,7 @@ class Watch:
     due_ns: int
     """The monotonic time at which the standby next tries to acquire the lock."""
     store_id: str = ""
-    """The unique ID of the data store that the current or previous active server named in its heartbeats.
-
-    A standby compares it with its own to detect that the two servers do not share a store.
-    """
+    """The store ID in the heartbeats of the current or previous active server. A standby must see the same store."""
     server_id: str = ""
     """The ID of the server that sent the most recent heartbeat."""
     has_active: bool = False
@@ -93,8 +84,7 @@ class Watch:
     def on_heartbeat(self, heartbeat: Heartbeat | None, now_ns: int, chance: float) -> None:
         """Record a heartbeat from the active server, and reschedule this standby's next attempt to take the store lock.
 
-        `heartbeat` is None if it came from another version and could not be decoded, which still shows that a server is
-        active. `chance` is a random number in [0, 1) for jitter.
+        `heartbeat` is None if it could not be decoded, as from another version. It still shows that a server is active.
         """
         self.has_active = heartbeat is None or not heartbeat.is_last
         self.due_ns = now_ns + (jittered(HEARTBEAT_TIMEOUT_NS, chance) if self.has_active else 0)
@@ -114,10 +104,7 @@ class Watch:
         self.has_active = False
 
     def is_other_store(self, store_id: str | None) -> bool:
-        """Return whether this standby's store differs from the active server's, although they must share one.
-
-        Returns False if either store ID is unknown.
-        """
+        """Return whether this standby's store differs from the active server's. Return False if an ID is unknown."""
         return store_id is not None and bool(self.store_id) and store_id != self.store_id
 
 

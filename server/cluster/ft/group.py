@@ -31,8 +31,7 @@ logger = logging.getLogger(__name__)
 
 STANDBY_LINE: Final = "Starting in standby mode"
 ACTIVE_LINE: Final = "Server is active"
-"""The log line for becoming the active server. It and `STANDBY_LINE` must match the original Go server's exactly
-(O205)."""
+"""The log line for becoming the active server. It and `STANDBY_LINE` must match the original's exactly (O205)."""
 
 Serve = Callable[[StoreLock], Awaitable[None]]
 """Callback that receives the acquired store lock, opens the store and starts serving clients."""
@@ -42,7 +41,7 @@ EXIT_LOST: Final = 1
 
 
 class FtGroup:
-    """This server's membership in a fault tolerance (FT) group: servers that share one store, with one of them active.
+    """This server's membership in an FT group.
 
     Call `join` first, and `opened` once the store is open. To shut down, call `stop_standby` and `stop_heartbeats`,
     close the store, and call `leave`.
@@ -79,10 +78,7 @@ class FtGroup:
 
     @property
     def is_certain(self) -> bool:
-        """Whether this server is active and sure that no standby can have taken over the store lock.
-
-        This check is cheap.
-        """
+        """Whether this server is active and sure that no standby has taken the store lock. This check is cheap."""
         return self._active is not None and self._active.is_certain
 
     async def join(self, serve: Serve) -> None:
@@ -100,11 +96,7 @@ class FtGroup:
         self._active.serve(store_id)
 
     async def stop_standby(self) -> None:
-        """Stop trying to become the active server.
-
-        If this server has just won the store lock and is opening the store, wait for that, so that the caller can close
-        it.
-        """
+        """Stop trying to become active. If the store is being opened, wait, so that the caller can close it."""
         self._standby.cancel()
         if self._serving is not None:
             await asyncio.wait([self._serving])

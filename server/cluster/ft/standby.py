@@ -43,8 +43,7 @@ class Standby:
         self._is_cancelled = False
         self._is_comparing = False
         self._compared_id = ""
-        """The store ID from the active server's heartbeats that was last found to match the store that this standby
-        sees."""
+        """The store ID from the heartbeats that was last found to match the store that this standby sees."""
 
     @property
     def has_active(self) -> bool:
@@ -108,10 +107,7 @@ class Standby:
         return False
 
     def _is_won(self, outcome: asyncio.Future[_Outcome]) -> bool:
-        """Return whether an attempt acquired the lock, and log the reason if it did not.
-
-        Raises ForeignDirectoryError.
-        """
+        """Return whether an attempt acquired the lock, and log the reason if not. Raises ForeignDirectoryError."""
         try:
             found = outcome.result()
         except ForeignDirectoryError:

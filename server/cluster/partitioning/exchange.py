@@ -101,8 +101,7 @@ class Exchange:
         self._is_started = False
         """Whether the channel list has been sent and the exchange is not closed."""
         self._startup_failure: asyncio.Future[None] | None = None
-        """A future that startup waits on, and that fails if another server reports owning one of this server's
-        channels. None outside that wait."""
+        """While `begin` waits for conflicts, the future that fails if one is reported. Otherwise None."""
         self._timer: asyncio.TimerHandle | None = None
         self._known_urls: frozenset[str] = frozenset()
         self._log_limit = RateLimit(REPEAT_INTERVAL_NS)
@@ -138,10 +137,7 @@ class Exchange:
     # ---- sending the channel list
 
     def _send_list(self) -> None:
-        """Publish the channel list, in several messages if necessary.
-
-        Raises PartitioningError if a name does not fit.
-        """
+        """Publish the channel list, in several messages if needed. Raises PartitioningError if a name does not fit."""
         is_starting = not self._is_started or self._startup_failure is not None
         channels, max_payload = self._channels, self.connection.max_payload
         part = lists.CONFIGURED if channels.is_group else lists.WHOLE

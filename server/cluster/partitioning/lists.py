@@ -1,6 +1,6 @@
 """Encodes and decodes the messages with which partitioned servers check that no channel is served twice. Pure.
 
-The format is that of the original Go server.
+The format is that of the original server.
 
 A request is a `Control` message with the sender's server ID and channels. Each channel name is preceded by its length
 as two little-endian bytes. A long list is split over several requests. The reply contains the responder's server ID
@@ -16,10 +16,7 @@ from server.errors import PartitioningError
 from server.protocol.control_pb2 import Control
 
 PREFIX: Final = "_STAN.part"
-"""Prefix of the NATS subject on which partitioned servers exchange the lists of channels that they serve.
-
-The cluster ID follows it (O467).
-"""
+"""The prefix of the subject on which the channel lists are exchanged. The cluster ID follows it (O467)."""
 
 WHOLE: Final = Control.WHOLE
 CONFIGURED: Final = Control.CONFIGURED
@@ -56,10 +53,7 @@ def requests(server_id: str, channels: Iterable[str], max_payload: int, part: Co
 
 
 def answer(server_id: str, common: str | None) -> bytes:
-    """Encode the reply to another server's list of the channels that it serves.
-
-    `common` is a channel that both servers claim, which is a conflict, or None.
-    """
+    """Encode the reply to another server's channel list. `common` is a channel that both servers claim, or None."""
     return _encoded(server_id, (common or "").encode())
 
 
@@ -75,7 +69,7 @@ def decode(payload: bytes) -> tuple[str, bytes]:
 
 
 def part_of(payload: bytes) -> Control.Part:
-    """Return the part of a list that a valid request carries."""
+    """Return whether a valid request lists all of its sender's channels, the configured ones or the moved ones."""
     return Control.FromString(payload).part
 
 

@@ -1,7 +1,10 @@
-"""Saves client connect requests that arrive while this node is a follower or disconnected, for replay (O475). Pure.
+"""Saves the connect requests that this node has not answered, to replay them if it becomes the leader (O475). Pure.
 
-With partitioning, several Raft clusters (cluster groups) serve the same clients. If this one has no leader, another
-answers the connect request, so the client does not retry. The next leader of this one must still register that client.
+All cluster groups serve the same clients. If this one has no leader or is disconnected, another answers the connect
+request, so the client does not retry. The next leader of this one must still register that client.
+
+Requests are saved from the NATS connection for partitioning. A leader also receives each on its client connection, and
+either copy may arrive first.
 """
 
 from collections import OrderedDict
@@ -13,34 +16,24 @@ from google.protobuf.message import DecodeError
 from server.protocol.stan_pb2 import CloseRequest, ConnectRequest
 
 KEPT_NS: Final = 60_000_000_000
-"""How long a client's connect request is saved for replay in case this node becomes leader, in nanoseconds.
-
-A Raft cluster with a quorum elects a leader well within this time.
-"""
+"""The time for which a request is saved. A cluster with a quorum elects a leader well within this time."""
 
 KEPT_MAX: Final = 10_000
-"""Maximum number of client connect requests saved for replay if this node becomes leader. The oldest are dropped."""
+"""The maximum number of saved requests. The oldest are dropped."""
 
 
 class MissedConnects:
-    """Client connect requests that this node saves, so that it can register the clients if it becomes the leader.
-
-    Only the latest unhandled request of each client is saved, until the client closes its connection.
-    """
+    """The latest unanswered connect request of each client that has not closed its connection."""
 
     def __init__(self, monotonic_ns: Callable[[], int]) -> None:
         self._monotonic_ns = monotonic_ns
         self._kept: OrderedDict[str, tuple[int, bytes, bytes]] = OrderedDict()
-        """The connect requests saved for replay, by client ID: the arrival time, payload and reply subject of each."""
+        """The arrival time, payload and reply subject of each saved request, by client ID."""
         self._answered: OrderedDict[bytes, int] = OrderedDict()
-        """The reply subjects of connect requests that this node has answered, each with the time of the answer.
-
-        A second copy of each request is still to arrive on the separate NATS connection for partitioning. It must not
-        be saved for replay as a missed request.
-        """
+        """The time of the answer, by reply subject, for each answered request whose second copy has not arrived yet."""
 
     def connect(self, payload: bytes, reply: bytes) -> None:
-        """Save a client's connect request for replay if this node becomes leader, unless it has already answered it."""
+        """Save a connect request, unless this node has already answered it."""
         try:
             client_id = ConnectRequest.FromString(payload).clientID
         except DecodeError:
@@ -51,11 +44,7 @@ class MissedConnects:
         self._prune()
 
     def answered(self, client_id: str, reply: bytes) -> None:
-        """Record that this node has answered a client's connect request, so that it is not saved for later replay.
-
-        The node receives each request twice: on its main NATS connection and, possibly later, on the one for
-        partitioning.
-        """
+        """Record that this node has answered a connect request, so that it is not replayed."""
         kept = self._kept.get(client_id)
         if kept is not None and kept[2] == reply:
             del self._kept[client_id]
@@ -64,20 +53,20 @@ class MissedConnects:
             self._prune()
 
     def close(self, payload: bytes, _reply: bytes) -> None:
-        """Handle a client's close request by discarding its saved connect request, so that it is never replayed."""
+        """Handle a client's close request by discarding its saved connect request."""
         try:
             self._kept.pop(CloseRequest.FromString(payload).clientID, None)
         except DecodeError:
             return
 
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
-        """Remove a client's connect request saved for replay, and return its payload and reply subject, or None."""
+        """Remove a client's saved request, and return its payload and reply subject, or None."""
         self._prune()
         found = self._kept.pop(client_id, None)
         return None if found is None else found[1:]
 
     def take_first(self) -> tuple[bytes, bytes] | None:
-        """Remove the oldest connect request saved for replay, and return its payload and reply subject, or None."""
+        """Remove the oldest saved request, and return its payload and reply subject, or None."""
         self._prune()
         return self.take_one(next(iter(self._kept))) if self._kept else None
 

@@ -47,7 +47,7 @@ class Ownership:
         return bool(self._group)
 
     def configured(self) -> list[str]:
-        """Return the entries that other servers check for overlaps, and an exclusion for each that has moved away."""
+        """Return the configured entries to send to other servers, and `without NAME` for each channel that has left."""
         homes = self._homes()
         moved = [WITHOUT + name for name, home in homes.items() if home != self._group]
         return [*(one for one in self._list.entries if one not in homes), *moved]

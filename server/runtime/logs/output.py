@@ -76,10 +76,7 @@ class LogOptions:
     raft_logging: bool = False
     """Whether Raft internals are logged. If False, Raft logs only the events that concern an operator (O429)."""
     log_file: str = ""
-    """The path of the log file.
-
-    The destination is the first one set of: log file, remote syslog, syslog, stderr (O193).
-    """
+    """The path of the log file. It takes precedence over remote syslog, syslog and stderr, in that order (O193)."""
     size_limit_bytes: int = 0
     """The size at which the log file is rotated, or 0 for no limit (O194)."""
     files_max: int = 0

@@ -173,10 +173,7 @@ class LogFile(logging.Handler):
             return False
 
     def _reopen_moved(self) -> None:
-        """Reopen `path` after another process has renamed or removed the file without sending SIGUSR1.
-
-        Raises OSError.
-        """
+        """Reopen `path` after another process has moved or removed the file without sending SIGUSR1. Raises OSError."""
         self._switch_to(_open(self.path))
         # If the path can be opened but never matches the open file, avoid a retry after every line.
         if self._size_bytes > self._rotate_at_bytes:
@@ -234,7 +231,7 @@ def _is_backup(entry: os.DirEntry[str], name: str) -> bool:
 
 
 def _stamp(now_ns: int) -> str:
-    """Return the timestamp suffix for a rotated log file. It is in local time, as in the original Go server."""
+    """Return the timestamp suffix for a rotated log file. It is in local time, as in the original server."""
     seconds, rest_ns = divmod(now_ns, _SECOND_NS)
     moment = datetime.fromtimestamp(seconds, tz=UTC).astimezone()
     return f".{moment:%Y.%m.%d.%H.%M.%S}.{rest_ns:09d}"

@@ -3,7 +3,7 @@
 Lines are queued for a writer thread, which reconnects with exponential backoff when the connection is lost. Syslog has
 no acknowledgements, so data that the kernel had accepted for a broken connection is lost.
 
-The format is that of the original Go server's syslog library, which rsyslog and syslog-ng accept. It is `<pri>RFC 3339
+The format is that of the original server's syslog library, which rsyslog and syslog-ng accept. It is `<pri>RFC 3339
 time host tag[pid]: text` for a remote receiver and `<pri>Jan _2 15:04:05 tag[pid]: text` for a local one, followed by a
 newline. A record with a traceback is sent as several messages.
 """
@@ -24,28 +24,19 @@ from server.runtime.logs.backlog import Backlog
 from server.runtime.logs.pipe import watch_socket
 
 TAG: Final = "nats-streaming-server"
-"""The program name in each syslog message.
-
-The original Go server uses the name of its executable, but here that could be `__main__.py`.
-"""
+"""The program name in each message. The original uses its executable's name, which here could be `__main__.py`."""
 
 LOCAL_PATHS: Final = ("/dev/log", "/var/run/syslog", "/var/run/log")
 """The socket paths at which the local syslog receiver may listen. Source: Go, log/syslog."""
 
 MESSAGE_MAX_BYTES: Final = 8 * 1024
-"""The maximum size of a message, in bytes. Longer messages are truncated.
-
-This is the default limit of receivers, which would split a longer message.
-"""
+"""The size at which a message is truncated. It is the default limit of receivers, which would split a longer one."""
 
 CONNECT_TIMEOUT_S: Final = 5
 """The timeout for connecting to one address, in seconds. After startup, it delays only the writer thread."""
 
 UNACKED_MAX_MS: Final = 60_000
-"""The time without a TCP acknowledgement after which the receiver is considered down, in milliseconds.
-
-By default, the kernel would retry for 15 minutes.
-"""
+"""The time without a TCP acknowledgement after which the receiver counts as down. The default is 15 minutes."""
 
 BACKOFF_MIN_S: Final = 0.1
 BACKOFF_MAX_S: Final = 5.0
@@ -71,7 +62,7 @@ _SEVERITIES: Final = (
 )
 """The syslog severity for each log level: crit, err, warning, notice and debug. Source: O195."""
 _SEVERITY_BELOW: Final = 5
-"""The syslog severity for log levels below debug (trace lines). It is notice, as in the original Go server."""
+"""The syslog severity for log levels below debug (trace lines). It is notice, as in the original server."""
 
 _ELLIPSIS: Final = "..."
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
@@ -280,10 +271,7 @@ class _Link:
         self._socket.close()
 
     def _is_closed_by_peer(self) -> bool:
-        """Return whether the receiver has closed the connection.
-
-        The kernel would accept a write, but it would be lost.
-        """
+        """Return whether the receiver has closed the connection, in which case a write would succeed but be lost."""
         try:
             return self._socket.recv(4096) == b""  # receivers send no data, so any that arrives is discarded
         except BlockingIOError:

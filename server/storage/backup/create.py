@@ -55,7 +55,7 @@ It is longer than a leader keeps serving without responses from its followers.
 
 
 LEADER_TIMEOUT_S: Final = 5.0
-"""The time that a node is given to respond or to become the leader, in seconds."""
+"""The time that a node has to respond as the leader when the backup queries the cluster's commit index."""
 
 LEADER_POLLS: Final = 20
 """The number of times that a node that is not the leader is queried within LEADER_TIMEOUT_S."""

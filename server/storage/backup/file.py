@@ -87,10 +87,7 @@ def decode(text: bytes, *, path: str) -> Manifest:
 
 
 def seal(path: Path, manifest: Manifest) -> None:
-    """Turn the LMDB data file `path` into a backup by appending the manifest and trailer, and fsync it.
-
-    Raises OSError.
-    """
+    """Make the LMDB data file `path` a backup by appending the manifest and trailer, and fsync it. Raises OSError."""
     with path.open("r+b") as file:
         checksum = 0
         while chunk := file.read(CHUNK_BYTES):

@@ -110,10 +110,7 @@ def reencrypt_database(
     store_dir: Path | None = None,
     dry_run: bool = False,
 ) -> Reencrypted:
-    """Encrypt or decrypt all messages in an SQL database.
-
-    The arguments and exceptions are those of `reencrypt`, and this also raises OptionError.
-    """
+    """Encrypt or decrypt all messages in an SQL database, as `reencrypt` does for files. Also raises OptionError."""
     locked, found = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
     database = locked.database
     try:

@@ -21,7 +21,7 @@ STAGING_SUFFIX: Final = ".restoring"
 """The suffix of a restore's staging directories. If a restore is killed, the next one removes them."""
 
 MIRROR_KEY: Final = "jetstream.mirror"
-"""The key of a mirror's record in a channel's extension state. This layer cannot import the extension."""
+"""The key in `Channel.extension_state` that marks a mirrored channel. This layer cannot import its definition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

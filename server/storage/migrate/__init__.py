@@ -1,1 +1,1 @@
-"""Imports the file store or SQL store of the original Go server into a new data directory for this server."""
+"""Imports the file store or SQL store of the original server into a new data directory for this server."""

@@ -1,4 +1,7 @@
-"""Imports the messages of all channels from the original Go server's data, or only counts them in a dry run."""
+"""Imports the messages of all channels from the original server's data, or only counts them in a dry run.
+
+The *source* is that data, and the *target* receives the messages. A *run* is a series of consecutive messages.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -22,14 +25,11 @@ class Target(Protocol):
     state: State
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        """Return the channel `name`.
-
-        If it does not exist, create it empty with `first_seq` as its next sequence number.
-        """
+        """Return the channel `name`. If it is missing, create it empty, with `first_seq` as its next sequence."""
         ...
 
     def append(self, channel: Channel, run: Run) -> None:
-        """Append a batch of consecutive messages that directly follows the channel's last message."""
+        """Append a run that directly follows the channel's last message."""
         ...
 
 
@@ -39,7 +39,7 @@ Progress = Callable[[int, int], None]
 
 @dataclass(slots=True)
 class _Decryptor:
-    """Decrypts the original Go server's payloads, and records whether any was decrypted, to detect a wrong key."""
+    """Decrypts the original server's payloads, and records whether any was decrypted, to detect a wrong key."""
 
     cipher: PayloadCipher
     has_decrypted: bool = False
@@ -115,7 +115,7 @@ def _copy(
 
 @contextmanager
 def _index(source: OriginalData, path: Path, messages: Buffer) -> Iterator[SliceIndex | None]:
-    """Open the original Go server's `.idx` file for the message file `path`, or yield None if none is usable."""
+    """Open the original server's `.idx` file for the message file `path`, or yield None if none is usable."""
     path = path.with_suffix(".idx")
     if not path.exists():
         yield None
@@ -125,7 +125,7 @@ def _index(source: OriginalData, path: Path, messages: Buffer) -> Iterator[Slice
 
 
 def _extend_to_last_seq(source: OriginalData, reader: MessageReader, target: Target) -> None:
-    """Make the imported channel continue after the last sequence number that the original Go server assigned.
+    """Make the imported channel continue after the last sequence number that the original server assigned.
 
     This applies even if the source no longer has the messages up to that number.
     """
@@ -155,10 +155,7 @@ def _database_runs(source: OriginalData, reader: MessageReader) -> Iterator[Run]
 
 
 def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target: Target) -> None:
-    """Copy the messages that are in a clustered node's Raft log but not yet in its store.
-
-    They may already have been acknowledged.
-    """
+    """Copy the messages that are only in a clustered node's Raft log so far, and may have been acknowledged."""
     for position, operation in enumerate(source.log()):
         for encoded in operation.publish.messages:
             name = Message.FromString(encoded).subject
@@ -169,7 +166,7 @@ def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target
 
 
 def _append(target: Target, name: str, run: Run) -> None:
-    """Append the messages of the batch `run` that the import's destination does not have yet."""
+    """Append the messages of `run` that the target does not have yet."""
     channel = target.channel(name, run.first_seq)
     known = channel.last_seq + 1 - run.first_seq
     if known <= 0:

@@ -1,4 +1,4 @@
-"""Reads the original Go server's SQL store for an import into a file store, without modifying the database.
+"""Reads the original server's SQL store for an import into a file store, without modifying the database.
 
 All rows are read in one transaction with snapshot isolation.
 """
@@ -30,7 +30,7 @@ MESSAGES: Final = "SELECT data FROM Messages WHERE id=%s ORDER BY seq"
 
 @contextmanager
 def opened(options: SqlOptions, reading: ReadOptions) -> Iterator[OriginalData]:
-    """Open the original Go server's SQL store for an import, and read its clients, channels and subscriptions.
+    """Open the original server's SQL store for an import, and read its clients, channels and subscriptions.
 
     Raises DataError, StoreError, OptionError.
     """

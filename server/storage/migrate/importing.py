@@ -1,4 +1,4 @@
-"""Imports the original Go server's data into a new data directory, or reports the result in a dry run.
+"""Imports the original server's data into a new data directory, or reports the result in a dry run.
 
 The data is written to a staging directory next to the target. An interrupted import leaves that directory behind, and
 the next import of the same source resumes in it. The store itself shows how far each channel has been copied.
@@ -34,10 +34,7 @@ PROGRESS_FILE: Final = "import.json"
 
 
 def examine(found: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:
-    """Perform a dry run: read the whole source and return the report, without writing anything.
-
-    Raises DataError, StoreError, OSError.
-    """
+    """Read the whole source and return the report, without writing anything. Raises DataError, StoreError, OSError."""
     with found as source:
         survey = Survey()
         copy_messages(source, survey, progress)
@@ -98,7 +95,7 @@ def _resume_or_reset(destination: NewDirectory, node: NewNode, fingerprint: str)
 def _populate_store(
     source: OriginalData, directory: Path, node: NewNode, progress: Progress
 ) -> tuple[list[Change], State, int]:
-    """Write the original Go server's messages, clients and subscriptions to the new store in `directory`.
+    """Write the original server's messages, clients and subscriptions to the new store in `directory`.
 
     Returns the items that the import had to drop or alter, the resulting state, and the index of the last log entry.
     """

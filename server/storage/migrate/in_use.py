@@ -1,4 +1,4 @@
-"""Detects whether the original Go server is still using the directory to be imported.
+"""Detects whether the original server is still using the directory to be imported.
 
 That server always locks its Raft log, but locks its data directory only in an FT group (O459). Any other server is
 detected by the files that it holds open and by the changes that it makes during the import. On Linux, a file's owner
@@ -24,7 +24,7 @@ if sys.platform != "win32":
 LOCK_FILE: Final = ".rootdir.lck"
 CLIENTS_FILE: Final = "clients.dat"
 OPEN_FILES: Final = (FOREIGN_FILE, CLIENTS_FILE)
-"""The files that the original Go server keeps open while it runs, which reveal that its directory is in use."""
+"""The files that the original server keeps open while it runs, which reveal that its directory is in use."""
 
 PROCESSES: Final = Path("/proc")
 CHANGED_DETAIL: Final = ", which modified it during the import"
@@ -32,7 +32,7 @@ CHANGED_DETAIL: Final = ", which modified it during the import"
 
 @contextmanager
 def unused(directory: Path) -> Iterator[tuple[Callable[[], None], bool]]:
-    """Lock the original Go server's `directory` for an import, and raise DataError if a server is using it.
+    """Lock the original server's `directory` for an import, and raise DataError if a server is using it.
 
     Yields a function and a flag. Call the function after reading everything: it raises DataError if any file has
     changed. The flag is true if it is certain that no server is using the directory.
@@ -59,7 +59,7 @@ def unused(directory: Path) -> Iterator[tuple[Callable[[], None], bool]]:
 def locked(path: Path, directory: Path) -> Iterator[None]:
     """Hold shared flock and fcntl locks on `path`, if it exists. Raises DataError if a server has locked it.
 
-    Both kinds are taken because the original Go server uses one or the other, depending on the system.
+    Both kinds are taken because the original server uses one or the other, depending on the system.
     """
     if not path.exists():
         yield
@@ -108,7 +108,7 @@ def _is_open_for_writing(path: Path) -> bool | None:
 
 
 def _find_writer(directory: Path) -> int | None:
-    """Return the PID of a process that is writing the original Go server's files, or None if /proc shows none."""
+    """Return the PID of a process that is writing the original server's files, or None if /proc shows none."""
     for process in PROCESSES.glob("[0-9]*"):
         with suppress(OSError):  # the process has exited, or belongs to another user
             if any(_writes(descriptor, directory) for descriptor in (process / "fd").iterdir()):

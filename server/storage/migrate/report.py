@@ -32,7 +32,7 @@ class ChannelReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogReport:
-    """The last entry in the Raft log of a clustered node of the original Go server.
+    """The last entry in the Raft log of a clustered node of the original server.
 
     The node with the highest term, and then the highest index, has all acknowledged data.
     """
@@ -41,11 +41,9 @@ class LogReport:
     term: int
     index: int
     is_latest: bool
-    """Whether the imported node is known to have all acknowledged data, so that no other node would be a better
-    source."""
+    """Whether the imported node is known to have all acknowledged data, so that no other node is a better source."""
     not_compared: list[str]
-    """The IDs of the other known nodes whose Raft logs were not compared with the imported one, and may have more
-    data."""
+    """The IDs of the other nodes whose Raft logs were not compared with the imported one, and may have more data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,8 +69,7 @@ class ImportReport:
     losses: list[Loss]
     """The data that could not be read from the source."""
     start_options: list[str]
-    """The command line options to add when the server first starts on the imported data, so that its channel limits do
-    not delete any imported messages."""
+    """The command line options that keep limits from deleting imported messages when the server first starts."""
     warnings: list[str]
     """Messages about problems that need the operator's attention."""
 

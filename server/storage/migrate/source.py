@@ -1,4 +1,4 @@
-"""Reads the data directory of the original Go server for an import, without modifying it.
+"""Reads the data directory of the original server for an import, without modifying it.
 
 That server must be stopped. Its lock is held while the directory is open, so that it cannot start during the import.
 
@@ -38,13 +38,12 @@ RAFT_FILE: Final = "raft.log"
 META_FILE: Final = "meta.json"
 STATE_FILE: Final = "state.bin"
 UNFINISHED_SUFFIX: Final = ".tmp"
-"""The suffix of a snapshot that was still being written or received. The original Go server also ignores such
-snapshots."""
+"""The suffix of a snapshot that was still being written or received. The original also ignores such snapshots."""
 
 
 @dataclass(frozen=True, slots=True)
 class RaftFiles:
-    """The paths of the Raft log and the last snapshot of one node of the original Go server."""
+    """The paths of the Raft log and the last snapshot of one node of the original server."""
 
     log: Path
     snapshot: Path | None
@@ -83,23 +82,23 @@ def _snapshot_end(path: Path) -> LogEnd:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadOptions:
-    """The options for reading the original Go server's data during an import."""
+    """The options for reading the original server's data during an import."""
 
     polynomial: int = IEEE
-    """The CRC polynomial that the original Go server used for its files (its -file_crc_poly option)."""
+    """The CRC polynomial that the original server used for its files (its -file_crc_poly option)."""
     is_salvaging: bool = False
     """Whether to skip unreadable data instead of failing."""
     key: bytes = b""
-    """The original Go server's encryption key, or empty if the data is not encrypted."""
+    """The original server's encryption key, or empty if the data is not encrypted."""
     is_plain: bool = False
     """Whether to treat all payloads as plaintext, even if they look encrypted."""
     log_path: Path | None = None
-    """The original Go server's Raft log directory (its -cluster_log_path option), if it was clustered."""
+    """The original server's Raft log directory (its -cluster_log_path option), if it was clustered."""
 
 
 @dataclass(slots=True, kw_only=True)
 class OriginalData:
-    """The data to import from the original Go server's store, except for the messages, which are read while copying."""
+    """The data to import from the original server's store, except for the messages, which are read while copying."""
 
     place: str
     """The source directory or database, as it is named in errors and reports."""
@@ -111,10 +110,7 @@ class OriginalData:
     slices: dict[str, list[Path]] = field(default_factory=dict)
     """The message files of each channel, in sequence order."""
     is_encrypted: bool = False
-    """Whether the imported data was encrypted, meaning that the given key decrypted at least one message.
-
-    It is set only after the messages have been copied.
-    """
+    """Whether the given key decrypted at least one message. It is set only after the messages have been copied."""
     byte_limits: dict[str, int] = field(default_factory=dict)
     """The max_bytes limit of each channel, if the source records it."""
     rows: Callable[[str], Iterator[bytes]] = lambda _: iter(())
@@ -127,26 +123,23 @@ class OriginalData:
     losses: list[Loss] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     confirm: Callable[[], None] = lambda: None
-    """A check that the data to import did not change while it was read.
-
-    Call it after everything has been read. It raises DataError if a server has modified the data.
-    """
+    """Raises DataError if a server has modified the data during the import. Call it after everything has been read."""
     may_be_in_use: bool = True
     """Whether the import could not rule out that an idle server still uses the data. If so, the user is warned."""
 
     raft_log: Path | None = None
-    """The path of the original Go server's Raft log, or None if it was not clustered."""
+    """The path of the original server's Raft log, or None if it was not clustered."""
     snapshot_index: int = 0
-    """The index of the last Raft log entry that is included in the original Go server's snapshot."""
+    """The index of the last Raft log entry that is included in the original server's snapshot."""
     log_end: LogEnd | None = None
-    """The last term and index of the original Go server's Raft log. None if it was not clustered or is unreadable."""
+    """The last term and index of the original server's Raft log. None if it was not clustered or is unreadable."""
     compared: dict[str, str] = field(default_factory=dict)
     """The directory or database of each cluster node that was considered for the import, by node ID.
 
     The imported node is among them, and none has a more recent Raft log than it.
     """
     deletions: dict[str, int] = field(default_factory=dict)
-    """The channels that the original Go server's Raft log deletes, each with the log position of its last deletion."""
+    """The channels that the original server's Raft log deletes, each with the log position of its last deletion."""
 
     def log(self) -> Iterator[RaftOperation]:
         """Yield the operations in a clustered server's Raft log after its last snapshot. Raises CorruptionError."""
@@ -157,7 +150,7 @@ class OriginalData:
 
 @contextmanager
 def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
-    """Lock and read the original Go server's file store in `directory`. Raises DataError, StoreError, OSError."""
+    """Lock and read the original server's file store in `directory`. Raises DataError, StoreError, OSError."""
     info = read_info(directory, reading)
     with unused(directory) as (confirm, is_certain):
         source = _read(directory, info, reading)
@@ -166,10 +159,7 @@ def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
 
 
 def read_info(directory: Path, reading: ReadOptions) -> ServerInfo:
-    """Read the cluster ID and node ID that the original Go server recorded in its data directory.
-
-    Raises DataError, StoreError, OSError.
-    """
+    """Read the cluster ID and node ID from the original's data directory. Raises DataError, StoreError, OSError."""
     path = directory / FOREIGN_FILE
     if not path.is_file():
         is_native = (directory / STORE_DIRECTORY).is_dir()
@@ -308,10 +298,7 @@ def _salvaging(source: OriginalData) -> Iterator[None]:
 
 @contextmanager
 def opened_latest(nodes: Sequence[tuple[Path, ReadOptions]]) -> Iterator[OriginalData]:
-    """Open, for import, the data of whichever of the original Go server's `nodes` has the most recent Raft log.
-
-    Raises DataError, StoreError, OSError.
-    """
+    """Open the data of whichever of `nodes` has the most recent Raft log. Raises DataError, StoreError, OSError."""
     compared: dict[str, str] = {}
     ends = []
     cluster_id = ""

@@ -1,4 +1,4 @@
-"""Keeps the key with which the embedded JetStream encrypts its streams, and brings all streams to that key.
+"""Keeps the key with which the embedded JetStream encrypts its streams, and converts all streams to that key.
 
 The key is derived from a data key in the JetStream directory, which the operator's key protects like that of a journal.
 Rotating the operator's key therefore leaves the streams unchanged, and a wrong key is detected before nats-server runs.
@@ -42,7 +42,7 @@ def open_streams(
     version: str,
     check_stopped: Callable[[], None],
 ) -> str:
-    """Bring the streams to the key with which nats-server will run, and return it if it is this server's. Blocks.
+    """Convert the streams to the key that nats-server will use. Return it, or "" if it is not this server's. Blocks.
 
     A key in the operator's NATS settings takes precedence, and then only the streams that have this server's key are
     changed. `version` is that of nats-server. `check_stopped` must raise an error if another server may be using the
@@ -131,7 +131,7 @@ def read_key(directory: Path, operator_key: OperatorKey | None) -> str:
 
 
 def _nats_keys(keyring: Keyring | None) -> list[str]:
-    """Return nats-server's key for each data key, newest first. The prefix keeps it from being read as a number."""
+    """Derive a JetStream key from each data key, newest first. Each starts with letters, so it is never a number."""
     data_keys = () if keyring is None else keyring.data_keys().values()
     return [f"stan{hmac.digest(key, b'JetStream', 'sha256').hex()}" for key in data_keys]
 
@@ -162,7 +162,7 @@ def _explained(directory: Path) -> Iterator[None]:
 
 
 def current_keys(directory: Path, keys: Sequence[str]) -> dict[Path, str | None]:
-    """Return the key of each file store: one of `keys`, an empty string if it is unencrypted, or None if unknown."""
+    """Return the key of each stream and JetStream Raft log: one of `keys`, "" if unencrypted, or None if unknown."""
     return {
         store: next((key for key in (*keys, "") if is_encrypted_with(store, key)), None)
         for store in file_stores(directory)
@@ -195,7 +195,7 @@ def _modification_times(store: Path) -> dict[Path, tuple[int, int]]:
 
 
 def clean_up(directory: Path) -> None:
-    """Remove what a conversion has left. If it stopped between its two renames, put the old copy back first."""
+    """Remove a conversion's temporary files, first restoring a stream that was moved aside but not yet replaced."""
     work = directory / CONVERSION_DIRECTORY
     if not work.exists():
         return

@@ -64,13 +64,13 @@ def copy_store(store: Path, target: Path, old_key: str, new_key: str) -> None:
 
 
 def _account(store: Path) -> str:
-    """Return the name from which the store's keys are derived. For a Raft log, it is the name of the group."""
+    """Return the name from which a file store's keys are derived: its NATS account, or else its Raft group."""
     return store.name if store.parent.name == RAFT_DIRECTORY else store.parent.parent.name
 
 
 @dataclass(frozen=True, slots=True)
 class _Seed:
-    """The key of one object. `file` is the content of its key file, which begins with a nonce."""
+    """The random key of a stream, block or consumer. `file` is the content of its key file, starting with a nonce."""
 
     key: bytes
     file: bytes
@@ -118,7 +118,7 @@ class _Owner:
 
 @dataclass(frozen=True, slots=True)
 class _Copy:
-    """Copies directories from one key to another."""
+    """Copies the directories of a stream, decrypting each file with the `old` keys and encrypting it with the `new`."""
 
     old: _Keys
     new: _Keys
