@@ -28,7 +28,7 @@ def digest_of(limits: StoreLimits) -> int:
     """Return a checksum of the limits. It does not depend on their order in the configuration, and is never 0."""
     values = {
         **_digest_fields(limits),
-        "channels": {name: _digest_fields(one) for name, one in limits.channels.items()},
+        "channels": {name: _digest_fields(channel) for name, channel in limits.channels.items()},
     }
     return zlib.crc32(json.dumps(values, sort_keys=True).encode()) or 1
 

@@ -341,14 +341,14 @@ def _is_only_member(data: Data) -> bool:
 
 def create_directory(directory: Path) -> None:
     """Create `directory` and its missing parents, and fsync them to survive a power failure. Raises DataError."""
-    missing = [one for one in (directory, *directory.parents) if not one.is_dir()]
-    for one in reversed(missing):
+    missing = [path for path in (directory, *directory.parents) if not path.is_dir()]
+    for path in reversed(missing):
         try:
-            one.mkdir(mode=0o700, exist_ok=True)
+            path.mkdir(mode=0o700, exist_ok=True)
         except FileExistsError:
-            raise DataError(f'"{directory}" cannot hold data: "{one}" is not a directory') from None
+            raise DataError(f'"{directory}" cannot hold data: "{path}" is not a directory') from None
         except OSError as error:
             raise DataError(
-                f'"{directory}" cannot hold data: "{one}" cannot be created: {explain_os_error(error, one)}'
+                f'"{directory}" cannot hold data: "{path}" cannot be created: {explain_os_error(error, path)}'
             ) from error
-        sync_directory(one.parent)
+        sync_directory(path.parent)

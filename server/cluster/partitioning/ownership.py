@@ -31,8 +31,8 @@ class Ownership:
 
         A pattern may also match channels that have moved away.
         """
-        named = (one for one in self._widest.entries if self._homes().get(one, self._group) == self._group)
-        return (*named, *(one for one in self.moved_here() if self._widest.entry_of(one) is None))
+        named = (entry for entry in self._widest.entries if self._homes().get(entry, self._group) == self._group)
+        return (*named, *(entry for entry in self.moved_here() if self._widest.entry_of(entry) is None))
 
     def entry_of(self, channel: str) -> str | None:
         """Return the name or wildcard pattern in this server's channel list that covers `channel`, or None."""
@@ -50,7 +50,7 @@ class Ownership:
         """Return the configured entries to send to other servers, and `without NAME` for each channel that has left."""
         homes = self._homes()
         moved = [WITHOUT + name for name, home in homes.items() if home != self._group]
-        return [*(one for one in self._list.entries if one not in homes), *moved]
+        return [*(entry for entry in self._list.entries if entry not in homes), *moved]
 
     def common_with(self, announced: Iterable[str], *, may_lag: bool = False) -> str | None:
         """Check another server's channel list for a conflict: return an entry that overlaps this server's, or None.
@@ -59,12 +59,12 @@ class Ownership:
         channels are not conflicts.
         """
         announced = tuple(announced)
-        theirs = [one for one in announced if not one.startswith(WITHOUT)]
-        not_theirs = {one.removeprefix(WITHOUT) for one in announced if one.startswith(WITHOUT)}
+        theirs = [entry for entry in announced if not entry.startswith(WITHOUT)]
+        not_theirs = {entry.removeprefix(WITHOUT) for entry in announced if entry.startswith(WITHOUT)}
         settled = {name for name, home in self._homes().items() if may_lag or home != self._group}
         not_ours = not_theirs | settled
-        ours = [one for one in (*self._list.entries, *self.moved_here()) if one not in not_ours]
-        return Sublist(ours).common_with(Sublist(one for one in theirs if one not in settled))
+        ours = [entry for entry in (*self._list.entries, *self.moved_here()) if entry not in not_ours]
+        return Sublist(ours).common_with(Sublist(entry for entry in theirs if entry not in settled))
 
     def has_moved_here(self, channel: str) -> bool:
         return self._homes().get(channel) == self._group

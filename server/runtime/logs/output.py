@@ -112,7 +112,7 @@ class TextFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Return the formatted record, without a trailing newline."""
         head = self._head(record) + ("" if record.name == CHILD_LOGGER else "STREAM: ")
-        text = "\n".join([head + one.translate(_CONTROLS) for one in _texts(record)])
+        text = "\n".join([head + line.translate(_CONTROLS) for line in _texts(record)])
         if record.exc_info:
             text = f"{text}\n{self.formatException(record.exc_info).translate(_CONTROLS_EXCEPT_NEWLINE)}"
         return text

@@ -173,7 +173,7 @@ def committed_index(urls: Sequence[str]) -> int:
     finally:
         finished.set()
     raise UnavailableError(
-        f"none of the given nodes is the cluster's leader: {'; '.join(str(one.result()) for one in futures)}"
+        f"none of the given nodes is the cluster's leader: {'; '.join(str(future.result()) for future in futures)}"
     )
 
 

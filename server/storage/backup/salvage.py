@@ -159,4 +159,4 @@ def _apply(
         )
     finally:
         store.close()
-    return sum(one.count for entry_results in results for one in entry_results if isinstance(one, Block))
+    return sum(result.count for entry_results in results for result in entry_results if isinstance(result, Block))

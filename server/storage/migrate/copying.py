@@ -73,7 +73,7 @@ def copy_messages(source: OriginalData, target: Target, progress: Progress) -> N
 
 def _check_key(key: _Decryptor | None, readers: Mapping[str, MessageReader]) -> None:
     """Raise EncryptedSourceError if no message could be decrypted, which indicates a wrong key rather than damage."""
-    unopened = [one.first_undecryptable for one in readers.values() if one.first_undecryptable is not None]
+    unopened = [reader.first_undecryptable for reader in readers.values() if reader.first_undecryptable is not None]
     if key is not None and not key.has_decrypted and unopened:
         raise EncryptedSourceError(*unopened[0], has_key=True)
 
@@ -178,4 +178,4 @@ def _append(target: Target, name: str, run: Run) -> None:
 def _last_seq(source: OriginalData, name: str) -> int:
     """Return the highest sequence number that the source records for the channel or for any of its subscriptions."""
     channel = source.channels[name]
-    return max([channel.last_seq, *(one.state.last_sent for one in channel.subscriptions.values())])
+    return max([channel.last_seq, *(subscription.state.last_sent for subscription in channel.subscriptions.values())])

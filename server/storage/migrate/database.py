@@ -96,7 +96,7 @@ def _read_state(source: OriginalData, rows: StoredRows) -> None:
     for row in rows.pending:
         pending[row[0]].append(row)
     table = PendingTable(is_caching=True)
-    for channel_id, number, last_sent, proto, is_deleted in sorted(rows.subscriptions, key=lambda one: one[1]):
+    for channel_id, number, last_sent, proto, is_deleted in sorted(rows.subscriptions, key=lambda row: row[1]):
         if is_deleted or channel_id not in names:
             continue
         state = SubState.FromString(bytes(proto))

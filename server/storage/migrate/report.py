@@ -80,9 +80,9 @@ def channel_reports(state: State) -> list[ChannelReport]:
 
 def _report(state: State, channel: Channel) -> ChannelReport:
     subscriptions = [state.subscriptions[number] for number in channel.subscription_ids]
-    plain = [one for one in subscriptions if not one.queue_group]
+    plain = [subscription for subscription in subscriptions if not subscription.queue_group]
     groups = [state.groups[number] for number in channel.group_ids]
-    online = sum(one.is_online for one in subscriptions)
+    online = sum(subscription.is_online for subscription in subscriptions)
     return ChannelReport(
         name=channel.name,
         first_seq=channel.first_seq,
@@ -91,7 +91,7 @@ def _report(state: State, channel: Channel) -> ChannelReport:
         message_bytes=channel.total_bytes,
         subscriptions=online,
         waiting=len(subscriptions) - online + channel.offline_groups,
-        pending=sum(one.last_sent - one.floor - one.acked.count() for one in plain)
+        pending=sum(subscription.last_sent - subscription.floor - subscription.acked.count() for subscription in plain)
         + sum(len(group.holders.held()) for group in groups),
     )
 
@@ -108,11 +108,11 @@ def check_limits(channels: Sequence[ChannelReport], byte_limits: Mapping[str, in
     if len(channels) > DEFAULTS.max_channels:
         options["-max_channels 0"] = None
         warnings.append(f"{len(channels):,} channels exceed max_channels, by default {DEFAULTS.max_channels:,}")
-    for one in channels:
-        size = one.message_bytes + FILE_MESSAGE_OVERHEAD * one.messages
-        allowed = byte_limits.get(one.name, 0)
+    for channel in channels:
+        size = channel.message_bytes + FILE_MESSAGE_OVERHEAD * channel.messages
+        allowed = byte_limits.get(channel.name, 0)
         above = []
-        if one.messages > DEFAULTS.max_msgs:
+        if channel.messages > DEFAULTS.max_msgs:
             options["-max_msgs 0"] = None
             above.append(f"max_msgs, by default {DEFAULTS.max_msgs:,}")
         if size > DEFAULTS.max_bytes:
@@ -123,7 +123,7 @@ def check_limits(channels: Sequence[ChannelReport], byte_limits: Mapping[str, in
                 f"its max_bytes of {allowed:,} (a file store counts {FILE_MESSAGE_OVERHEAD} more bytes per message)"
             )
         if above:
-            summary = f'channel "{one.name}" has {one.messages:,} messages, which count as {size:,} bytes'
+            summary = f'channel "{channel.name}" has {channel.messages:,} messages, which count as {size:,} bytes'
             removes = (
                 "removes the oldest messages"
                 if byte_limits

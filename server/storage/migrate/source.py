@@ -74,7 +74,7 @@ def _snapshot_end(path: Path) -> LogEnd:
     try:
         meta = json.loads(path.read_bytes())
         servers = meta["Configuration"]["Servers"] or ()
-        voters = tuple(one["ID"] for one in servers if one["Suffrage"] == VOTER)
+        voters = tuple(server["ID"] for server in servers if server["Suffrage"] == VOTER)
         return LogEnd(int(meta["Term"]), int(meta["Index"]), voters)
     except (ValueError, KeyError, TypeError) as error:
         raise DataError(f'"{path}" is not a valid Raft snapshot metadata file: {error}') from error
@@ -264,7 +264,7 @@ def read_cluster(source: OriginalData) -> None:
 
 def _drop_non_utf8_channels(source: OriginalData) -> None:
     """Drop the channels whose names are not valid UTF-8, which no client could use, and report them as losses."""
-    for name in [one for one in source.channels if readable(one) != one]:
+    for name in [channel for channel in source.channels if readable(channel) != channel]:
         del source.channels[name]
         size = sum(path.stat().st_size for path in source.slices.pop(name))
         source.losses.append(

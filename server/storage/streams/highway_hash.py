@@ -20,8 +20,8 @@ def highway_hash(key: bytes, data: bytes) -> bytes:
     keys = _PACKET.unpack(key)
     mul0: list[int] = list(_MUL0)
     mul1: list[int] = list(_MUL1)
-    v0 = [one ^ other for one, other in zip(mul0, keys, strict=True)]
-    v1 = [one ^ _swap_halves(other) for one, other in zip(mul1, keys, strict=True)]
+    v0 = [lane ^ other for lane, other in zip(mul0, keys, strict=True)]
+    v1 = [lane ^ _swap_halves(other) for lane, other in zip(mul1, keys, strict=True)]
 
     def update(lanes: Sequence[int]) -> None:
         for i, lane in enumerate(lanes):
@@ -37,8 +37,8 @@ def highway_hash(key: bytes, data: bytes) -> bytes:
     for packet in _PACKET.iter_unpack(data[: len(data) - size]):
         update(packet)
     if size:
-        v0[:] = [(one + (size << 32) + size) & _MASK_64 for one in v0]
-        v1[:] = [_rotate(one >> 32, size) << 32 | _rotate(one & _MASK_32, size) for one in v1]
+        v0[:] = [(lane + (size << 32) + size) & _MASK_64 for lane in v0]
+        v1[:] = [_rotate(lane >> 32, size) << 32 | _rotate(lane & _MASK_32, size) for lane in v1]
         update(_PACKET.unpack(_padded(data[-size:])))
     for _ in range(4):
         update([_swap_halves(v0[i]) for i in (2, 3, 0, 1)])

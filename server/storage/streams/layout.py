@@ -49,7 +49,9 @@ def file_stores(directory: Path) -> list[Path]:
 
 
 def consumers(directory: Path) -> list[Path]:
-    return [file.parent for one in streams(directory) for file in one.glob(f"{CONSUMERS_DIRECTORY}/*/{META_FILE}")]
+    return [
+        file.parent for stream in streams(directory) for file in stream.glob(f"{CONSUMERS_DIRECTORY}/*/{META_FILE}")
+    ]
 
 
 def has_key(directory: Path) -> bool:

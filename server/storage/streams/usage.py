@@ -29,11 +29,11 @@ class StreamSize(NamedTuple):
 
 def measure_streams(directory: Path, volumes: Iterable[Path]) -> list[StreamSize]:
     """Return the streams, largest first, if they fill a notable part of one of `volumes`. Blocks. Raises OSError."""
-    if not directory.is_dir() or directory.stat().st_dev not in {one.stat().st_dev for one in volumes}:
+    if not directory.is_dir() or directory.stat().st_dev not in {path.stat().st_dev for path in volumes}:
         return []
     volume = read_volume(directory)
-    found = sorted(map(_measure, streams(directory)), key=lambda one: -one.size_bytes)
-    is_notable = sum(one.size_bytes for one in found) >= SHARE_MIN * (volume.total_bytes - volume.free_bytes)
+    found = sorted(map(_measure, streams(directory)), key=lambda stream: -stream.size_bytes)
+    is_notable = sum(stream.size_bytes for stream in found) >= SHARE_MIN * (volume.total_bytes - volume.free_bytes)
     return found if is_notable else []
 
 
@@ -52,7 +52,7 @@ def describe_streams(found: Sequence[StreamSize]) -> str:
         return ""
     named = ", ".join(f"{quote(name)} ({friendly_bytes(size)})" for name, size in found[:NAMED_MAX])
     if rest := found[NAMED_MAX:]:
-        named += f" and {len(rest)} more ({friendly_bytes(sum(one.size_bytes for one in rest))})"
+        named += f" and {len(rest)} more ({friendly_bytes(sum(stream.size_bytes for stream in rest))})"
     return (
         f"JetStream streams occupy the volume: {named}. Purging or deleting a channel does not shrink its stream: lower"
         " a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has"

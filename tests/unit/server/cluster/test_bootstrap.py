@@ -79,13 +79,13 @@ async def test_other_list_forms_nothing(
 ) -> None:
     """A node that was started with other peers is named, and no cluster is formed with it."""
     monkeypatch.setattr(bootstrap, "REPORT_DELAY_S", QUICK_S)
-    one = Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(peers=("a", "b")))
+    node_a = Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(peers=("a", "b")))
     other = Peer(nats.url, tmp_path, "b", cluster_id, ClusterOptions(peers=("a", "b", "c")))
     with caplog.at_level(logging.ERROR):
-        async with one, other:
+        async with node_a, other:
             text = 'node "b" was started with different --cluster_peers than this node: cannot form a cluster'
             await until(lambda: text in caplog.text)
-            assert one.raft.is_new
+            assert node_a.raft.is_new
             assert other.raft.is_new
     caplog.clear()  # expected
 

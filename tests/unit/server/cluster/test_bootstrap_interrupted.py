@@ -27,7 +27,7 @@ async def test_replacement_that_restarts_before_it_is_a_member(
 
     This holds even if it is killed while catching up and the leader changes.
     """
-    peers = {one: Peer(nats.url, tmp_path / "1", one, cluster_id, PEERS) for one in "abc"}
+    peers = {node_id: Peer(nats.url, tmp_path / "1", node_id, cluster_id, PEERS) for node_id in "abc"}
     for peer in peers.values():
         await peer.__aenter__()
     await until(lambda: any(peer.leads for peer in peers.values()))
@@ -64,7 +64,7 @@ async def test_beginner_while_there_is_no_leader(nats: NatsProcess, tmp_path: Pa
     first = Peer(nats.url, tmp_path / "1", "a", cluster_id, ClusterOptions(bootstrap=True))
     await first.__aenter__()
     await until(lambda: first.leads)
-    others = [Peer(nats.url, tmp_path / "1", one, cluster_id, ClusterOptions()) for one in "bc"]
+    others = [Peer(nats.url, tmp_path / "1", node_id, cluster_id, ClusterOptions()) for node_id in "bc"]
     for peer in others:
         await peer.__aenter__()
     await until(lambda: all(peer.members == ("a", "b", "c") for peer in others))

@@ -107,7 +107,9 @@ async def test_forms_under_a_wildcard_subscriber(
 ) -> None:
     """O620: a subscriber is not a cluster, even one that replies to every request."""
     async with await RawNats.connect(nats.url) as raw:
-        raw.subscribe(subject, lambda one: raw.publish(one.reply, reply) if one.reply and reply is not None else None)
+        raw.subscribe(
+            subject, lambda request: raw.publish(request.reply, reply) if request.reply and reply is not None else None
+        )
         await raw.flush()
         async with Peer(nats.url, tmp_path, "a", cluster_id, BOOTSTRAP) as peer:
             await until(lambda: peer.members == ("a",))

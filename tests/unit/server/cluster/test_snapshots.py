@@ -68,8 +68,8 @@ async def test_copy_of_one_store_becomes_another_ones(tmp_path: Path) -> None:
     receiving.install(prepared)
     assert theirs.store.last_applied() == (snapshot.index, snapshot.term)
     snapshot.close()
-    for one in (sending, receiving):
-        one.close()
+    for snapshots in (sending, receiving):
+        snapshots.close()
     for data in (ours, theirs):
         data.close()
     for name in ("a", "b"):

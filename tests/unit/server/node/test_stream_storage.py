@@ -254,7 +254,7 @@ def test_a_stream_that_was_set_aside_is_not_deleted_for_a_new_one() -> None:
 )
 def test_warning_about_an_external_jetstream(words: str, text: str, is_external: bool) -> None:
     """O757: `-t` prints the same warnings as a start."""
-    assert ["external JetStream" in one for one in evaluated(f"-encrypt {words}", text, "one").warnings] == (
+    assert ["external JetStream" in warning for warning in evaluated(f"-encrypt {words}", text, "one").warnings] == (
         [True] if is_external else []
     )
 

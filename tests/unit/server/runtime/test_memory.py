@@ -38,7 +38,7 @@ def test_full_collections_look_at_what_came_since_the_last() -> None:
         dropped.append(weakref.ref(cycle))
         kept += [[number] for number in range(100)]
     assert gc.get_freeze_count() > before + 200_000
-    assert sum(one() is not None for one in dropped) < len(dropped) / 2
+    assert sum(reference() is not None for reference in dropped) < len(dropped) / 2
 
 
 class Cycle(set[object]):
@@ -57,7 +57,7 @@ def left_in_cycles(action: Callable[[], object]) -> Counter[str]:
     gc.set_debug(gc.DEBUG_SAVEALL)
     gc.collect()
     gc.set_debug(0)
-    found = Counter(type(one).__name__ for one in gc.garbage)
+    found = Counter(type(garbage).__name__ for garbage in gc.garbage)
     gc.garbage.clear()
     gc.enable()
     return found

@@ -73,7 +73,9 @@ def test_start_survives_the_loss_of_any_transaction(options, monkeypatch, is_com
     commit, seen = Connection.commit, set()
 
     def failing(connection):
-        place = tuple((one.name, one.lineno) for one in traceback.extract_stack() if "/store/sql/" in one.filename)
+        place = tuple(
+            (frame.name, frame.lineno) for frame in traceback.extract_stack() if "/store/sql/" in frame.filename
+        )
         is_failing = threading.current_thread() is threading.main_thread() and place not in seen
         if is_committed or not is_failing:
             commit(connection)

@@ -17,22 +17,22 @@ if sys.platform == "linux":
 
 def test_one_has_it(tmp_path):
     """O455: the other one gets it when it is free."""
-    one, other = FileLock(tmp_path), FileLock(tmp_path)
-    assert one.acquire()
+    lock, other = FileLock(tmp_path), FileLock(tmp_path)
+    assert lock.acquire()
     assert not other.acquire()
-    one.renew()
-    one.release()
+    lock.renew()
+    lock.release()
     assert other.acquire()
     other.release()
 
 
 def test_standby_opens_nothing_else(tmp_path):
     """O460: after tries there is only the file of the lock."""
-    one = FileLock(tmp_path / "new")
-    assert one.acquire()
-    assert one.store_id() == ""
+    lock = FileLock(tmp_path / "new")
+    assert lock.acquire()
+    assert lock.store_id() == ""
     assert [path.name for path in (tmp_path / "new").iterdir()] == ["store.lock"]
-    one.release()
+    lock.release()
 
 
 def test_id_of_the_data(tmp_path):
@@ -52,8 +52,8 @@ def test_another_server_had_the_lock_meanwhile(tmp_path):
 
     Reacquiring the lock does not help, because the data has changed.
     """
-    one, other = FileLock(tmp_path), FileLock(tmp_path)
-    assert one.acquire()
+    lock, other = FileLock(tmp_path), FileLock(tmp_path)
+    assert lock.acquire()
     (descriptor,) = [
         int(link.name) for link in Path("/proc/self/fd").iterdir() if os.path.realpath(link) == f"{tmp_path}/store.lock"
     ]
@@ -61,7 +61,7 @@ def test_another_server_had_the_lock_meanwhile(tmp_path):
     assert other.acquire()
     other.release()
     with pytest.raises(LockLostError):
-        one.renew()
+        lock.renew()
 
 
 def test_lock_is_looked_at_before_a_write_that_comes_late(tmp_path, monkeypatch):
@@ -89,10 +89,10 @@ def test_lock_is_looked_at_before_a_write_that_comes_late(tmp_path, monkeypatch)
 @pytest.mark.parametrize("is_replaced", [True, False])
 def test_file_of_the_lock_is_removed(tmp_path, is_replaced):
     """Without its file, the lock no longer excludes other servers."""
-    one, other = FileLock(tmp_path), FileLock(tmp_path)
-    assert one.acquire()
+    lock, other = FileLock(tmp_path), FileLock(tmp_path)
+    assert lock.acquire()
     (tmp_path / "store.lock").unlink()
     if is_replaced:
         assert other.acquire()
     with pytest.raises(LockLostError):
-        one.renew()
+        lock.renew()

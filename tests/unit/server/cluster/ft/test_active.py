@@ -44,9 +44,9 @@ class Serving:
 @pytest.fixture
 def serving(monkeypatch):
     """One with a lock that stays."""
-    one = Serving(StubLock(), monkeypatch)
-    yield one
-    assert one.loop.errors == []
+    server = Serving(StubLock(), monkeypatch)
+    yield server
+    assert server.loop.errors == []
 
 
 def test_beats_each_second(serving):

@@ -35,12 +35,12 @@ def test_intervals():
 
 
 @given(HEARTBEATS, HEARTBEATS)
-def test_exactly_one_of_two_active_servers_ends(one, other):
+def test_exactly_one_of_two_active_servers_ends(own, other):
     """O456: the later one; at the same time the ids decide, so that never both end, nor none."""
-    if one.server_id != other.server_id:
-        assert is_later(one, other) is not is_later(other, one)
-    if one.activated_ns > other.activated_ns:
-        assert is_later(one, other)
+    if own.server_id != other.server_id:
+        assert is_later(own, other) is not is_later(other, own)
+    if own.activated_ns > other.activated_ns:
+        assert is_later(own, other)
 
 
 def test_silence_makes_a_standby_try():

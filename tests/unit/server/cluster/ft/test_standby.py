@@ -46,114 +46,114 @@ def waiting(monkeypatch, caplog):
         return made[-1]
 
     yield make
-    for one in made:
-        one.loop.call_soon(one.standby.cancel)
-        one.loop.run()
-        assert one.won.done()
-        assert one.loop.errors == []
+    for server in made:
+        server.loop.call_soon(server.standby.cancel)
+        server.loop.run()
+        assert server.won.done()
+        assert server.loop.errors == []
 
 
 def test_wins_after_silence(waiting):
     """O452: not before."""
-    one = waiting(StubLock(answer=True))
-    one.loop.move(1.2)
-    assert one.lock.tries == 0
-    one.loop.move(0.1)
-    assert one.won.result() is True
+    server = waiting(StubLock(answer=True))
+    server.loop.move(1.2)
+    assert server.lock.tries == 0
+    server.loop.move(0.1)
+    assert server.won.result() is True
 
 
 def test_heartbeats_keep_it_waiting(waiting):
     """O452: as long as the active server is heard, the lock is not tried."""
-    one = waiting(StubLock(answer=True))
+    server = waiting(StubLock(answer=True))
     for _ in range(20):
-        one.loop.move(1)
-        one.heard(BEAT)
-        assert one.standby.has_active
-    assert one.lock.tries == 0
-    one.loop.move(1.3)
-    assert one.won.result() is True
+        server.loop.move(1)
+        server.heard(BEAT)
+        assert server.standby.has_active
+    assert server.lock.tries == 0
+    server.loop.move(1.3)
+    assert server.won.result() is True
 
 
 def test_taken_lock(waiting, caplog):
     """O452: it tries on at each interval; the line comes at growing ones, up to a minute."""
-    one = waiting(StubLock())
-    one.loop.move(100)
-    assert one.lock.tries == 80
+    server = waiting(StubLock())
+    server.loop.move(100)
+    assert server.lock.tries == 80
     assert [record.message for record in caplog.records] == [
         "ft: unable to get store lock at this time, going back to standby"
     ] * 7
-    one.lock.answer = True
-    one.loop.move(1.3)
-    assert one.won.result() is True
+    server.lock.answer = True
+    server.loop.move(1.3)
+    assert server.won.result() is True
 
 
 def test_lock_that_cannot_be_tried(waiting, caplog):
     """O453: told as an error, and tried again."""
-    one = waiting(StubLock(answer=PermissionError("not yours")))
-    one.loop.move(1.3)
+    server = waiting(StubLock(answer=PermissionError("not yours")))
+    server.loop.move(1.3)
     assert [(record.levelname, record.message) for record in caplog.records] == [
         ("ERROR", "ft: error attempting to get the store lock: not yours")
     ]
-    one.lock.answer = True
-    one.loop.move(1.3)
-    assert one.won.result() is True
+    server.lock.answer = True
+    server.loop.move(1.3)
+    assert server.won.result() is True
 
 
 def test_store_that_can_never_be_ours(waiting):
     """O451, O531: waiting would not help."""
-    one = waiting(StubLock(answer=ForeignDirectoryError("/d")))
-    one.loop.move(1.3)
-    assert isinstance(one.won.exception(), ForeignDirectoryError)
+    server = waiting(StubLock(answer=ForeignDirectoryError("/d")))
+    server.loop.move(1.3)
+    assert isinstance(server.won.exception(), ForeignDirectoryError)
 
 
 def test_without_nats_it_does_not_try(waiting):
     """Without NATS a standby could serve no clients. After it reconnects, it first listens for heartbeats."""
-    one = waiting(StubLock(answer=True))
-    one.is_connected = False
-    one.loop.move(60)
-    assert one.lock.tries == 0
-    one.is_connected = True
-    one.loop.call_soon(one.standby.connected)
-    one.loop.move(1.2)
-    assert one.lock.tries == 0
-    one.loop.move(0.1)
-    assert one.won.result() is True
+    server = waiting(StubLock(answer=True))
+    server.is_connected = False
+    server.loop.move(60)
+    assert server.lock.tries == 0
+    server.is_connected = True
+    server.loop.call_soon(server.standby.connected)
+    server.loop.move(1.2)
+    assert server.lock.tries == 0
+    server.loop.move(0.1)
+    assert server.won.result() is True
 
 
 def test_orderly_end_of_the_active_server(waiting):
     """The lock is tried at once."""
-    one = waiting(StubLock(answer=True))
-    one.heard(BEAT)
-    one.heard(Heartbeat(server_id="a", activated_ns=1, is_last=True))
-    assert one.won.result() is True
+    server = waiting(StubLock(answer=True))
+    server.heard(BEAT)
+    server.heard(Heartbeat(server_id="a", activated_ns=1, is_last=True))
+    assert server.won.result() is True
 
 
 def test_faster_standby(waiting, caplog):
     """A standby that receives the new active server's heartbeat while it tries the lock logs nothing."""
-    one = waiting(StubLock())
-    one.threads.hangs = True
-    one.loop.move(1.3)
-    one.heard(Heartbeat(server_id="b", activated_ns=2))
-    one.threads.hangs = False
-    one.threads.go_on()
-    one.loop.run()
-    assert one.lock.tries == 1
-    assert one.standby.has_active
+    server = waiting(StubLock())
+    server.threads.hangs = True
+    server.loop.move(1.3)
+    server.heard(Heartbeat(server_id="b", activated_ns=2))
+    server.threads.hangs = False
+    server.threads.go_on()
+    server.loop.run()
+    assert server.lock.tries == 1
+    assert server.standby.has_active
     assert caplog.records == []
 
 
 @pytest.mark.parametrize(("answer", "releases"), [(True, 1), (False, 0)])
 def test_gives_up_while_the_share_hangs(waiting, answer, releases):
     """O458: at once; a lock that still comes is given back."""
-    one = waiting(StubLock(answer=answer))
-    one.threads.hangs = True
-    one.loop.move(1.3)
-    assert not one.won.done()
-    one.loop.call_soon(one.standby.cancel)
-    one.loop.run()
-    assert one.won.result() is False
-    one.threads.go_on()
-    assert one.lock.releases == releases
+    server = waiting(StubLock(answer=answer))
+    server.threads.hangs = True
+    server.loop.move(1.3)
+    assert not server.won.done()
+    server.loop.call_soon(server.standby.cancel)
+    server.loop.run()
+    assert server.won.result() is False
+    server.threads.go_on()
+    assert server.lock.releases == releases
 
 
 def test_share_that_is_not_mounted(waiting, caplog):
@@ -161,13 +161,13 @@ def test_share_that_is_not_mounted(waiting, caplog):
 
     The empty mount point is never served, but the mounted share is.
     """
-    one = waiting(StubLock(answer=True, store_id=""))
-    one.heard(BEAT)
+    server = waiting(StubLock(answer=True, store_id=""))
+    server.heard(BEAT)
     assert [record.levelname for record in caplog.records] == ["ERROR"]
     assert "server a was using: is the shared file system mounted?" in caplog.text
-    one.loop.move(60)
-    assert not one.won.done()
-    assert one.lock.releases == one.lock.tries > 0
-    one.lock.data = "x"
-    one.loop.move(1.3)
-    assert one.won.result() is True
+    server.loop.move(60)
+    assert not server.won.done()
+    assert server.lock.releases == server.lock.tries > 0
+    server.lock.data = "x"
+    server.loop.move(1.3)
+    assert server.won.result() is True

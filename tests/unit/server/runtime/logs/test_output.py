@@ -546,10 +546,10 @@ def test_first_target_that_is_given_applies(
     logging.getLogger("server").info("text")
     output.tear_down()  # everything is sent
     received = {"file": path.read_text(), "stderr": stderr()}
-    for name, one in (("remote", receiver), ("local", local_receiver)):
-        one.setblocking(False)
+    for name, destination in (("remote", receiver), ("local", local_receiver)):
+        destination.setblocking(False)
         try:
-            received[name] = one.recv(65536).decode()
+            received[name] = destination.recv(65536).decode()
         except BlockingIOError:
             received[name] = ""
     assert [name for name, text in received.items() if "STREAM: text" in text] == [target]

@@ -68,7 +68,7 @@ def test_everything_is_moved(options, tmp_path):
     assert messages == {"foo": {seq: message(seq, "foo") for seq in range(3, 2003)}, "old": {}}
     assert state.channels["old"].last_seq == 9
     assert sorted(state.clients) == ["me", "old"]
-    durable, member = sorted(state.subscriptions.values(), key=lambda one: one.inbox)
+    durable, member = sorted(state.subscriptions.values(), key=lambda subscription: subscription.inbox)
     assert (durable.floor, durable.last_sent, list(durable.acked.ranges())) == (2, 6, [(4, 4)])
     assert state.groups[member.group_id].holders.held() == [6]
     assert state.former_subjects.publish_prefix == "_STAN.pub.Xy"
@@ -80,7 +80,9 @@ def test_limits_that_count_more_in_files(options):
     with found.transaction() as connection:
         connection.execute("UPDATE Channels SET maxbytes=100000 WHERE name='foo'")
     found.close()
-    (warning,) = [one for one in examine(database.opened(options, ReadOptions()), QUIET).warnings if "max_bytes" in one]
+    (warning,) = [
+        text for text in examine(database.opened(options, ReadOptions()), QUIET).warnings if "max_bytes" in text
+    ]
     assert warning.startswith('channel "foo" has 2,000 messages, which count as 1')
     assert "above its max_bytes of 100,000 (a file store counts 40 more bytes per message)" in warning
 

@@ -79,7 +79,11 @@ def test_everything_is_there(original, tmp_path):
     state, messages = imported(tmp_path / "new")
     expected = {seq: message(seq, "orders.new", b"data" if seq < 2011 else b"") for seq in range(11, 2020)}
     assert messages == {"orders.new": expected, "empty": {}, "gone": {}}
-    assert {name: one.last_seq for name, one in state.channels.items()} == {"orders.new": 2019, "empty": 0, "gone": 77}
+    assert {name: channel.last_seq for name, channel in state.channels.items()} == {
+        "orders.new": 2019,
+        "empty": 0,
+        "gone": 77,
+    }
     assert state.former_subjects.publish_prefix == "_STAN.pub.Xy12"
     assert (report.messages, report.changes, report.losses) == (2009, [], [])
     assert sorted(path.name for path in tmp_path.iterdir()) == ["new", "old"]

@@ -41,7 +41,7 @@ def node(tmp_path, node_id, *entries, cluster_id="test-cluster"):
 )
 def test_node_whose_log_ends_last(tmp_path, entries, latest, last_seq):
     """In whatever order they are named."""
-    nodes = [node(tmp_path, name, *one) for name, one in entries.items()]
+    nodes = [node(tmp_path, name, *log) for name, log in entries.items()]
     for given in (nodes, nodes[::-1]):
         report = examine(opened_latest(given), QUIET)
         assert (report.log_end.node_id, report.log_end.is_latest) == (latest, True)
@@ -109,7 +109,7 @@ def test_target_within_another_node(tmp_path):
 
 def test_command(tmp_path, capsys):
     """Each directory has its own log; the output names the selected node, or the nodes to compare with."""
-    folders = [str(node(tmp_path, *one)[0]) for one in (("a", (2, 1)), ("b", (2, 1), (2, 2)))]
+    folders = [str(node(tmp_path, *arguments)[0]) for arguments in (("a", (2, 1)), ("b", (2, 1), (2, 2)))]
     logs = ["--source-log-path", str(tmp_path / "log-a"), "--source-log-path", str(tmp_path / "log-b")]
     assert main(["import", "stan-file", *folders, *logs, "--dry-run"]) == 0
     assert "the log of node b ends with entry 3 of term 2: it has all acknowledged data\n" in capsys.readouterr().out

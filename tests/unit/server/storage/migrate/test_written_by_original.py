@@ -58,7 +58,9 @@ def test_everything_is_taken_over(name, tmp_path):
     assert len(messages["odd.sizes"]) == len(expected["odd"])
     first, last = expected["limited"]  # its limits are those of the next start
     assert list(messages["limited"])[first - 1 :] == list(range(first, last + 1))
-    billing = next(one for one in state.subscriptions.values() if one.durable_name == "billing")
+    billing = next(
+        subscription for subscription in state.subscriptions.values() if subscription.durable_name == "billing"
+    )
     acked = set(range(1, billing.floor + 1)) | {
         seq for low, high in billing.acked.ranges() for seq in range(low, high + 1)
     }
