@@ -8,7 +8,7 @@ records into a list, because the dictionaries can change in between (O311).
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
@@ -18,12 +18,14 @@ from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
-from server.extensions.moves.service import RunningMove
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.storage.streams.usage import StreamSize
 from store.machine.state import State
 
 from .node_status import NodeStatus, SnapshotSpace
+
+if TYPE_CHECKING:
+    from server.extensions.moves.service import RunningMove
 
 ROLES: Final = {Role.LEADER: "Leader", Role.FOLLOWER: "Follower", Role.CANDIDATE: "Candidate"}
 """Display names of the Raft roles (O319)."""
@@ -142,7 +144,7 @@ class MonitoringSource(Protocol):
 
     def mirrors_and_sources(self) -> Sequence[MirrorOrSource]: ...
 
-    def moves(self) -> Iterable[RunningMove]:
+    def moves(self) -> Iterable["RunningMove"]:
         """Return the unfinished channel moves."""
 
     def refusals(self) -> Sequence[tuple[RefusedWrite, RecentCount]]:

@@ -19,7 +19,6 @@ from server.cluster.step_down import database_watch
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import NatsUnavailableError
-from server.extensions.jetstream.mirrors import JetStreamConnection
 from server.nats.connection import RECONNECT_WAIT_S, NatsConnection
 from server.node import banner
 from server.node.component_options import jetstream_security, queue_groups
@@ -42,6 +41,7 @@ from server.storage.streams.layout import record_location
 from store.errors import StoreError
 
 if TYPE_CHECKING:
+    from server.extensions.jetstream.mirrors import JetStreamConnection
     from server.monitoring.status.watch import StatusWatch
 
 logger = logging.getLogger(__name__)
@@ -207,11 +207,13 @@ class Server:
             self._early.slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
         return data
 
-    def _connect_jetstream(self, options: Options, nats: NatsAccess) -> JetStreamConnection:
+    def _connect_jetstream(self, options: Options, nats: NatsAccess) -> "JetStreamConnection":
         """Open a separate NATS connection for the JetStream mirrors and sources.
 
         JetStream works at its own pace, and may run on a different NATS server.
         """
+        from server.extensions.jetstream.mirrors import JetStreamConnection  # noqa: PLC0415  see `import_extensions`
+
         dialling = nats.dialling()
         if options.jetstream.url or options.jetstream.credentials:
             dialling["security"] = jetstream_security(options)

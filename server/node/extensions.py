@@ -1,40 +1,80 @@
-"""Chooses the extensions that a leader runs, according to the options."""
+"""Chooses the extensions that a leader runs, according to the options.
+
+A server imports only the extensions that it runs, and their requests only if it has the data API. `import_extensions`
+does that during startup, so that the imports in the other functions never stall a new leader.
+"""
+# ruff: noqa: PLC0415
 
 from collections.abc import Collection
-from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING
 
-from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
-from server.extensions.moves.protocol import record_of
-from server.extensions.moves.service import Moves
-from server.extensions.outbox.service import Outboxes
-from server.extensions.owners.lost_subscriptions import StandaloneRestore
-from server.extensions.owners.service import Owners
-from server.extensions.port import BrokerPort, Extension
+from server.config.model import Options
+from server.extensions.port import BrokerPort, Extension, Handlers
 from server.runtime.loop_timing import IDLE, LoadMeter
+
+if TYPE_CHECKING:
+    from server.extensions.jetstream.mirrors import JetStreamConnection
+
+
+def import_extensions(options: Options) -> None:
+    """Import every module that `build_extensions` needs with these options. A reload cannot add an extension."""
+    services, requests = [], ["data_api.service"]
+    if options.jetstream.is_used:
+        services += ["jetstream.mirrors"]
+        requests += ["jetstream.commands"]
+    if options.cluster_group:
+        services += ["moves.service", "outbox.service", "owners.service"]
+        requests += ["moves.commands", "owners.commands"]
+    if options.partitioning:
+        services += ["owners.lost_subscriptions"]
+    for name in services + requests if options.allow_data_requests else services:
+        import_module(f"server.extensions.{name}")
 
 
 def build_extensions(
     port: BrokerPort,
-    jetstream: JetStreamConnection | None = None,
+    jetstream: "JetStreamConnection | None" = None,
     heard_groups: Collection[str] = (),
     meter: LoadMeter = IDLE,
 ) -> list[Extension]:
     """Return the extensions for one leadership. The data API comes last, because it has requests for the others."""
+    has_data_api = port.options.allow_data_requests
     extensions: list[Extension] = []
+    handlers: Handlers = {}
     if jetstream is not None:
-        extensions.append(Mirrors(port, jetstream))
+        from server.extensions.jetstream.mirrors import Mirrors
+
+        mirrors = Mirrors(port, jetstream)
+        extensions.append(mirrors)
+        if has_data_api:
+            from server.extensions.jetstream import commands
+
+            handlers |= commands.handlers(mirrors)
     if port.transfer is not None and port.options.cluster_group:
-        owners = Owners(port, port.transfer, heard_groups, partial(_epoch_of_move, port))
-        extensions += Moves(port, port.transfer), Outboxes(port), owners
+        from server.extensions.moves.protocol import record_of
+        from server.extensions.moves.service import Moves
+        from server.extensions.outbox.service import Outboxes
+        from server.extensions.owners.service import Owners
+
+        def epoch_of_move(channel: str) -> int:
+            move = record_of(port.store.state, channel, port.options.cluster_group).move
+            return 0 if move is None else move.epoch
+
+        owners = Owners(port, port.transfer, heard_groups, epoch_of_move)
+        moves = Moves(port, port.transfer)
+        extensions += moves, Outboxes(port), owners
+        if has_data_api:
+            from server.extensions.moves import commands as move_commands
+            from server.extensions.owners import commands as owner_commands
+
+            handlers |= move_commands.handlers(moves) | owner_commands.handlers(owners)
     elif port.options.partitioning:
+        from server.extensions.owners.lost_subscriptions import StandaloneRestore
+
         extensions.append(StandaloneRestore(port))
-    if port.options.allow_data_requests:
-        from server.node.data_api import build_data_api  # noqa: PLC0415  its models would slow every start
+    if has_data_api:
+        from server.extensions.data_api.service import DataApi
 
-        extensions.append(build_data_api(port, extensions, heard_groups, meter))
+        extensions.append(DataApi(port, handlers, heard_groups, meter))
     return extensions
-
-
-def _epoch_of_move(port: BrokerPort, name: str) -> int:
-    move = record_of(port.store.state, name, port.options.cluster_group).move
-    return 0 if move is None else move.epoch

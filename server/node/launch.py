@@ -62,11 +62,11 @@ def _load(options: Options) -> "type[Server]":
     """Import the rest of the server, and return the `Server` class."""
     memory.pause_gc()
     from server.node.app import Server  # noqa: PLC0415  see the module's docstring
+    from server.node.extensions import import_extensions  # noqa: PLC0415
 
+    import_extensions(options)
     if options.http_port or options.https_port:
-        import server.monitoring.service  # noqa: PLC0415  `Server.start` would import it too late
-    if options.allow_data_requests:
-        import server.extensions.data_api.service  # noqa: F401, PLC0415  a new leader would stall while importing it
+        import server.monitoring.service  # noqa: F401, PLC0415  `Server.start` would import it too late
 
     memory.resume_gc()
     return Server

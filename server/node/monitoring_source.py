@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
 from raft.node import RaftNode
@@ -17,9 +17,7 @@ from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup
 from server.config.model import Options
-from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
-from server.extensions.moves.service import Moves, RunningMove
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
 from server.monitoring.source import NO_DISPATCHERS, ROLES, Dispatchers, Internals, StorageStatistics, Traffic
 from server.node.leader.leadership import Leadership
@@ -30,6 +28,9 @@ from server.runtime.loop_timing import LoopLoad, TimedSelector
 from server.storage.opening import Data
 from store.files.volume import SIZELESS, read_volume
 from store.machine.state import State
+
+if TYPE_CHECKING:
+    from server.extensions.moves.service import RunningMove
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
 """The interval between two samples of the event loop's lag and load, in seconds."""
@@ -136,7 +137,11 @@ class NodeMonitoringSource:
         )
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
-        extensions = () if self._leadership is None else self._leadership.components.extensions
+        if self._leadership is None or not self.options().jetstream.is_used:
+            return []
+        from server.extensions.jetstream.mirrors import Mirrors  # noqa: PLC0415  see `import_extensions`
+
+        extensions = self._leadership.components.extensions
         return [
             copy
             for extension in extensions
@@ -144,8 +149,12 @@ class NodeMonitoringSource:
             for copy in extension.mirrors_and_sources()
         ]
 
-    def moves(self) -> Iterator[RunningMove]:
-        extensions = () if self._leadership is None else self._leadership.components.extensions
+    def moves(self) -> Iterator["RunningMove"]:
+        if self._leadership is None or not self.options().cluster_group:
+            return iter(())
+        from server.extensions.moves.service import Moves  # noqa: PLC0415  see `import_extensions`
+
+        extensions = self._leadership.components.extensions
         return (move for extension in extensions if isinstance(extension, Moves) for move in extension.running())
 
     def refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
