@@ -20,7 +20,6 @@ from server.admin.encryption_key import KeyOption, operator_key
 from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, progress, show
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.errors import BackupError, ServerError
-from server.storage.backup.create import make_backup
 from server.storage.backup.restore import Restored
 from server.storage.backup.restore import restore as restore_file
 from server.storage.backup.verify import Report
@@ -95,6 +94,8 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
     as_json: AsJson = False,
 ) -> None:
     """Write all acknowledged data to a backup file. The server may be running or stopped."""
+    from server.storage.backup.create import make_backup  # noqa: PLC0415  `verify` and `restore` start faster without
+
     if survivor and monitoring:
         fail("--monitoring cannot be used with --survivor: a surviving node has no leader to query")
     if log_path is not None and not survivor:
