@@ -26,10 +26,7 @@ SPARE_SEGMENTS_MAX: Final = 2
 """Maximum number of obsolete journal segment files that are kept to be overwritten later. Others are deleted."""
 
 PREPARE_STEP_BYTES: Final = 1024 * 1024
-"""Number of zero bytes that the idle journal writer preallocates in one step.
-
-A journal write that arrives during a step is delayed by about 1 ms.
-"""
+"""How much the idle journal writer preallocates in one step. A write that arrives meanwhile waits about 1 ms."""
 
 BALLAST_BYTES: Final = PREPARE_STEP_BYTES
 """Size in bytes of the ballast file, which only occupies disk space so that it can be deleted to start on a full disk.

@@ -61,7 +61,6 @@ class Configuration:
 
     @property
     def majority(self) -> int:
-        """The number of members that form a quorum."""
         return len(self.members) // 2 + 1
 
     def find(self, node_id: str) -> Member | None:
@@ -120,7 +119,6 @@ class Configurations:
     """Tracks the last applied configuration, and the configurations in log entries that are not yet applied."""
 
     def __init__(self, applied: Configuration | None) -> None:
-        """`applied` is the configuration stored in the state machine, if there is one."""
         self._items: list[tuple[int, Configuration]] = [] if applied is None else [(0, applied)]
         self.current = applied
         """The configuration in effect, or None if this node has never received one."""

@@ -15,10 +15,7 @@ from typing import Final
 from raft.membership import Configuration, Member
 
 PLENTY_MIB: Final = 4096
-"""The headroom at which a node reports "plenty" instead of a number.
-
-The log entries that a leader has accepted but not yet stored always need far less.
-"""
+"""The headroom from which a node reports "plenty". A leader's accepted but unstored entries always need far less."""
 
 
 class SpaceLevel(IntEnum):

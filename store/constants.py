@@ -6,7 +6,6 @@ ENTRY_FORMAT_VERSION: Final = 1
 """The format version of Raft log entries, stored in the `version` field of each entry's protobuf header."""
 
 STORE_FORMAT_VERSION: Final = 1
-"""The format version of the records in LMDB."""
 
 NEW_STORE_INDEX: Final = 2
 """The lowest Raft log index that a store created with initial data, as by an import, may record as applied.
@@ -35,7 +34,7 @@ TAIL_MAX_BLOCKS: Final = 16 * 1024
 """The most blocks in the cache of the newest messages. A small block's objects take more memory than its messages."""
 
 SPLIT_MAX_BYTES: Final = 8 * 1024 * 1024
-"""Byte limit on the newest message blocks that are also cached as lists of single messages, for fast delivery."""
+"""The size limit of the newest blocks that are also cached as lists of messages, for fast delivery."""
 
 READ_CACHE_MAX_BYTES: Final = 8 * 1024 * 1024
 """The size limit of the cache of older messages that were read from the backend for slow subscribers."""

@@ -219,7 +219,6 @@ class Store:
                 self._hidden.append(created)
 
     def _reveal_durable(self) -> None:
-        """Allow delivery of the hidden messages that have become durable."""
         while self._hidden and self._hidden[0].index <= self._durable_index:
             created = self._hidden.popleft()
             channel = self.state.channels_by_id.get(created.channel_id)
@@ -251,7 +250,6 @@ class Store:
         return self._backend.free_bytes() - self.pending_bytes
 
     def reusable_bytes(self) -> int:
-        """Return the disk space that the store occupies but does not use. It is filled before the file grows."""
         return self._backend.reusable_bytes()
 
     # ---- compaction
@@ -290,7 +288,6 @@ class Store:
 
     @property
     def pending_bytes(self) -> int:
-        """The size of the messages that are applied in memory but not yet written to the backend, in bytes."""
         return self._writing_bytes + self.state.changes.block_bytes
 
     def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:

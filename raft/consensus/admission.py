@@ -31,7 +31,7 @@ LEARNER_LAG_MAX: Final = 64
 """The maximum number of entries that a learner may lack when it becomes a member."""
 
 APPEARANCE_TIMEOUT_S: Final = 1.0
-"""Seconds to wait for a node that an operator adds to connect. This spans several of its periodic announcements."""
+"""How long the leader waits for a node that an operator adds to connect. The wait spans several hellos."""
 
 LEARNER_TIMEOUT_S: Final = 60.0
 """How long a learner may be unreachable before the leader drops it, in seconds."""
@@ -64,8 +64,6 @@ class Reachability(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Change:
-    """An operator's pending request to add or remove a node."""
-
     node_id: str
     is_addition: bool
     done: MembershipCallback
@@ -93,10 +91,7 @@ class Admission:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a membership change is in progress, in which case the leader must keep calling `advance`.
-
-        It does so after each response, new connection and timeout.
-        """
+        """Whether a change is in progress, so that `advance` must follow each response, new connection and timeout."""
         configuration = self.replica.configuration
         has_unseen_members = configuration is not None and "" in dict(configuration.members).values()
         return self._is_serving and bool(self._learners or self._changes or has_unseen_members)
@@ -107,7 +102,6 @@ class Admission:
         return [learner.node_id for learner in self._learners] + added
 
     def begin(self) -> None:
-        """Start accepting requests, because this node has started serving as the leader."""
         self._is_serving = True
 
     def end(self) -> None:
@@ -199,7 +193,6 @@ class Admission:
             change.done(None)
 
     def _drop_learners(self, node_id: str) -> list[Member]:
-        """Stop replicating to the learners that have this node ID, and return them."""
         dropped = [learner for learner in self._learners if learner.node_id == node_id]
         for member in dropped:
             del self._learners[member]
@@ -279,6 +272,5 @@ class Admission:
         return configuration.with_member(Member(change.node_id, ""))
 
     def _has_quorum(self, configuration: Configuration) -> bool:
-        """Return whether a quorum of `configuration` is reachable now."""
         reached = sum(member == self.replica.me or self.peers.is_up(member) for member in configuration.members)
         return reached >= configuration.majority

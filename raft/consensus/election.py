@@ -38,7 +38,6 @@ class Ballot:
         return True
 
     def is_won(self, configuration: Configuration) -> bool:
-        """Return whether a quorum of `configuration` has voted for this node."""
         return len(self.voters.intersection(configuration.members)) >= configuration.majority
 
 
@@ -51,7 +50,6 @@ class Stickiness:
     """The clock time at which this node last heard from a leader, or initially the time at which it started."""
 
     def holds(self, now: float) -> bool:
-        """Return whether this node must refuse votes, because it heard from a leader within `election_min_s`."""
         return now - self.heard_s < self.election_min_s
 
 

@@ -117,7 +117,6 @@ class Replica:
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node is in the current configuration."""
         return self.configuration is not None and self.me in self.configuration.members
 
     @property
@@ -191,7 +190,6 @@ class Replica:
         return self.consensus.election_deadline_s
 
     def start(self) -> None:
-        """Elect this node immediately if it is the only member."""
         if self.is_alone and self._may_stand:
             self.consensus.elect()
 
@@ -205,13 +203,11 @@ class Replica:
         self._log_configuration(configuration, 0)
 
     def flush(self) -> None:
-        """Send newly proposed entries to the followers."""
         if self.sender is not None:
             self.sender.send(is_heartbeat=False)
 
     @property
     def is_alone(self) -> bool:
-        """Whether this node is the only member."""
         return self.configuration is not None and self.configuration.members == (self.me,)
 
     @property

@@ -35,13 +35,9 @@ APPEND_BYTES: Final = 256 * 1024
 """The size of commands, in bytes, at which no more entries are added to an append."""
 
 APPEND_ENTRIES_MAX: Final = 512
-"""The maximum number of entries in one append."""
 
 IN_FLIGHT_TIMEOUT_S: Final = 1.0
-"""Seconds without a response after which the appends in flight are presumed lost.
-
-The leader then sends one append at a time until the follower accepts one.
-"""
+"""The time without a response after which the appends in flight are presumed lost, and the follower is probed."""
 
 ROUNDS_KEPT: Final = 1024
 """The maximum number of unanswered messages per follower whose send times are kept for computing the lease."""
@@ -73,53 +69,42 @@ class MemberProgress:
     It decreases only if the follower turns out to have lost entries that it had acknowledged (O418).
     """
     round: int = 0
-    """The serial number of the last message sent to this follower. Responses echo it, and a higher one is ignored."""
+    """The round of the last message sent to this follower. A response with a higher one is ignored."""
     barrier: int = 0
-    """The serial number of the last message sent before the leader last restarted replication to this follower.
+    """The last round that was sent before probing last started.
 
-    A restart makes the leader probe, with one append at a time, for the point at which the logs match. A response to a
-    message up to this number is stale: a rejection is ignored, and a success does not end the probing.
+    A response up to this round is stale: a rejection is ignored, and a success does not end the probing.
     """
     is_probing: bool = True
     """Whether the leader is still finding the point at which the logs match, with one append at a time."""
     probe_round: int = 0
-    """The serial number of the first append in the leader's current search for where the follower's log matches.
-
-    It is 0 if no append has been sent since that search (probing) started.
-    """
+    """The round of the first append since probing last started, or 0 if none has been sent."""
     probe_index: int = 0
-    """The log index that the leader first tried in its current search for where the follower's log matches its own.
+    """The `previous_index` of the append of `probe_round`. It is meaningless while that is 0.
 
-    It is the `previous_index` of the append with serial number `probe_round`, and is meaningless while that is 0. It
-    serves to detect data loss: if it is at most `match_index` and the follower rejects that append, the follower has
-    lost entries that it had acknowledged.
+    If it is at most `match_index` and the follower rejects that append, the follower has lost acknowledged entries.
     """
     heard_s: float = 0.0
     """The clock time of the follower's last response of any kind, or initially the time this record was created."""
     confirmed_s: float = -1.0
     """The send time of the latest message that the follower has answered, or -1 if none. The lease is based on it."""
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
-    """The serial number and size in bytes of each non-empty append that the follower has yet to accept or reject.
+    """The round and size in bytes of each non-empty append that the follower has yet to accept or reject.
 
     A keepalive response removes nothing, so the in-flight limits stop the sending to a follower with a stalled disk.
     """
     in_flight_bytes: int = 0
-    """The total size of the commands in `in_flight`, in bytes."""
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=ROUNDS_KEPT))
-    """The serial number and send time of each message that the follower has not answered, used to compute the lease.
+    """The round and send time of the newest ROUNDS_KEPT unanswered messages, used to compute the lease.
 
-    Heartbeats and snapshot offers are included. A response removes the items up to the number that it echoes. Only the
-    newest ROUNDS_KEPT items are stored.
+    Heartbeats and snapshot offers are included. A response removes the items up to its round.
     """
 
     def __post_init__(self) -> None:
         self.barrier = self.round
 
     def probe(self) -> None:
-        """Start searching again for the point at which the follower's log matches, with one append at a time.
-
-        The appends in flight are treated as lost, and their responses as stale.
-        """
+        """Start probing. The appends in flight are treated as lost, and their responses as stale."""
         self.is_probing = True
         self.probe_round = 0
         self.barrier = self.round
@@ -149,7 +134,6 @@ class LogSender:
     ) -> None:
         self._log = log
         self.term = term
-        """The term of the leadership that this sender belongs to."""
         self._send = send
         self._is_up = is_up
         self._commit_index = commit_index
@@ -172,7 +156,6 @@ class LogSender:
         }
 
     def progress(self) -> list[MemberProgress]:
-        """Return the leader's replication state (match index, next index and so on) for every follower."""
         return list(self._progress.values())
 
     def find(self, member: Member) -> MemberProgress | None:
@@ -180,10 +163,7 @@ class LogSender:
         return self._progress.get(member)
 
     def reconnected(self, member: Member) -> None:
-        """Fall back to one append at a time for `member`, because its link is new or has lost frames.
-
-        The appends in flight may have been lost, so the leader must find out again where the logs match.
-        """
+        """Probe `member`, whose link is new or has lost frames, because the appends in flight may have been lost."""
         progress = self._progress.get(member)
         if progress is not None:
             progress.probe()
@@ -200,7 +180,6 @@ class LogSender:
                 self._send_to(progress, now, is_heartbeat=is_heartbeat)
 
     def send_to(self, member: Member) -> None:
-        """Send one follower, if reachable, the entries that it lacks, up to the limit on unacknowledged appends."""
         progress = self._progress.get(member)
         if progress is not None and progress.next_index <= self._log[-1].index and self._is_up(member):
             self._send_to(progress, self._clock(), is_heartbeat=False)

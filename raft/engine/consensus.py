@@ -175,7 +175,6 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     @property
     def leader(self) -> Member | None:
-        """The leader of the current term, if known."""
         leader = self._getLeader()  # part of PySyncObj's documented interface
         return None if leader is None else cast("PeerNode", leader).member
 
@@ -186,12 +185,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     @property
     def has_committed_unapplied(self) -> bool:
-        """Whether the next tick has entries to apply."""
         return self.commit_index > self.applied_index and self._ports.may_apply()
 
     @property
     def can_advance(self) -> bool:
-        """Whether the next tick has entries to commit or to apply."""
         return (self.is_leader and self._can_commit()) or self.has_committed_unapplied
 
     def _can_commit(self) -> bool:

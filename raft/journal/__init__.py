@@ -1,4 +1,1 @@
-"""The journal: the on-disk copy of the Raft log, the current term and the vote.
-
-Changes are written in batches, called write groups. Each write group is fsynced before the next one is written.
-"""
+"""The journal: the Raft log, term and vote on disk. Each write group is fsynced before the next is written."""

@@ -41,7 +41,6 @@ class Appender:
         self._is_synced = is_synced
         self._descriptor = -1
         self._end = 0
-        """The offset of the next frame."""
         self._staging = memoryview(mmap.mmap(-1, STAGING_BYTES, access=mmap.ACCESS_COPY))
         """A page-aligned buffer. While `is_direct`, it begins with the file's last `_end % PAGE_BYTES` bytes before
         `_end`."""

@@ -163,10 +163,9 @@ class JournalFiles:
         self._is_usable = True
         self._should_prepare = True
         self._is_growing = True
-        """Whether whole segment files are preallocated and kept for future use, rather than only a small reserve file.
+        """Whether full-size spares are preallocated and kept, rather than only the ballast.
 
-        It is false from `shrink`, which frees disk space, until the next segment is started. Otherwise a trickle of
-        writes would use the freed space up again.
+        It is false from `shrink` until the next segment starts, or a trickle of writes would use up the freed space.
         """
         self._appender = Appender(is_synced=is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
@@ -302,7 +301,6 @@ class JournalFiles:
             logger.warning("the disk is too full to preallocate journal files directory=%s", self._directory)
 
     def close(self) -> None:
-        """Close the files and unlock the directory."""
         os.close(self._descriptor)
         os.close(self._lock)
 

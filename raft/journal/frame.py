@@ -39,10 +39,7 @@ NO_PREVIOUS: Final = 0
 """Value of the previous-frame checksum field in a journal's first frame."""
 
 _JOIN_MAX_BYTES: Final = 8 * 1024
-"""Maximum size in bytes of the buffers that are concatenated before a write.
-
-Copying a small buffer is cheaper than passing it separately. Larger buffers are not copied.
-"""
+"""The size up to which buffers are joined before a write, which is cheaper than passing them separately."""
 
 _ZEROS: Final = bytes(FRAME_ALIGNMENT)
 
@@ -62,7 +59,6 @@ class JournalHeader(NamedTuple):
 
     @property
     def frame_bytes(self) -> int:
-        """Total size of the frame in bytes, including header and padding."""
         return frame_size(self.record_bytes)
 
 

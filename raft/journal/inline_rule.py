@@ -9,13 +9,10 @@ from collections import deque
 from typing import Final
 
 FAST_SYNC_S: Final = 0.001
-"""Maximum duration in seconds of a journal write, with its fsync, that is fast enough to run on the event loop."""
+"""The longest duration of a write, with its fsync, that counts as fast."""
 
 STALL_S: Final = 0.05
-"""Duration in seconds of a journal write after which writes move from the event loop to the writer thread at once.
-
-A node whose event loop stalls cannot respond to the other nodes.
-"""
+"""The duration of a write that ends inline writing at once, because a stalled node cannot respond to the others."""
 
 RECENT_WRITES: Final = 64
 """Number of recent journal writes whose durations decide whether the event loop may do the next write itself."""
@@ -40,7 +37,7 @@ class InlineRule:
         self._slow = 0
 
     def allows(self, group_bytes: int) -> bool:
-        """Return whether to write a batch of records of this size on the event loop, not in the writer thread."""
+        """Return whether to write a write group of this size inline."""
         is_fast = len(self._recent) == RECENT_WRITES and self._slow <= RECENT_WRITES * SLOW_SHARE_MAX
         return is_fast and group_bytes <= GROUP_MAX_BYTES
 

@@ -66,7 +66,6 @@ class WriteGroup:
     first_index: int
     """The index of the oldest entry that is still needed once this group is on disk."""
     last_index: int
-    """Index of the log's last entry after these records."""
     is_reset: bool
     """Whether the records include a reset, which discards the log and makes all earlier journal files obsolete."""
 

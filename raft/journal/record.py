@@ -110,10 +110,7 @@ def encode_entry_header(command: bytes, index: int, term: int) -> bytes:
 
 
 def is_entry_header(part: bytes) -> bool:
-    """Return whether `part`, one of a list of buffers to be written to disk, is the header of an unencrypted entry.
-
-    If so, the next buffer in the list is that entry's command.
-    """
+    """Return whether `part` is the header of an unencrypted entry, in which case the next buffer is its command."""
     return part[0] == _KIND_ENTRY
 
 

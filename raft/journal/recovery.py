@@ -31,9 +31,7 @@ class LiveSegment:
     number: int
     file: Path
     last_frame: int = 0
-    """Offset at which the segment's last frame starts."""
     end: int = 0
-    """Offset at which the segment's last frame ends."""
     last_index: int = 0
     """The log's last index at the end of this segment, or 0 if a later reset of the log made the segment obsolete."""
 
@@ -162,7 +160,6 @@ class JournalRecovery:
 
 
 def _describe_header(data: bytes, at: int) -> str:
-    """Format the bytes at offset `at`, where a frame header was expected, for an error message."""
     header = data[at : at + HEADER_BYTES]
     return f"bytes {header.hex()}" if header.strip(b"\0") else f"{len(header)} zero bytes"
 

@@ -178,7 +178,6 @@ def repair_journal(directory: Path, applied_index: int, applied_term: int, ciphe
 
 
 def _build_log(entries: list[LogEntry], applied_index: int, applied_term: int, term: int) -> Log:
-    """Return a new log that starts at the store's last applied entry and contains `entries`."""
     log = Log()
     if applied_index:
         log.reset(applied_index, applied_term, applied_term)

@@ -38,7 +38,6 @@ class EntryCipher(Protocol):
 
 
 def encrypt_parts(parts: Sequence[bytes], cipher: EntryCipher) -> list[bytes]:
-    """Return the buffers of a batch of journal records, with the command of every log entry encrypted."""
     return list(_encrypt(iter(parts), cipher))
 
 

@@ -212,8 +212,6 @@ class FileWriter:
 
 
 class _Maintenance(Enum):
-    """A job for the writer thread other than writing records."""
-
     SYNC = auto()
     SHRINK = auto()
 

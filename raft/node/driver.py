@@ -225,7 +225,6 @@ class Driver:
                 self._follow_ups.add(self._step)
 
     def _on_written(self, group: WriteGroup) -> None:
-        """Run a step, because the writer thread has fsynced `group`."""
         self._written = group
         if not self._step_is_due:
             self._follow_ups.run(self._step)

@@ -46,7 +46,7 @@ class LeaseKeeper:
         return not self._is_serving and self._loop.time() > self._ended_s + DRAIN_S
 
     def is_confirmed(self) -> bool:
-        """Return whether the lease is valid now, so that no other node can have been elected."""
+        """Return whether the lease is valid now."""
         return not self.is_suspended and self._loop.time() < self._until_s
 
     def begin(self) -> None:
@@ -55,7 +55,6 @@ class LeaseKeeper:
         self._until_s = self._replica.lease_until_s
 
     def end(self) -> None:
-        """Stop tracking the lease, because this node has stopped serving."""
         if self._is_serving:
             self._ended_s = self._loop.time()
         self._is_serving = self._is_revoked = self.is_suspended = False

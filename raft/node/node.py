@@ -158,12 +158,11 @@ class RaftNode:
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether this leader's lease is valid, so that no other node can have been elected (B401). Cheap to read."""
+        """Whether this leader's lease is valid (B401). It is cheap to read."""
         return self._lease.is_confirmed()
 
     @property
     def leader(self) -> Member | None:
-        """The leader of the current term, if known."""
         return self._consensus.leader
 
     @property
@@ -272,10 +271,7 @@ class RaftNode:
             self._driver.tick_soon()
 
     def write_trim(self) -> None:
-        """Record in the journal now that old log entries were trimmed, so that their files can be freed.
-
-        Normally that record is written only together with the next journal write.
-        """
+        """Write the trim record now instead of with the next journal write, so that old segments can be freed."""
         if not self._leader_role.is_stopped:
             self._log.record_trim()
             self._driver.write()
@@ -283,8 +279,7 @@ class RaftNode:
     def set_space(self, level: SpaceLevel, headroom_mib: int, *, claim_space: Callable[[int], bool]) -> None:
         """Report this node's free disk space to the other nodes (O603).
 
-        `headroom_mib` is the space left above the minimum that must stay free. Before a follower appends entries, it
-        calls `claim_space` with their size in bytes, and does not append them if the result is false.
+        A follower appends entries only if `claim_space` returns true for their size in bytes.
         """
         self._replica.claim_space = claim_space
         if self._exchange is not None and level is not SpaceLevel.OK:

@@ -14,7 +14,6 @@ from typing import Final
 from store.rate_limit import RateLimit
 
 LOG_INTERVAL_S: Final = 10.0
-"""Minimum interval in seconds between two log lines for the same drop reason."""
 
 logger = logging.getLogger(__name__)
 
@@ -27,7 +26,6 @@ class DropReason(StrEnum):
     UNAUTHENTICATED = "unauthenticated"
     """The frame was not authenticated with this cluster's secret."""
     MISADDRESSED = "misaddressed"
-    """The frame is addressed to another node."""
     OWN_NODE_ID = "own_node_id"
     """The frame comes from another process that uses this node's ID."""
     TOO_MANY_PEERS = "too_many_peers"
@@ -47,7 +45,6 @@ class DropReason(StrEnum):
     FRAGMENT = "fragment"
     """A fragment arrived out of order, or the rest of a partly received message never arrived."""
     OVERSIZED = "oversized"
-    """The fragments add up to a message that exceeds the size limit."""
     UNREACHABLE = "unreachable"
     """An outgoing message is addressed to a member whose link is down."""
     CARRIER_LIMIT = "carrier_limit"
@@ -70,7 +67,6 @@ class Drops:
     """Counts and logs the frames and messages that this node's links have dropped since startup."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock` returns monotonic time in seconds."""
         self._clock = clock
         self.counts: Counter[DropReason] = Counter()
         self._log_limit = RateLimit(round(LOG_INTERVAL_S * 1e9))

@@ -49,10 +49,7 @@ It allows for nine integers of at most 11 bytes each, a checksum, and three stri
 """
 
 JOIN_BELOW_BYTES: Final = 16 * 1024
-"""Average buffer size in bytes below which a frame's body is concatenated before it is checksummed.
-
-Copying small buffers is cheaper than checksumming each one separately.
-"""
+"""The average buffer size below which joining a frame's body is cheaper than checksumming each buffer."""
 
 NODE_ID_CACHE_SIZE: Final = 256
 """Number of validated node IDs from frame headers that are cached, to avoid validating them for every frame."""
@@ -119,13 +116,10 @@ class NodeInfo:
     settings_digest: int = 0
     """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
     excluded_in_term: int = 0
-    """The leader's notice to the recipient that it is not part of the cluster.
-
-    It is the sender's term if the sender is the leader and the recipient is neither a member nor a learner, else 0.
-    """
+    """The sender's term if it is the leader and the recipient is neither a member nor a learner, and otherwise 0."""
     space: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
-    """The node's free disk space above its reserve (`raft.space`), or 0 if it has plenty or does not report it."""
+    """The node's headroom, or 0 if it has plenty or does not report it."""
     feature_level: int = 0
     """The highest feature level that the node can apply, or 0 if it reports none. The server defines the numbers."""
 
@@ -134,7 +128,6 @@ _INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))
 
 
 def derive_key(secret: bytes, cluster_id: str) -> bytes:
-    """Derive the key that authenticates a cluster's frames from its secret and its cluster ID."""
     assert secret
     return hmac.digest(secret, _KEY_LABEL + cluster_id.encode(), hashlib.sha256)
 
@@ -297,7 +290,6 @@ def _checked_destination(node_id: str) -> None:
 
 
 def encode_info(info: NodeInfo) -> bytes:
-    """Encode a node's status as the body of a hello."""
     assert len(info.genesis) in _GENESIS_SIZES
     assert len(info.release.encode()) <= RELEASE_MAX_BYTES
     return pb.NodeInfo(**{name: getattr(info, name) for name in _INFO_FIELDS}).SerializeToString()

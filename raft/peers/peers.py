@@ -39,7 +39,6 @@ class Network:
     settings_digest: Callable[[], int] = lambda: 0
     """Returns a hash of the settings that should be equal on all members. Hellos carry it, to reveal a mismatch."""
     feature_level: int = 0
-    """The feature level that this node announces."""
     accepts_level: Callable[[int], bool] = lambda _level: True
     """Returns whether a node that announces the given feature level may take part in the cluster.
 
@@ -110,7 +109,6 @@ class Peers:
         return self._links.is_alive(member)
 
     def up_members(self) -> list[Member]:
-        """Return the reachable nodes, excluding the ignored ones."""
         return [member for member in self._links.up_members() if member not in self._ignored]
 
     def peer_infos(self) -> dict[Member, NodeInfo]:
@@ -173,7 +171,6 @@ class Peers:
             self._links.send(member, message)
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Process one frame that has arrived from another node."""
         self._links.receive(data)
 
     def restart(self) -> None:

@@ -131,7 +131,6 @@ class LinkSession:
         return FragmentResult(fragments, is_gap=False, dropped=None)
 
     def _begin(self, header: Header, body: bytes | memoryview, *, is_gap: bool) -> FragmentResult:
-        """Handle the first fragment of a message, which may be its only one."""
         is_unfinished = self._fragment_count > 0
         dropped = DropReason.FRAGMENT if is_unfinished else None
         if is_unfinished:

@@ -1,4 +1,1 @@
-"""Snapshot transfer: copies the store from the leader to a member that is too far behind to catch up from the log.
-
-The member pulls the snapshot in chunks.
-"""
+"""Transfers snapshots between members. A member pulls the leader's snapshot in chunks."""

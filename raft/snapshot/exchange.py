@@ -85,7 +85,6 @@ class SnapshotExchange:
             self._puller.start(leader, at_least=at_least)
 
     def handle(self, member: Member, message: SnapshotMessage) -> None:
-        """Pass a snapshot request to the component that serves snapshots, or a response to the one that fetches."""
         if not isinstance(message, SnapshotRequest):
             self._puller.handle(member, message)
         elif not message.snapshot_id and self._node.is_full(member) and not self.ports.is_small():
@@ -101,7 +100,6 @@ class SnapshotExchange:
         return min(math.inf if serving is None else serving, math.inf if pulling is None else pulling)
 
     def tick(self) -> None:
-        """Retry chunk requests that have timed out, and remove an outgoing snapshot that is idle."""
         self.server.tick()
         self._puller.tick()
 

@@ -25,7 +25,6 @@ PIPELINE: Final = 4
 """Maximum number of outstanding chunk requests."""
 
 CHUNK_TIMEOUT_S: Final = 2.0
-"""Timeout in seconds after which a chunk is requested again."""
 
 RETRY_S: Final = 1.0
 """Delay in seconds before requesting another snapshot when the leader has none, or its snapshot is too old."""
@@ -82,7 +81,6 @@ class _Transfer:
 
     @property
     def byte_count(self) -> int:
-        """Number of bytes written to the sink so far."""
         return self.next_offset - sum(map(self.length_at, self.outstanding))
 
     def matches(self, chunk: SnapshotChunk) -> bool:
@@ -267,7 +265,6 @@ class SnapshotPuller:
         self._send(self._leader, SnapshotRequest(b"", 0, CHUNK_BYTES))
 
     def _request_chunks(self, transfer: _Transfer) -> None:
-        """Repeat the requests that have timed out, and request new chunks until `PIPELINE` are outstanding."""
         assert self._leader is not None
         now = self._clock()
         offsets = [offset for offset, deadline in transfer.outstanding.items() if deadline <= now]

@@ -19,7 +19,6 @@ from store.rate_limit import RateLimit
 logger = logging.getLogger(__name__)
 
 CHUNK_MAX_BYTES: Final = 512 * 1024
-"""Maximum size in bytes of a chunk that a member may request."""
 
 REUSE_S: Final = 10.0
 """Age in seconds up to which a snapshot is reused for a new transfer even if no other member is fetching it."""
@@ -69,8 +68,6 @@ class OpenSnapshot(Protocol):
 
 @dataclass(slots=True)
 class _Current:
-    """The snapshot that is currently being served, with the times of its creation and of its last request."""
-
     snapshot: OpenSnapshot
     created_at: float
     requested_at: float
@@ -157,7 +154,6 @@ class SnapshotServer:
             self._drop()
 
     def tick(self) -> None:
-        """Remove the snapshot if it has not been requested for `IDLE_S`."""
         deadline = self.next_deadline()
         if deadline is not None and deadline <= self._clock():
             self._drop()
@@ -183,7 +179,6 @@ class SnapshotServer:
         return is_fetched or now - current.created_at < REUSE_S
 
     def _created(self, result: OpenSnapshot | BaseException) -> None:
-        """Handle the result of creating a snapshot, and answer the requests that were waiting for it."""
         self._is_creating = False
         if self._is_closed:
             if not isinstance(result, BaseException):

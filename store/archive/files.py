@@ -42,7 +42,6 @@ SLICES_MAX: Final = 64
 """Maximum number of slices whose files are fsynced together. It limits the number of open files."""
 
 SYNCS_MAX: Final = 16
-"""Maximum number of files that are fsynced concurrently."""
 
 PART_MAX_BYTES: Final = 4 * 1024 * 1024
 """Maximum total size of the parts that are written before waiting for the archive script to process them."""
@@ -96,7 +95,6 @@ class SliceWriter:
 
     @property
     def is_full(self) -> bool:
-        """Whether so many files are open that `finish` should be called before more slices are added."""
         return len(self._unsynced) >= SLICES_MAX
 
     def add(self, archive_slice: ArchiveSlice, blocks: Iterable[tuple[int, list[bytes]]]) -> int:
@@ -169,7 +167,6 @@ class SliceWriter:
 
 
 def fits(directory: Path, size: int) -> bool:
-    """Return whether the disk has enough free space for `size` bytes of archive files."""
     try:
         check_free_space(directory, size)
     except OSError:
@@ -185,7 +182,6 @@ def part_bytes(directory: Path) -> int:
 
 
 def archived_bytes(directory: Path) -> int:
-    """Return the total size in bytes of the archive files that are still in the data directory."""
     total = 0
     for subdirectory, _, names in os.walk(directory / DIRECTORY):
         for name in names:
@@ -228,7 +224,6 @@ def _rename_files(archive_slice: ArchivedSlice) -> None:
 
 
 def _remove(archive_slice: ArchivedSlice) -> None:
-    """Remove the slice's temporary files and its marker after a failed write."""
     for path in (
         archive_slice.mark,
         _temporary_path(archive_slice.data_file),
@@ -238,7 +233,6 @@ def _remove(archive_slice: ArchivedSlice) -> None:
 
 
 def _sync(file: BinaryIO) -> None:
-    """Fsync and close `file`."""
     with file:
         os.fsync(file.fileno())
 

@@ -25,7 +25,6 @@ from store.errors import DecryptionError, EncryptionKeyError
 KEY_ID_BYTES: Final = 8
 HEAD: Final = struct.Struct(f"<B{KEY_ID_BYTES}s{SALT_BYTES}sQ")
 OVERHEAD_BYTES: Final = HEAD.size + TAG_BYTES
-"""The number of bytes that encryption adds to a value."""
 
 CIPHER_CACHE_MAX: Final = 1024
 """The maximum number of derived keys cached for decryption.
@@ -203,7 +202,6 @@ def _new_key() -> dict[bytes, bytes]:
 
 
 def _decode_keys(exported: bytes) -> dict[bytes, bytes]:
-    """Parse the output of `Keyring.exported` into a mapping from key ID to data key."""
     if len(exported) % _ENTRY_BYTES:
         raise DecryptionError(f"a list of data keys of {len(exported)} bytes")
     entries: Iterable[bytes] = (exported[at : at + _ENTRY_BYTES] for at in range(0, len(exported), _ENTRY_BYTES))

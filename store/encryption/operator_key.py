@@ -60,7 +60,6 @@ class OperatorKey:
         self._derived: dict[tuple[int, bytes], WrappingKey] = {}
 
     def new_wrapping(self) -> WrappingKey:
-        """Derive a key for encrypting the data keys from the current passphrase and a new random salt."""
         return WrappingKey.derive(self._texts[0], os.urandom(SALT_BYTES))
 
     def unwrap(self, wrapped: bytes) -> tuple[bytes, WrappingKey | None] | None:

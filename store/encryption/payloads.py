@@ -17,7 +17,6 @@ from store.encryption.ciphers import NONCE_BYTES, TAG_BYTES, Cipher, create_aead
 from store.errors import DecryptionError
 
 OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + TAG_BYTES
-"""The number of bytes that encryption adds to a non-empty payload."""
 
 CIPHER_CACHE_MAX: Final = 4096
 """The maximum number of cached keys. There is one key for each combination of channel and cipher."""

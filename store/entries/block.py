@@ -1,4 +1,4 @@
-"""Encodes and decodes blocks: consecutive messages of one channel, stored as one value with a checksum. Pure.
+"""Encodes and decodes blocks. Pure.
 
 The layout is `u32 count | u32 CRC-32C of the rest | count x u32 length | messages`, little-endian.
 """
@@ -107,7 +107,6 @@ def message_bytes(block: bytes | memoryview) -> int:
 
 
 def encoded_bytes(message_count: int, messages_size: int) -> int:
-    """Return the size of a block that contains `message_count` messages totalling `messages_size` bytes."""
     return _messages_offset(message_count) + messages_size
 
 

@@ -49,7 +49,6 @@ class Holders:
     def __init__(self, floor: int) -> None:
         self.floor = floor
         self.last = floor
-        """The last sequence that was sent to any member of the queue group."""
         self._pages: dict[int, array[int]] = {}
         self._changed: dict[int, None] = {}
         self._encoded: dict[int, tuple[bytes, bytes]] = {}
@@ -106,7 +105,6 @@ class Holders:
             changed[number] = None
 
     def assign_all(self, slot: int) -> None:
-        """Assign every pending message to `slot`."""
         ones = int.from_bytes(b"\1\0" * PAGE, "little")
         for number, page in self._pages.items():
             # Treat the page as one integer with a bit set for each nonzero byte. This is much faster than a loop.
@@ -184,7 +182,6 @@ class Holders:
             break
 
     def _process_changed_pages(self) -> None:
-        """Discard the cached encodings of the changed pages, and delete the pages that have become empty."""
         empty = bytes(2 * PAGE)
         for number in self._changed:
             self._encoded.pop(number, None)
@@ -240,7 +237,6 @@ class Holders:
         return found
 
     def counts(self) -> dict[int, int]:
-        """Return the number of pending messages of each slot."""
         return Counter(filter(None, chain.from_iterable(self._pages.values())))
 
     def slots_from(self, seq: int) -> bytes:
@@ -314,7 +310,6 @@ class Holders:
 
 
 def _encode_held(base: int, slots: "array[int]") -> tuple[bytes, bytes]:
-    """Encode the pending sequences, and their slots, of a page that begins at the sequence `base`."""
     seqs = array("Q", compress(count(base), slots)).tobytes()
     return seqs, _encode_slots(slots, seqs)
 

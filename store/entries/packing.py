@@ -48,7 +48,6 @@ def unpack(table: bytes | memoryview, content: bytes | memoryview, /) -> list[by
 
 
 def content_bytes(table: bytes | memoryview, /) -> int:
-    """Return the sum of the lengths in `table`."""
     return sum(_lengths(table))
 
 

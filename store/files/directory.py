@@ -123,7 +123,6 @@ class DataDirectory:
 
 
 def _lock(descriptor: int) -> bool:
-    """Try repeatedly to take the lock. Return False if another process still holds it."""
     for _ in range(LOCK_ATTEMPTS):
         if try_lock(descriptor):
             return True
@@ -173,7 +172,6 @@ def private_directory(parent: Path | None = None) -> Iterator[Path]:
 
 
 def _is_usable_tmpfs(directory: Path) -> bool:
-    """Return whether `directory` is the mount point of a writable tmpfs with enough free space."""
     try:
         mount = mount_of(directory)
         free_bytes = read_volume(directory).free_bytes

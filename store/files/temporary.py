@@ -14,7 +14,6 @@ from typing import Final
 from store.files.system import is_owned_by_user, open_file, try_lock
 
 OWNER_FILE: Final = "owner.lock"
-"""The name of the file that the owning process keeps locked while it is running."""
 
 
 class TemporaryDirectory:

@@ -44,10 +44,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 TIME_BUDGET_S: Final = 0.5
-"""Seconds that one transaction may spend on archiving before it defers the rest to the next transaction.
-
-The time is limited because no other change of the store becomes durable meanwhile.
-"""
+"""The time that one transaction may spend on archiving. No other change of the store becomes durable meanwhile."""
 
 
 class Archiver:
@@ -117,7 +114,6 @@ class Archiver:
         return bool(self._failing) and monotonic() - self._last_attempt_s > ARCHIVE_RETRY_S
 
     def _ready_splits(self) -> set[int]:
-        """Return the IDs of the channels whose next part can be written now."""
         return set() if not self._splits or self._awaits_script() else self._splits.keys() - self._failing
 
     def _awaits_script(self) -> bool:

@@ -127,7 +127,6 @@ class Space:
     """The most bytes of live data that this file has held. After a restart, the size of the file counts as the peak."""
     is_compacting: bool
     has_failed: bool = False
-    """Whether the last compaction was abandoned."""
 
 
 class LmdbBackend(LmdbReader):

@@ -114,7 +114,6 @@ class Collector:
 
 
 def collect(state: State, index: int, term: int) -> Batch:
-    """Return a batch with all unwritten changes of `state`, encoded in a single call."""
     return Collector().collect(state, index, term)
 
 
@@ -156,7 +155,6 @@ def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, bytes,
 
 
 def _ends(state: State, numbers: Iterable[int], deleted: Iterable[Channel]) -> dict[int, ChannelEnd]:
-    """Return the retained sequences of the channels with the IDs `numbers` and of those in `deleted`, by ID."""
     channels = [state.channels_by_id[number] for number in numbers if number in state.channels_by_id]
     return {
         channel.channel_id: ChannelEnd(

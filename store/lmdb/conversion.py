@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     import lmdb
 
 STEP_BYTES: Final = 16 * 1024 * 1024
-"""The size of the blocks that one transaction rewrites."""
 
 
 def data_key_ids(environment: Environment) -> set[bytes]:

@@ -35,13 +35,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 DATA_FILE: Final = "data.mdb"
-"""Name that LMDB gives its data file."""
 
 COMPACT_FILE: Final = "compact.mdb"
 """Name of the copy that compaction writes. If it exists when the store is opened, it is left over from a crash."""
 
 COMPACT_LOCK_FILE: Final = f"{COMPACT_FILE}-lock"
-"""Name that LMDB gives the lock file of the copy that compaction writes."""
 
 REFUSED_MAP_CODES: Final = (errno.ENOMEM, errno.EINVAL, errno.EFBIG)
 """The errno values with which opening fails when the system refuses a memory map of the requested size."""
@@ -74,7 +72,6 @@ class Usage:
 
     file_bytes: int
     live_bytes: int
-    """Bytes in the pages that hold records and messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +84,6 @@ class Environment:
     """Path of the data file, for log and error messages."""
     identity: StoreIdentity
     is_synced: bool
-    """Whether each commit is fsynced."""
     keyring: Keyring | None = None
     """The keys that encrypt and decrypt blocks, or None if the store is not encrypted."""
 

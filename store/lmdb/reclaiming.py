@@ -172,8 +172,6 @@ class FreePages:
 
 
 class _Tree:
-    """Reads LMDB's B-tree of free pages from the memory-mapped data file."""
-
     def __init__(self, file: mmap.mmap, page_bytes: int, path: str) -> None:
         self._file = file
         self._page_bytes = page_bytes

@@ -62,7 +62,7 @@ def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:
 
 
 def decode_identity(content: bytes) -> tuple[str, str, str]:
-    """Decode the identity record into the cluster ID, node ID and incarnation (the data directory's random ID)."""
+    """Return the cluster ID, node ID and incarnation."""
     record = pb.Identity.FromString(content)
     return record.cluster_id, record.node_id, record.incarnation
 
@@ -77,7 +77,6 @@ def decode_applied(content: bytes) -> tuple[int, int]:
 
 
 def encode_cluster(state: State) -> bytes:
-    """Encode the cluster-wide fields of the state, such as the cluster ID and the ID counters."""
     return _CLUSTER.write(pb.Cluster(), state).SerializeToString()
 
 

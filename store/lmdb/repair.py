@@ -139,7 +139,6 @@ def _rebuild_channel(
 
 
 def _close_clients(state: State) -> None:
-    """Close all clients, and remove the queue groups that are not durable."""
     logger.error("all clients are closed and must connect again: the dropped records may include subscriptions")
     for client_id in list(state.clients):
         clients.close(state, CloseClient(client_id))

@@ -24,7 +24,6 @@ assert HEAD.size + OVERHEAD_BYTES <= SEALING_BYTES
 
 SEALED: Final = bytes(4)
 PLAIN_ID: Final = b""
-"""The data key ID that is reported for an unencrypted block."""
 
 
 def count(value: bytes | memoryview) -> int:

@@ -26,7 +26,6 @@ def connect(state: State, operation: ConnectClient) -> Result:
 
 
 def register(state: State, client: Client) -> None:
-    """Give a client whose ID is not registered the next number, and add it to the state."""
     client.number = state.next_client_number
     state.next_client_number += 1
     state.add_client(client)

@@ -31,7 +31,6 @@ def digest(heartbeat_inbox: str, conn_id: bytes) -> bytes:
 
 
 def split(digests: bytes) -> Iterator[bytes]:
-    """Yield each of the concatenated `digests`."""
     return (digests[start : start + DIGEST_BYTES] for start in range(0, len(digests) - DIGEST_BYTES + 1, DIGEST_BYTES))
 
 

@@ -63,7 +63,6 @@ def values_of(state: State, name: str) -> Mapping[str, bytes]:
 
 
 def kept_values(channel: Channel) -> dict[str, bytes]:
-    """Return the values that survive the channel's deletion."""
     return {key: value for key, value in channel.extension_state.items() if key.startswith(KEPT_PREFIX)}
 
 

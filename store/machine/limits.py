@@ -102,7 +102,7 @@ def _remove_blocks(
 
 
 def _block_sizes(channel: Channel, reader: BlockReader) -> Iterator[tuple[int, int]]:
-    """Yield (message count, message bytes) for each of the channel's stored blocks of messages, oldest first.
+    """Yield (message count, message bytes) for each of the channel's stored blocks, oldest first.
 
     The caller must remove each block before taking the next, because a block is yielded only if it starts exactly at
     the channel's current first sequence.
@@ -144,7 +144,6 @@ def _head(channel: Channel, reader: BlockReader) -> HeadLengths:
 
 
 def _record_trim(state: State, channel: Channel) -> None:
-    """Drop the blocks below the channel's new first sequence from memory, and mark the channel as changed."""
     state.tail.drop_before(channel.tail, channel.first_seq)
     state.changes.channels.add(channel.channel_id)
     state.changes.trimmed.add(channel.channel_id)

@@ -40,7 +40,6 @@ def size_refusal(state: State, name: str, max_bytes: int) -> str:
 
 
 def assigned_epoch(highest: int) -> int:
-    """Return the epoch for the assignment of a channel whose highest known epoch is `highest`."""
     return (highest // ASSIGNMENT_STEP + 1) * ASSIGNMENT_STEP
 
 

@@ -147,7 +147,6 @@ def _update_counts(state: State, group: Group, operation: GroupProgress) -> None
 
 
 def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | None:
-    """Return a Refusal if the reported deliveries and acks contradict the queue group's state or its channel."""
     holders = group.holders
     last_sent = max(holders.last, operation.last_sent)
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:

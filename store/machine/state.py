@@ -104,7 +104,6 @@ class Channel:
 
     @property
     def deliverable_seq(self) -> int:
-        """The highest sequence that may be delivered."""
         return self.last_seq - self.hidden
 
     @property
@@ -204,7 +203,7 @@ class Group:
 
     @property
     def full_name(self) -> str:
-        """The name as the original Go server stores and reports it: `durable:group` if the queue group is durable."""
+        """The name as the original stores and reports it: `durable:group` if the queue group is durable."""
         return f"{self.durable_name}:{self.name}" if self.durable_name else self.name
 
 
@@ -245,7 +244,6 @@ class Changes:
     limits: set[int] = field(default_factory=set)
     """The IDs of the channels with a change in `by_leader`: the limits that only the leader enforces."""
     extension_state: set[int] = field(default_factory=set)
-    """The IDs of the channels whose extension state has changed."""
     trimmed: set[int] = field(default_factory=set)
     """The IDs of the channels whose oldest messages were removed."""
     deleted: list[Channel] = field(default_factory=list)

@@ -49,7 +49,6 @@ def encode_view(state: State) -> Iterator[bytes]:
 
 
 def _encode_clients(clients: Iterable[Client]) -> bytes:
-    """Return a serialized ClientView with only these registered connections."""
     return pb.ClientView(clients=map(encode_client, clients)).SerializeToString()
 
 

@@ -17,7 +17,7 @@ BLOCK_OVERHEAD_BYTES: Final = 512
 """The memory that a block's objects and index entries need in addition to its data (measured: about 450 bytes)."""
 
 COMPACT_MIN: Final = 64
-"""The number of evicted message blocks at the front of a channel's list from which the list may be compacted."""
+"""The number of evicted blocks at the front of a channel's list at which the list may be compacted."""
 
 _FIRST_SEQ: Final = attrgetter("first_seq")
 
@@ -148,7 +148,6 @@ class Tail:
             tail.copy_oldest(removed[-1].index)
 
     def drop_all(self, tail: ChannelTail) -> None:
-        """Drop all blocks of a channel that is being deleted."""
         self._drop(tail.remove_oldest(len(tail)))
 
     def _drop(self, removed: list[Block]) -> None:

@@ -138,7 +138,6 @@ def decode(data: bytes) -> object:
 
 
 def _entries(data: Buffer, name: str, after_index: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the index and encoded value of each log entry after `after_index`."""
     for key, value in BoltFile(data, name).items(LOGS):
         index = int.from_bytes(key)
         if index > after_index:

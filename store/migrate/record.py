@@ -18,7 +18,6 @@ import google_crc32c
 from store.errors import CorruptionError
 
 Buffer = bytes | mmap.mmap
-"""The entire content of a file, in memory or memory-mapped."""
 
 VERSION: Final = 1
 VERSION_FIELD: Final = struct.Struct("<I")

@@ -210,10 +210,7 @@ def group_names(stored_name: str, *, is_durable: bool) -> tuple[str, str]:
 
 
 def acked_ranges(pending: Sequence[int], last_sent: int) -> tuple[int, tuple[tuple[int, int], ...]]:
-    """Convert a subscription's sorted pending sequences to its ack floor and the acknowledged ranges above it.
-
-    Every message up to the ack floor is acknowledged.
-    """
+    """Convert a subscription's sorted pending sequences to its ack floor and the acknowledged ranges above it."""
     floor = pending[0] - 1 if pending else last_sent
     neighbours = pairwise((*pending, last_sent + 1))
     return floor, tuple((before + 1, after - 1) for before, after in neighbours if before + 1 < after)

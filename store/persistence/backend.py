@@ -32,14 +32,10 @@ class Prepared(Protocol):
     """
 
     @property
-    def index(self) -> int:
-        """The index of the last log entry that the snapshot contains."""
-        ...
+    def index(self) -> int: ...
 
     @property
-    def term(self) -> int:
-        """The term of the last log entry that the snapshot contains."""
-        ...
+    def term(self) -> int: ...
 
     @property
     def configuration(self) -> bytes:

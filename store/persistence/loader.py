@@ -85,7 +85,6 @@ class Loader:
         threading.Thread(target=self._run, name="store-loader", daemon=True).start()
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """Return the first sequence and the bytes of a block that contains `seq`."""
         for load in reversed(self._kept):
             if load.channel_id == channel_id and seq in load.seqs:
                 self._kept.move_to_end(load)

@@ -54,7 +54,6 @@ class Writer:
         self._thread.start()
 
     def submit(self, transaction: Transaction) -> None:
-        """Pass `transaction` to the writer thread, which must be idle."""
         assert self.is_idle
         self.is_idle = False
         if self._skip_delay.is_set():

@@ -67,10 +67,7 @@ class SqlBackend:
         self._write_outage = Outage(database.place, self._stopping)
         self._bounded_outage = Outage(database.place, self._stopping, WAIT_MAX_S)
         self._activity_markers: list[list[Row]] | None = None
-        """Query results that change if the original is still writing to the database (see sessions.py).
-
-        They are kept from the time this server opens a database of the original until its first write.
-        """
+        """The result of `sessions.activity_markers`, kept from opening the original's database to the first write."""
         self._purge = Purge(database)
         self.reader = TableReader(database, keeper)
         self._tables: Tables | None = None
@@ -117,7 +114,6 @@ class SqlBackend:
         return state, position.applied_index, position.applied_term
 
     def _initialize(self, connection: Connection) -> opening.StoredInfo:
-        """Claim an empty database for this node by inserting the ServerInfo row."""
         info = new_info(self._identity.cluster_id, self._identity.node_id)
         self._claim(info)
         found = opening.StoredInfo(info, info.SerializeToString())

@@ -11,7 +11,6 @@ from store.sql.database import Connection
 from store.sql.load import MessageFigures
 
 CHUNK_ROWS: Final = 10_000
-"""Maximum number of messages that one statement counts or deletes."""
 
 RANGES: Final = (
     "SELECT id, (SELECT seq FROM Messages WHERE Messages.id=Channels.id ORDER BY seq LIMIT 1),"

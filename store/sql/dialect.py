@@ -10,7 +10,6 @@ from typing import Final, Protocol
 Row = tuple[object, ...]
 
 STREAM_ROWS: Final = 256
-"""Number of rows fetched at a time when a result is streamed."""
 
 CONNECT_TIMEOUT_S: Final = 10
 """The timeout if the data source sets none. Without it, one dead host would block failover to another."""
@@ -59,9 +58,7 @@ class Session(Protocol):
         ...
 
     @staticmethod
-    def is_duplicate(error: Exception) -> bool:
-        """Return whether the error is a duplicate key violation."""
-        ...
+    def is_duplicate(error: Exception) -> bool: ...
 
     @staticmethod
     def needs_reconnect(error: Exception) -> bool:

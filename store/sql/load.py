@@ -83,8 +83,6 @@ class StoredRows:
 
 @dataclass(frozen=True, slots=True)
 class _LoadedSubscription:
-    """A stored subscription record with its last sent and pending sequences."""
-
     record: pb.SubState
     channel: Channel
     last_sent: int
@@ -305,7 +303,6 @@ def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]
 
 
 def original_clients(rows: StoredRows) -> dict[str, ClientInfo]:
-    """Return the clients that the original registered, by client ID."""
     clients = {}
     for client_id, heartbeat_inbox, proto in rows.clients:
         client = clients[client_id] = ClientInfo.FromString(bytes(proto or b""))

@@ -156,7 +156,6 @@ class MysqlSession:
             self._is_streaming = False
 
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-        """Insert rows with multi-row INSERT statements of bounded size."""
         names = ", ".join(f'"{name}"' for name in columns)
         head = f"INSERT INTO {table} ({names}) VALUES "  # noqa: S608  schema names only
         limit = min(STATEMENT_MAX_BYTES, self._packet_max_bytes - len(head) - 1)

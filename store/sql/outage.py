@@ -21,7 +21,6 @@ PAUSE_MAX_S: Final = 1.0
 """Maximum pause between attempts, in seconds. The pause starts at PAUSE_MIN_S and doubles after each attempt."""
 
 LOG_INTERVAL_NS: Final = 30 * SECOND_NS
-"""Interval at which an unchanged error is logged again."""
 
 STOP_TIMEOUT_S: Final = 3.0
 """Time for which retries continue after shutdown has begun, in seconds."""

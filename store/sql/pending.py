@@ -77,7 +77,6 @@ class PendingChanges:
     acked: dict[int, list[int]] = field(default_factory=dict)
     """Acknowledged sequences whose rows are deleted, by subscription ID."""
     rows: list[PendingRow] = field(default_factory=list)
-    """Rows to insert."""
     last_sent: dict[int, int] = field(default_factory=dict)
     """New values for the lastsent column of Subscriptions, by subscription ID."""
 
@@ -93,7 +92,6 @@ class PendingTable:
         """Rows to insert, by subscription ID. A further change before the next `take` may replace them."""
 
     def take(self) -> PendingChanges:
-        """Return the changes accumulated since the last call, and reset them."""
         changes, self._changes = self._changes, PendingChanges()
         rows, self._rows = self._rows, {}
         changes.rows = list(chain.from_iterable(rows.values()))
@@ -141,7 +139,6 @@ class PendingTable:
         written.last_sent, written.pending = last_sent, wanted
 
     def remove(self, subscription_id: int) -> None:
-        """Schedule the deletion of all rows of a subscription that has been removed."""
         written = self._written.pop(subscription_id, None)
         if written is not None and written.row_count:
             self._changes.removed.add(subscription_id)

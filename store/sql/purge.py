@@ -19,7 +19,6 @@ from store.sql.rows import REST_ID
 logger = logging.getLogger(__name__)
 
 CHUNK_ROWS: Final = 10_000
-"""Maximum number of messages that one transaction deletes."""
 
 RETRY_S: Final = 10.0
 
@@ -93,7 +92,6 @@ class Purge:
             connection.execute(statement, key)
 
     def _name(self, channel_id: int) -> str:
-        """Return the channel's name, or its ID if the name cannot be read."""
         try:
             with self._database.transaction() as connection:
                 rows = connection.rows("SELECT name FROM Channels WHERE id=%s", (channel_id,))

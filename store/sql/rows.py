@@ -152,7 +152,6 @@ def ascii_text(text: str) -> str:
 
 
 def encode_client(client: Client) -> bytes:
-    """Return the `proto` column of the client's row in Clients."""
     return _CLIENT.write(pb.ClientInfo(), client).SerializeToString()
 
 

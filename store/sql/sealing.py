@@ -36,7 +36,6 @@ ROW_OVERHEAD_BYTES: Final = OVERHEAD_BYTES + 1 + MARK_BYTES
 
 
 VARINT_CONTINUATION: Final = 0x80
-"""The bit that is set in every byte of a protobuf varint except the last."""
 
 
 class RowCipher:
@@ -148,7 +147,7 @@ class RowCipher:
     def _open_original(self, message: bytes, payload: bytes) -> bytes:
         """Decrypt the payload of a row that the original wrote, or return it as is if it looks unencrypted.
 
-        The original cannot read an unencrypted payload whose first byte is 1 or 2 (O575), but this one can.
+        The original cannot read an unencrypted payload whose first byte is 1 or 2 (O575), but this server can.
         """
         try:
             return self._open(message, payload)

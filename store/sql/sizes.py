@@ -34,8 +34,6 @@ RETRY_S: Final = 1.0
 
 @dataclass(slots=True)
 class _ChannelSizes:
-    """The message sizes of one channel."""
-
     end_seq: int = 1
     """The sequence after the last message that existed at start-up."""
     runs: "dict[int, array[int] | bytes]" = field(default_factory=dict)
@@ -109,7 +107,6 @@ class Sizes:
         self._stopped.set()
 
     def _run(self) -> None:
-        """Read the sizes of the messages that existed at start-up, retrying after errors."""
         remaining: deque[tuple[str, tuple[int, ...]]] | None = None
         while not self._stopped.is_set() and (remaining is None or remaining):
             try:

@@ -20,7 +20,6 @@ from store.sql.database import Connection
 from store.sql.sealing import RowCipher
 
 KEYS_MAX: Final = 1000
-"""Maximum number of keys in one DELETE statement."""
 
 REPLACE_INFO: Final = "UPDATE ServerInfo SET proto=%s WHERE uniquerow=1 AND proto=%s"
 
@@ -90,7 +89,6 @@ def _remove(connection: Connection, batch: RowBatch) -> None:
 
 
 def add(connection: Connection, batch: RowBatch, cipher: RowCipher | None = None) -> None:
-    """Insert the new rows of `batch` and update the changed ones."""
     for channel_id, row in batch.changed_channels:
         connection.execute(
             "UPDATE Channels SET maxseq=%s, maxmsgs=%s, maxbytes=%s WHERE id=%s",
