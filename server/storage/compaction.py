@@ -65,8 +65,8 @@ def compactor(
 
     def check() -> None:
         nonlocal last_s, attempted_bytes
-        space, now = store.space(), loop.time()
-        if space is None or not options.compact_enabled:
+        space, now = store.space() if options.compact_enabled else None, loop.time()
+        if space is None:
             timer.stop()
         elif space.is_compacting:
             last_s = now
