@@ -22,9 +22,7 @@ class Clock(Protocol):
         """
         ...
 
-    def monotonic_ns(self) -> int:
-        """Return the monotonic time since an arbitrary origin, for intervals and deadlines."""
-        ...
+    def monotonic_ns(self) -> int: ...
 
     def uptime_ns(self) -> int:
         """Return a monotonic time that also advances while the machine is suspended.
@@ -55,7 +53,6 @@ def now_ns() -> int:
 
 
 def monotonic_ns() -> int:
-    """Return the monotonic time in nanoseconds, for code that has no `Clock`."""
     return time.monotonic_ns()
 
 

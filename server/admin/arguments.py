@@ -19,7 +19,6 @@ TIME_FORMS: Final = (
     "a time such as 2026-01-31T08:30 (local, unless it ends with Z or +01:00), or how long ago, such as 90m; "
     "a time must be later than 1970-01-01T00:00Z and not in the future"
 )
-"""The allowed values of an option that takes a time, as error messages describe them."""
 
 KEEPING_DATA: Final = frozenset(
     (
@@ -110,7 +109,6 @@ def check_arguments(ctx: Any, args: list[str]) -> None:
 
 
 def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str]) -> None:
-    """Exit with an error at the first value that is empty or ambiguous."""
     given = list(_values(parameters, words))
     if any(label == "--help" for _, label, _ in given):
         return
@@ -165,7 +163,6 @@ def _values(parameters: list[Parameter], words: list[str]) -> Iterator[tuple[Par
 
 
 def _check_value(parameter: Parameter, annotation: Any, label: str, value: str) -> None:
-    """Exit with an error if `value` is an ambiguous number, or is empty."""
     if int in (annotation, *get_args(annotation)) and _THOUSANDS.search(value):
         fail(f"{label} cannot be {value!r}, allowed: digits without a full stop, such as 1000", USAGE_STATUS)
     if not value:

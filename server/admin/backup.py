@@ -32,7 +32,6 @@ from store.files.temporary import TemporaryDirectory
 from store.sql.source import Driver
 
 STANDARD_STREAM: Final = Path("-")
-"""The file name that means standard input or standard output."""
 
 SIGTERM_STATUS: Final = 128 + signal.SIGTERM
 TEMPORARY_PREFIX: Final = "stan-backup-"
@@ -262,7 +261,6 @@ def _exit_on_error() -> Iterator[None]:
 
 @contextmanager
 def _seekable(file: Path) -> Iterator[Path]:
-    """Yield `file`, or, if it is `-`, a temporary file that holds a copy of standard input."""
     if file != STANDARD_STREAM:
         yield file
         return

@@ -168,7 +168,6 @@ class Members:
 
     @property
     def states(self) -> dict[str, str]:
-        """The state of each node, by its ID."""
         return {member["node_id"]: member["state"] for member in self.members}
 
 
@@ -297,7 +296,6 @@ class Cluster:
 
 
 def members_table(found: Members) -> Columns:
-    """Return a table with one row per cluster member, highlighting unreachable members."""
     rows = [
         (member["node_id"], member["state"], "-" if member["lag"] is None else short(member["lag"]))
         for member in found.members
@@ -312,5 +310,4 @@ def run_cluster_request(address: ClusterAddress, request: Callable[[Cluster], Aw
 
 
 def require_group(address: ClusterAddress, group: str) -> None:
-    """Exit with an error unless the cluster group exists and has a leader."""
     run_cluster_request(replace(address, cluster_group=group), lambda cluster: cluster.members())

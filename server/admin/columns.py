@@ -20,7 +20,6 @@ from server.admin.output import clean
 
 GAP: Final = "  "
 WRAPPED_WIDTH_MIN: Final = 8
-"""Minimum width of a text column whose cells wrap, in terminal cells."""
 TRUNCATED_WIDTH_MIN: Final = 18
 """Preferred minimum width of a truncated text column, in terminal cells.
 
@@ -32,7 +31,6 @@ ALIGNED_WIDTH_MAX: Final = 80
 
 HEADING: Final = Style(bold=True)
 ALARMING: Final = Style(color="red")
-"""The style of a row that needs the operator's attention."""
 
 _UNITS: Final = ("", "K", "M", "G", "T", "P", "E")
 EXACT_MAX: Final = 99_999

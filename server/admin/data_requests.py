@@ -17,7 +17,6 @@ from server.protocol.data_requests import ReadLeader, ReadServer, ServerInfo
 from server.protocol.group_requests import CopyRequest
 
 POLL_TIMEOUT_S: Final = 1.0
-"""Timeout in seconds of a request that the caller repeats in a polling loop."""
 
 REPLY_TIMEOUT_S: Final = 15.0
 """Seconds to wait for the leader of one particular cluster group to reply."""

@@ -155,7 +155,6 @@ def _full_name(found: DurableInfo, channel: str) -> str:
 
 
 def describe_durable(found: DurableInfo, channel: str) -> str:
-    """Describe a durable and its backlog for a confirmation prompt."""
     return f"{_full_name(found, channel)} (not acknowledged: {found.unacked}, not sent: {found.unsent})"
 
 
@@ -338,7 +337,6 @@ class Position:
 
 
 def parse_position(address: ClusterAddress, channel: str, text: str) -> Position:
-    """Parse the value of `--to`, or exit with an error that lists the allowed forms."""
     if text in ("first", "last", "new"):
         return Position(text)
     if (sequence := parse_sequence(text)) is not None:

@@ -126,7 +126,6 @@ def pending(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_
 
 
 def _read(urls: list[str], read: Callable[[Monitor], Result]) -> Result:
-    """Call `read` on one of the nodes, preferably the leader, and return its result."""
     with open_monitors(urls) as monitors:
         return read_from_best(monitors, read)
 
@@ -186,7 +185,6 @@ def _read_serverz(monitor: Monitor) -> Entry:
 
 
 def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
-    """Yield the channels in order of name, each with its subscriptions."""
     channels = monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit)
     return map(original.convert_channel, channels) if original.is_original(_listable_server(monitor)) else channels
 
@@ -262,7 +260,6 @@ def clients_table(clients: Sequence[Entry]) -> Columns:
 
 
 def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False) -> Columns:
-    """Return a table of subscriptions, highlighting any that are stalled, are offline or have lost messages."""
     rows = [
         (
             subscription["channel"],
@@ -287,7 +284,6 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
 
 
 def state(subscription: Entry) -> str:
-    """Return "offline" or "stalled", or an empty string for a subscription that is neither."""
     if subscription["is_offline"]:
         return "offline"
     return "stalled" if subscription["is_stalled"] else ""
@@ -302,7 +298,6 @@ def _listable_server(monitor: Monitor) -> Entry:
 
 
 def _backlog(subscription: Entry) -> int:
-    """Return the total of a subscription's unacknowledged, unsent and lost messages."""
     return int(subscription["pending_count"] + subscription["lag"] + subscription.get("lost_count", 0))
 
 

@@ -40,10 +40,8 @@ from server.protocol.names import NAME_MAX_BYTES, is_channel
 from server.protocol.stan_pb2 import MsgProto
 
 DEFAULT_COUNT: Final = 20
-"""Number of newest messages that are listed if no option selects a range."""
 
 TERMINAL_CHARS_MAX: Final = 1000
-"""Maximum number of characters per message in a listing on a terminal."""
 
 Begin = Annotated[
     str, typer.Option("--from", metavar="SEQ|TIME", help="Start at a sequence, a time, or a duration ago, such as 10m.")
@@ -304,7 +302,6 @@ def document(message: MsgProto) -> dict[str, object]:
 
 
 def time_text(message: MsgProto) -> str:
-    """Return the message's timestamp in RFC 3339 format, in UTC."""
     return rfc3339(message.timestamp, UTC)
 
 

@@ -21,12 +21,10 @@ TIMEOUT_S: Final = 5.0
 """Timeout in seconds for connecting, and for each read of the response."""
 
 PAGE_ENTRIES: Final = 1000
-"""Number of list entries requested per page."""
 
 SERVER_PATH: Final = "/streaming/serverz"
 
 NATS_GREETING: Final = "INFO {"
-"""The first bytes that a NATS server sends on its client port."""
 
 Entry = dict[str, Any]
 """A JSON object from a monitoring endpoint. Its fields are described in docs/reference/endpoints.md."""

@@ -13,7 +13,6 @@ from server.monitoring.status.facts import Facts, NodeFacts
 from server.monitoring.status.problems import Problem, find_problems
 
 Document = dict[str, Any]
-"""A JSON object from a monitoring endpoint."""
 
 PING: Final = b"\x0a\x00"
 """A client's ping with an empty connID, which `stan-admin` sends to find out whether the server is the original.

@@ -59,7 +59,6 @@ def progress() -> Iterator[Callable[[int, int], None]]:
 
 
 def show_result(value: object, text: str, *, as_json: bool) -> None:
-    """Print the result of a change: `value` as JSON if `as_json` is set, and otherwise the line `text`."""
     from rich.text import Text  # noqa: PLC0415  Text, unlike str, is not parsed as markup
 
     show(value, as_json=as_json, render=lambda: Text(clean(text)))
@@ -71,7 +70,6 @@ def warn(text: str) -> None:
 
 
 def fail(text: str, status: int = 1) -> NoReturn:
-    """Print a one-line error on stderr and exit with `status`."""
     warn(text)
     raise typer.Exit(status)
 
@@ -82,7 +80,6 @@ def clean(text: str) -> str:
 
 
 def json_escape(character: str) -> str:
-    """Return the ASCII escape sequence for `character` in a JSON string."""
     return json.dumps(character)[1:-1]
 
 

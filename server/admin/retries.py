@@ -39,11 +39,8 @@ class Effect(Enum):
     """The effect of a request that is delivered twice, which determines whether it may be retried."""
 
     READ = auto()
-    """The request changes nothing."""
     IDEMPOTENT = auto()
-    """Repeating the request has no further effect."""
     ONCE = auto()
-    """Repeating the request may do harm."""
 
 
 class NoLeaderError(ServerError):

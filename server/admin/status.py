@@ -134,7 +134,6 @@ class NodeRow:
 
 
 def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
-    """Return the status of each node, in the order of `monitors`."""
     found = map_in_threads(_read, monitors)
     newest: dict[tuple[str | None, str | None], int] = {}
     for node, committed, _, _ in found:
@@ -155,7 +154,6 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
 
 
 def nodes_table(nodes: Sequence[NodeRow], *, truncate: bool = False) -> Columns:
-    """Return a table with one row per node, sorted by cluster group."""
     has_groups = any(node.cluster_group for node in nodes)
     if has_groups:
         nodes = sorted(nodes, key=lambda node: (node.cluster_group is None, node.cluster_group or ""))
@@ -168,7 +166,6 @@ def nodes_table(nodes: Sequence[NodeRow], *, truncate: bool = False) -> Columns:
 
 
 def nodes_text(nodes: Sequence[NodeRow]) -> Group:
-    """Return the table of nodes, followed by the problems of all their clusters."""
     by_scope: dict[tuple[str, str], list[Problem]] = {}
     for node in sorted(nodes, key=lambda node: node.role not in SERVING_ROLES):  # a leader's findings are the newest
         scope = (node.cluster_id or "", node.cluster_group or "") if node.node_id else (node.url, "")

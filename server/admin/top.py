@@ -18,7 +18,6 @@ from server.admin.status import NodeRow, nodes_table, read_nodes
 from server.runtime.background import start_in_thread
 
 ROWS_MAX: Final = 20
-"""Maximum number of rows in the channel table, and in the subscription table."""
 
 COLUMNS: Final = (
     Column("CHANNEL"),

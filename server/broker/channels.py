@@ -101,7 +101,6 @@ class Channels:
     by_name: dict[str, LiveChannel] = field(default_factory=dict)
     by_folded_name: dict[str, str] = field(default_factory=dict)
     frozen: set[str] = field(default_factory=set)
-    """The names of the frozen channels."""
     feeds: dict[str, Feed] = field(default_factory=dict)
     """The feeds by the names of their channels, which need not exist."""
     unexpiring: set[str] = field(default_factory=set)
@@ -115,7 +114,6 @@ class Channels:
     The keys are the subscription or queue group ID, and then the sequence. The counts are deleted with their channel.
     """
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
-    """The effective limits of each channel in `by_name`."""
     _next_id: int = 0
 
     def recover(self) -> Iterator[None]:
@@ -279,7 +277,6 @@ class Channels:
         self.batches.parser.channel_changed(name)
 
     def created(self, creations: list[Creation], results: list[Result]) -> None:
-        """Handle the results of channel creations: log the new channels and unregister the refused ones."""
         names: list[str] = []
         for operation, result in zip(creations, results, strict=True):
             if isinstance(result, Refusal):

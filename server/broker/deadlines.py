@@ -38,7 +38,6 @@ class PrunedHeap(Generic[E]):
         return len(self._heap) + len(self._unchecked)
 
     def push(self, entry: E) -> None:
-        """Add an entry, and prune a few stale ones if pruning is in progress."""
         heappush(self._heap, entry)
         if self._unchecked:
             for _ in range(min(PRUNE_STEP, len(self._unchecked))):
@@ -88,7 +87,6 @@ class Deadlines(Generic[K]):
         return key in self._current and self._current[key][0] > time_ns
 
     def schedule(self, key: K, due_ns: int) -> None:
-        """Set the deadline of `key`, replacing any that it has."""
         entry = self._current[key] = (due_ns, key)
         self._heap.push(entry)
 

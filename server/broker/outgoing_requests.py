@@ -31,7 +31,6 @@ class OutgoingRequests:
 
     @property
     def subject(self) -> str:
-        """The wildcard subject on which all replies arrive."""
         return f"{self.inbox_prefix}.*"
 
     def send(self, subject: str, payload: bytes, timeout_s: float, on_reply: OnReply) -> None:

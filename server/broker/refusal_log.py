@@ -21,10 +21,8 @@ from store.rate_limit import RateLimit
 logger = logging.getLogger(__name__)
 
 INTERVAL_NS: Final = 1_000_000_000
-"""Minimum interval between two log lines of the same kind."""
 
 FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
-"""Minimum interval between two warnings about publishes to one channel that has a feed."""
 
 
 class RefusalLog(Observer):
@@ -34,7 +32,6 @@ class RefusalLog(Observer):
     """
 
     def __init__(self, channels: Container[str], monotonic_ns: Callable[[], int]) -> None:
-        """`channels` contains the names of the existing channels."""
         self._channels = channels
         self._monotonic_ns = monotonic_ns
         self._limit = RateLimit(INTERVAL_NS)
@@ -59,7 +56,6 @@ class RefusalLog(Observer):
             self._log(f"[Client:{client_id}] Invalid ClientID, {allowed}", suppressed)
 
     def registration(self, client_id: str, text: str) -> None:
-        """Log a client registration that failed with the error `text` after it had passed validation."""
         suppressed = self._admit("registration", text)
         if suppressed is not None:
             self._log(f"[Client:{client_id}] Error registering client: {text}", suppressed)
@@ -108,7 +104,6 @@ class RefusalLog(Observer):
             self._log(f"Received invalid client publish message {shown}", suppressed)
 
     def store(self, message: PubMsg, subject: bytes, text: str) -> None:
-        """Log a publish that arrived on the NATS subject `subject` and could not be stored, with the error `text`."""
         if text == responses.TOO_MANY_CHANNELS:
             self.publishes.count(RefusedWrite("publishes_refused", message.subject, text), self._monotonic_ns())
         suppressed = self._admit("store", text)

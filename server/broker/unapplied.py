@@ -57,7 +57,6 @@ class Unapplied:
         self.parser.client_closed(client_id, self.state.clients[client_id].conn_id)
 
     def finish_client_close(self, client_id: str) -> None:
-        """Record that the client's close was applied, refused or lost."""
         self._closing.discard(client_id)
 
     def new_subscription_id(self, count: int = 1) -> int:
@@ -67,7 +66,6 @@ class Unapplied:
         return subscription_id
 
     def register(self, operation: Subscribe) -> None:
-        """Record an unapplied Subscribe operation, which creates a subscription or resumes a durable."""
         assert self.registering(operation.channel_id, operation.ack_inbox) is None
         self._registering.setdefault(operation.channel_id, {})[operation.ack_inbox] = operation
         key = _key(operation)
@@ -120,7 +118,6 @@ class Unapplied:
         return subscription.ack_inbox in self._ending or subscription.client_id in self._closing
 
     def registering(self, channel_id: int, ack_inbox: str) -> Subscribe | None:
-        """Return the unapplied Subscribe operation with this ack inbox, if there is one."""
         return self._registering.get(channel_id, {}).get(ack_inbox)
 
     def count_in(self, channel_id: int) -> int:

@@ -39,7 +39,6 @@ PATH: Final = "/healthz?kind=live"
 """The liveness endpoint, which reports whether the process should be restarted (O304)."""
 
 GREETING: Final = b"INFO "
-"""The first bytes that a NATS server sends on a new connection."""
 
 _REASON_MAX_BYTES: Final = 512
 

@@ -27,7 +27,6 @@ _PLACEHOLDER: Final = "/"
 
 
 def warnings(limits: StoreLimits, *, is_partitioned: bool, is_cluster_group: bool = False) -> tuple[str, ...]:
-    """Return the warnings about the dead-letter settings in `limits`, at most one for each kind of problem."""
     rules = limits.rules()
     entries = {name: rules.limits_of_entry(name) for name in rules.entries()}
     # The global limits apply on their own only if a channel can exist that matches no entry.

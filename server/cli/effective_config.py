@@ -17,7 +17,6 @@ from server.nats import address
 from server.nats.embedded.command import join
 
 Document = dict[str, Any]
-"""A JSON object."""
 
 _SECTIONS: Final = {
     "cluster": "routes",
@@ -117,7 +116,6 @@ def text(found: Document) -> str:
 
 
 def _limits(limits: EffectiveLimits) -> Document:
-    """Return `limits` with the keys and the duration format of a configuration file."""
     return {
         "max_subs": limits.max_subs,
         "max_msgs": limits.max_msgs,

@@ -318,7 +318,6 @@ def _inapplicable(targets: Collection[str], options: Options) -> tuple[str, ...]
 
 
 def _flag_names(targets: Collection[str], prefixes: tuple[str, ...]) -> list[str]:
-    """Return the long flag names of the settings in `targets` that begin with one of `prefixes`, in help order."""
     return [f"--{flag.names[-1]}" for flag in FLAGS if flag.target in targets and flag.target.startswith(prefixes)]
 
 

@@ -27,6 +27,5 @@ SECRET_TARGETS: Final = frozenset(
 
 
 def is_enabled(given: Mapping[str, FlagValue], target: str) -> bool:
-    """Return whether the boolean flag for the setting `target`, such as `HELP_TARGET`, was given and is true."""
     values = [value for name, value in given.items() if BY_NAME[name].target == target]
     return bool(values and values[-1])

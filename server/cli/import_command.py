@@ -184,7 +184,6 @@ def _run_import(
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run the subcommand with `argv`, the arguments after `import`, and return the exit status."""
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]  # for unencodable names
     try:

@@ -27,7 +27,6 @@ from .printing import EXIT_DONE, EXIT_FAILED, fail, print_output
 from .usage import tls_text, usage_text, version_line
 
 IMPORT_WORD: Final = "import"
-"""The first argument that selects the `import` subcommand, which has its own options."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:

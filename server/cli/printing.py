@@ -14,7 +14,6 @@ EXIT_FAILED: Final = 1
 
 
 def print_output(text: str) -> None:
-    """Write `text` to stdout without adding a newline."""
     _write(text, sys.stdout)
 
 

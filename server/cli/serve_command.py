@@ -91,7 +91,6 @@ def _run(options: Options, read_again: Callable[[], Evaluation], pid_file: PidFi
 
 
 def _first_cause(error: Exception) -> Exception:
-    """Unwrap nested exception groups, as raised by task groups, and return the first exception."""
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     return error

@@ -54,7 +54,6 @@ _NON_SERVING_TARGETS: Final = frozenset((HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TA
 _NON_SERVING_NAMES: Final = frozenset(
     name for flag in FLAGS if flag.target in _NON_SERVING_TARGETS for name in flag.names
 )
-"""Names of the flags that make the command exit instead of running a server."""
 
 
 @dataclass(frozen=True, slots=True)

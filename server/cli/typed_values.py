@@ -32,7 +32,6 @@ _PATHS: Final = frozenset(
         *(f"{CHILD_PREFIX}{name}" for name in ("store_dir", "tls.cert_file", "tls.key_file", "tls.ca_file")),
     ]
 )  # fmt: skip
-"""The names of the settings whose values are file or directory paths."""
 
 _FREE_FORM: Final = (
     "login.",

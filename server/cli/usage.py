@@ -19,7 +19,6 @@ _OPTION_WIDTH_MIN: Final = 36
 
 
 def usage_text() -> str:
-    """Return the help text, ending in a newline."""
     lines = ["", f"Usage: {PROGRAM} [options]"]
     for section in SECTIONS:
         lines += ["", f"{section}:", *_section_lines([flag for flag in FLAGS if flag.section == section])]

@@ -49,7 +49,6 @@ class RaftConnection(Link):
         self.listen(new_inbox(), lambda _payload, _reply: None)
 
     async def close(self) -> None:
-        """Flush the buffered payloads and disconnect."""
         self.flush()
         await super().close()
 

@@ -109,7 +109,6 @@ class ClusterNode:
         self._options.check_max_payload(self.link.connection.max_payload, self._data.node_id, name)
 
     def start(self, node: RaftNode, step_down: StepDown) -> None:
-        """Begin to form or join the cluster with the newly started `node`."""
         self._node = node
         self._members = MemberRequests(
             self.link, node, self.level, step_down, allows_changes=self._options.allow_add_remove_node

@@ -36,7 +36,6 @@ The target receives them while this leader finishes its work for clients.
 
 
 DATABASE_CHECK_S: Final = 1.0
-"""The interval at which a clustered node checks whether it can write to its SQL database."""
 
 FAILED_CHECKS_MAX: Final = 5
 """The number of consecutive failed database checks at which a leader steps down. A database restart takes fewer."""

@@ -20,7 +20,6 @@ class RaftSubjects:
 
     @property
     def join(self) -> str:
-        """The subject for join requests, which the leader answers."""
         return self.node("join")
 
     @property
@@ -30,22 +29,18 @@ class RaftSubjects:
 
     @property
     def add(self) -> str:
-        """The subject for operators' requests to add a node."""
         return self.node("node.add")
 
     @property
     def remove(self) -> str:
-        """The subject for operators' requests to remove a node."""
         return self.node("node.remove")
 
     @property
     def peers(self) -> str:
-        """The subject for operators' requests to list the members."""
         return self.node("node.peers")
 
     @property
     def transfer(self) -> str:
-        """The subject for operators' requests to transfer leadership."""
         return self.node("node.transfer")
 
     @property

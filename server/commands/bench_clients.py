@@ -171,7 +171,6 @@ class BenchSubscriber:
             raise ClientError(f"Connection lost, reason: {error}") from error
 
     def received(self, messages: Sequence[MsgProto]) -> None:
-        """Count delivered messages and record their latencies."""
         if self._goal.reached.done():
             return
         self._last_ns = monotonic_ns()
@@ -214,7 +213,6 @@ class Payloads:
         self._padding = bytes(max(size - STAMP_BYTES, 0))
 
     def create(self) -> bytes:
-        """Return a payload stamped with the current time."""
         if self.size < STAMP_BYTES:
             return bytes(self.size)
         return b"".join((self._run_id, monotonic_ns().to_bytes(8), self._padding))

@@ -89,7 +89,6 @@ def _rounded(latency_ns: int) -> str:
 
 
 def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
-    """Return the text report, ending in a newline."""
     if not publishers and not subscribers:
         return f"{NO_CLIENTS_TEXT}\n"
     lines = []
@@ -128,7 +127,6 @@ def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sampl
 
 
 def shares(count: int, clients: int) -> list[int]:
-    """Divide `count` messages as evenly as possible among `clients`, and return the number for each."""
     return [count // clients + (number < count % clients) for number in range(clients)]
 
 

@@ -41,7 +41,6 @@ class Command:
     flags: tuple[Flag, ...]
 
     def usage(self) -> str:
-        """Return the usage text, ending in a newline."""
         lines = ["", f"Usage: {self.name} [options] {' '.join(f'<{word}>' for word in self.arguments)}"]
         flags = (*self.flags, _HELP)
         for section in dict.fromkeys(flag.section for flag in flags):

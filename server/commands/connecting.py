@@ -27,7 +27,6 @@ NO_SERVERS: Final = "nats: no servers available for connection"
 
 
 def connection_flags(client_id: str) -> tuple[Flag, ...]:
-    """Return the connection options, with `client_id` as the default client ID."""
     return (
         Flag(("s", "server"), FlagKind.STRING, "servers", "Options", "url,...",
              "NATS server URLs; use tls://host:port for TLS", DEFAULT_URL),
@@ -50,7 +49,6 @@ class Connector:
 
     def __init__(self, values: Values, name: str) -> None:
         self.urls = _redact_credentials(values.text("servers"))
-        """The server URLs with credentials redacted, for output."""
         self.cluster_id = values.text("cluster")
         self._servers = [
             url if "://" in url else f"nats://{url}" for url in map(str.strip, values.text("servers").split(",")) if url
@@ -92,7 +90,6 @@ async def disconnect(client: "StanClient") -> None:
 
 
 def _redact_credentials(urls: str) -> str:
-    """Replace the credentials in a comma-separated list of URLs with `[REDACTED]`."""
     return ",".join(re.sub(r"^((?:\w+://)?)[^/]*@", r"\1[REDACTED]@", url) for url in urls.split(","))
 
 

@@ -126,7 +126,6 @@ def message_text(message: MsgProto) -> str:
 
 
 def _quoted(data: bytes) -> str:
-    """Return `data` escaped and in double quotes, or an empty string if it is empty."""
     return f'"{data.decode("latin-1").translate(_ESCAPES)}"' if data else ""
 
 

@@ -121,7 +121,6 @@ class LimitRules:
 
     def __init__(self, everywhere: EffectiveLimits, entries: Mapping[str, ChannelLimits]) -> None:
         self.global_limits = everywhere
-        """The global limits, which apply to channels that match no entry."""
         self._entries = dict(entries)
         self._patterns = Sublist(sorted((name for name in entries if not is_literal(name)), key=_rank))
         self._ranks = {pattern: rank for rank, pattern in enumerate(self._patterns.entries)}
@@ -188,7 +187,6 @@ def is_pattern(name: str) -> bool:
 
 
 def is_literal(name: str) -> bool:
-    """Return whether `name`, a valid channel name or pattern, contains no wildcards."""
     return SINGLE_WILDCARD not in name and TAIL_WILDCARD not in name
 
 

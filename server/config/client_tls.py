@@ -31,15 +31,12 @@ class ClientTls(Frozen):
 
     secure: bool = default("client_tls.secure")
     cert: str = default("client_tls.cert")
-    """Path of the client certificate, or empty to present none."""
     key: str = default("client_tls.key")
-    """Path of the private key of the client certificate."""
     ca: str = default("client_tls.ca")
     """Path of the CA certificates that verify NATS servers, or empty to use the system's CAs."""
     server_name: str = default("client_tls.server_name")
     """The name expected in the NATS server's certificate, or empty to use the host in its URL."""
     skip_verify: bool = default("client_tls.skip_verify")
-    """Whether to accept the NATS server's certificate without verifying it."""
 
     @property
     def is_required(self) -> bool:
@@ -63,7 +60,6 @@ class ClientTls(Frozen):
         return self
 
     def warnings(self) -> tuple[str, ...]:
-        """Return the startup warning about disabled certificate verification, if it applies."""
         return (_INSECURE_WARNING,) if self.skip_verify else ()
 
 

@@ -87,7 +87,6 @@ class EncryptionOptions(Frozen):
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, object], environ: Mapping[str, str]) -> Self:
-        """Build the options from the configured `fields` and the keys in the environment."""
         given = str(fields.get("key", ""))
         current = environ.get(KEY_VARIABLE) or given
         older = environ.get(OLD_KEYS_VARIABLE, "").splitlines() if current else []
@@ -98,7 +97,6 @@ class EncryptionOptions(Frozen):
 
     @property
     def is_on(self) -> bool:
-        """Whether new messages are to be encrypted."""
         return bool(self.given_digest) if self.encrypt is None else self.encrypt
 
     def check(self) -> None:
@@ -111,7 +109,6 @@ class EncryptionOptions(Frozen):
             raise OptionError("encryption key required", option="--encryption_key")
 
     def warnings(self) -> tuple[str, ...]:
-        """Return a startup warning if a key is configured but encryption is explicitly disabled."""
         if self.given_digest and self.encrypt is False:
             return ("Encryption is disabled by --encrypt=false: the key only decrypts existing encrypted data",)
         return ()

@@ -108,12 +108,10 @@ def keys_of(block: str) -> tuple[Key, ...]:
 
 
 def by_name(keys: Iterable[Key]) -> dict[str, Key]:
-    """Return a dictionary that holds each key under all of its names."""
     return {name: key for key in keys for name in key.names}
 
 
 KEYS: Final = keys_of("")
-"""The keys that appear directly in the `streaming` section."""
 
 TLS: Final = Section(("tls",), keys_of("tls"), "TLS for connections to the NATS server")
 LIMITS: Final = Section(
@@ -138,7 +136,6 @@ CHANNEL_KEYS: Final = tuple(
 """The keys of one channel or pattern under `channels`. An absent limit is inherited, and 0 is unlimited (O177)."""
 
 SECTIONS: Final = (TLS, CLUSTER, LIMITS, FILE, SQL, JETSTREAM)
-"""The nested maps that appear directly in the `streaming` section."""
 
 
 SECTIONS_BY_NAME: Final = {name: section for section in SECTIONS for name in section.names}
@@ -243,4 +240,3 @@ TOP_NAMES: Final = (STREAMING_NAME, *by_name(OWN_KEYS), *ADDRESS_KEYS, *sorted(C
 """The names that are valid at the top level of every configuration file."""
 
 JETSTREAM_KEY_NAMES: Final = ("key", "ek", "encryption_key")
-"""The names of the encryption key in the NATS server's `jetstream` section."""

@@ -18,7 +18,6 @@ TEXT_MAX: Final = 16 * 1024 * 1024
 """Maximum number of characters in a file and its includes. A file that is included twice counts twice."""
 
 NESTING_MAX: Final = 100
-"""Maximum nesting depth of maps and arrays."""
 
 INCLUDES_MAX: Final = 10
 """Maximum length of a chain of included files, counting the top-level file."""
@@ -33,7 +32,6 @@ Without this limit, nested references to arrays could grow exponentially.
 """
 
 WARNINGS_MAX: Final = 100
-"""Maximum number of warnings to report for a file and its includes."""
 
 _BCRYPT: Final = "2a$"
 """Prefix, after the `$`, of a bcrypt password hash. Such a value is not a variable reference (O142)."""
@@ -143,7 +141,6 @@ class _Document:
     session: _Session
     scanner: Scanner
     depth: int
-    """Number of maps and arrays that enclose the current position."""
     paths: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
     """The chain of environment variables that are being parsed, outermost first."""

@@ -53,7 +53,6 @@ class JetStreamOptions(Frozen):
 
     @property
     def is_used(self) -> bool:
-        """Whether any mirror or source is configured."""
         return bool(self.mirror or self.source)
 
     def sources(self) -> dict[str, str]:
@@ -61,7 +60,6 @@ class JetStreamOptions(Frozen):
         return dict(entry.split("=", 1) for entry in self.source)
 
     def stream_names(self) -> dict[str, str]:
-        """Return a mapping from each channel in `streams` to the name that the user has chosen for its stream."""
         return dict(entry.rsplit("=", 1) for entry in self.streams)
 
     def warnings(self) -> tuple[str, ...]:

@@ -58,7 +58,6 @@ _INTEGER_LENGTH_MAX: Final = 4000
 
 _HIDDEN: Final = "[hidden]"
 _EXCERPT_MAX: Final = 80
-"""Maximum number of characters of a token to show in an error or warning."""
 
 _INVALID_INCLUDE_STARTS: Final = {
     "[": "start of an array",
@@ -138,11 +137,9 @@ class Scanner:
 
     @property
     def char(self) -> str:
-        """The next character to read, or `END` at the end of the text."""
         return self.text[self.offset : self.offset + 1]
 
     def position(self, offset: int | None = None) -> Position:
-        """Return the position of the character at `offset`, by default the next one to read."""
         if self._origin is not None:
             return self._origin
         offset = self.offset if offset is None else offset
@@ -150,7 +147,6 @@ class Scanner:
         return Position(self._file, line, offset - self._line_starts[line - 1] + 1)
 
     def error(self, reason: str, offset: int | None = None) -> GrammarError:
-        """Return a GrammarError for the character at `offset`, by default the next one to read."""
         return GrammarError(self.position(offset), reason)
 
     def trailing_text_error(self, reason: str) -> GrammarError:
@@ -181,7 +177,6 @@ class Scanner:
         self.offset = self._end(_SPACES_AND_TABS)
 
     def skip_whitespace(self) -> None:
-        """Skip all whitespace, including newlines."""
         self.offset = self._end(_WHITESPACE)
 
     def skip_comment(self) -> bool:
@@ -193,7 +188,6 @@ class Scanner:
         return True
 
     def skip_gap(self, separators: str = "") -> None:
-        """Skip whitespace, comments and any of the characters in `separators`."""
         while True:
             self.skip_whitespace()
             if self.char != END and self.char in separators:

@@ -172,5 +172,4 @@ def _read_credentials(block: ConfigBlock, settings: NatsSettings) -> None:
 
 
 def without(section: Mapping[str, PlainValue], names: Collection[str]) -> dict[str, PlainValue]:
-    """Return a copy of `section` without the keys in `names`, ignoring the case of the section's keys."""
     return {key: value for key, value in section.items() if key.lower() not in names}

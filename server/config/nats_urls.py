@@ -12,7 +12,6 @@ from typing import Final, Literal
 from server.errors import OptionError
 
 QueueGroupMode = Literal["auto", "always", "never"]
-"""The values of `nats_queue_groups`."""
 
 DEFAULT_PORT: Final = 4222
 """The default client port of a NATS server (O83)."""

@@ -107,7 +107,6 @@ def _items(items: Sequence[Renderable], depth: int) -> Iterator[str]:
 
 
 def _array(items: Sequence[Renderable]) -> str:
-    """Format an array of scalars on one line."""
     text = ", ".join(line for item in items for line in _lines(item, 0))
     # nats-server reads `1]` as the beginning of a string.
     return f"[{text} ]" if text[-1:].isdigit() else f"[{text}]"

@@ -15,7 +15,6 @@ SOURCE_VARIABLE: Final = "STAN_SQL_SOURCE"
 """The environment variable that passes the SQL data source to tools, keeping its password out of the process list."""
 
 _DRIVERS: Final = {"postgres": "postgres", "postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql"}
-"""Maps each accepted driver name, in lower case, to its canonical name."""
 
 BULK_INSERT_LIMIT_MIN: Final = 5
 """Minimum effective `bulk_insert_limit`. Smaller values mean no limit (O568)."""
@@ -56,7 +55,6 @@ class SqlOptions(Frozen):
             raise OptionError(str(error), option="--sql_source" if is_known else "--sql_driver") from None
 
     def warnings(self) -> tuple[str, ...]:
-        """Return a startup warning if `bulk_insert_limit` is set but has no effect."""
         if self.bulk_insert_limit == self.insert_rows_max:
             return ()
         reason = "without caching" if self.no_caching else f"below {BULK_INSERT_LIMIT_MIN}"

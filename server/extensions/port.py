@@ -93,7 +93,6 @@ class BrokerPort:
 
     @property
     def max_payload(self) -> int:
-        """The size limit of a message or a reply, in bytes."""
         return self._batches.parser.max_payload
 
     @property
@@ -117,11 +116,9 @@ class BrokerPort:
         return 0 if live is None else live.seq + 1 - (1 if stored is None else stored.first_seq)
 
     def limits_of(self, name: str) -> EffectiveLimits:
-        """Return the configured limits of an existing channel."""
         return self._channels.limits_of(name)
 
     def configured_limits(self, name: str) -> EffectiveLimits:
-        """Return the limits that a channel with this name would be created with."""
         return self._channels.configured_limits(name)
 
     def data_max_bytes(self, name: str, count: int) -> int:
@@ -201,4 +198,3 @@ class BrokerPort:
 
 
 BuildExtensions = Callable[[BrokerPort], Sequence[Extension]]
-"""A function that builds the extensions for one leadership."""

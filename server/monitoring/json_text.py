@@ -48,7 +48,6 @@ def more_fields(fields: Iterable[Field], pad: str) -> str:
 
 
 def close_object(pad: str) -> str:
-    """Return the closing brace for an object that `open_object` started."""
     return f"\n{pad}}}"
 
 

@@ -53,7 +53,6 @@ class NodeStatus:
     node_id: str
     """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
     started_ns: int
-    """The wall-clock time at which the server started."""
     is_failed: bool
     """True if the server has had a fatal error or is shutting down."""
     is_recovered: bool

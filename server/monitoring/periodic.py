@@ -11,7 +11,6 @@ from .response import Fragments
 logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 10.0
-"""The delay after a job has raised an exception, in seconds."""
 
 
 class Periodic:

@@ -39,7 +39,6 @@ class Responder(Enum):
 
 
 _EXACT_PATHS: Final = {CONSOLE: Responder.CONSOLE, EVENTS: Responder.EVENTS, METRICS: Responder.METRICS}
-"""Endpoints that are selected by an exact match of the path, regardless of the query."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,7 +105,6 @@ class Internals:
     Until then, channel counts can be lower than those that the node reported before it restarted.
     """
     reachable: Collection[str] = ()
-    """The IDs of the other cluster nodes that this node can reach."""
 
 
 class MonitoringSource(Protocol):

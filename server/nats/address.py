@@ -110,7 +110,6 @@ def discovered(announced: Iterable[object], source: Address) -> tuple[Address, .
 
 
 def candidates(configured: Iterable[Address], announced: Iterable[Address]) -> list[Address]:
-    """Return the configured servers, followed by the announced servers that are not among them."""
     known: dict[tuple[str, int], Address] = {}
     for address in (*configured, *announced):
         known.setdefault((address.host, address.port), address)

@@ -58,13 +58,11 @@ protocol. That close would otherwise go unnoticed.
 """
 
 CLOSE_TIMEOUT_S: Final = 2.0
-"""Time that `close` allows for the write buffer to drain."""
 
 DEFAULT_MAX_PAYLOAD: Final = 1024 * 1024
 """Maximum message size until a NATS server announces its own limit, in bytes. This is the NATS default."""
 
 REPEAT_INTERVAL_NS: Final = 10_000_000_000
-"""Minimum interval between log lines about the same kind of error."""
 
 
 logger = logging.getLogger(__name__)

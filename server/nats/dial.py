@@ -124,7 +124,6 @@ class DialResult:
         return await reader.read()
 
     async def close(self) -> None:
-        """Release the library's resources, and close the transport if it is open."""
         await _close(self._client)
 
 

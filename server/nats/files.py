@@ -27,5 +27,4 @@ def read(path: str, kind: str, option: str) -> bytes:
 
 
 def file_error(path: str, kind: str, option: str, reason: str) -> OptionError:
-    """Return the error for an unusable file, with the message `<kind> file "<path>" <reason>`."""
     return OptionError(f"{kind} file {quote(path)} {reason}", option=option)

@@ -44,7 +44,6 @@ class Link:
         on_control: Callable[[bytes], None] = lambda _line: None,
     ) -> None:
         self.sent_count = 0
-        """Number of messages written to the connection."""
         self.received_count = 0
         self._on_connected = on_connected
         self._on_control = on_control
@@ -75,7 +74,6 @@ class Link:
             await self._connected_event.wait()
 
     async def close(self) -> None:
-        """Flush pending writes and disconnect."""
         await self.connection.close()
 
     def listen(self, subject: str, handler: OnMessage) -> int:
@@ -161,7 +159,6 @@ class Link:
         return any(received.no_responders for received in replies)
 
     def fail_requests(self, error: Exception) -> None:
-        """Make every request that is waiting for a reply raise `error`."""
         for response in self._pending_replies:
             if not response.done():
                 response.set_exception(error)

@@ -50,7 +50,6 @@ class Wire(asyncio.Protocol):
     def __init__(self, transport: asyncio.Transport, receiver: Receiver, owner: Owner) -> None:
         self._transport = transport
         self._is_paused = False
-        """Whether the owner has paused reading."""
         self._continuation: asyncio.Handle | None = None
         """The scheduled call of `on_data`, while it has unprocessed input."""
         self._receiver = receiver
@@ -100,7 +99,6 @@ class Wire(asyncio.Protocol):
             self._transport.resume_reading()
 
     def abort(self, reason: str) -> None:
-        """Close the transport at once, and discard the write buffer."""
         self.reason = self.reason or reason
         self._transport.abort()
 

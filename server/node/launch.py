@@ -59,7 +59,6 @@ async def run(
 
 
 def _load(options: Options) -> "type[Server]":
-    """Import the rest of the server, and return the `Server` class."""
     memory.pause_gc()
     from server.node.app import Server  # noqa: PLC0415  see the module's docstring
     from server.node.extensions import import_extensions  # noqa: PLC0415

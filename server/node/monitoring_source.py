@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from server.extensions.moves.service import RunningMove
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
-"""The interval between two samples of the event loop's lag and load, in seconds."""
 
 SNAPSHOT_SPACE_INTERVAL_S: Final = 5.0
 """The minimum interval between two estimates of a snapshot's size, in seconds. With SQL, each visits all channels."""
@@ -64,7 +63,6 @@ class NodeMonitoringSource:
     _timer: asyncio.TimerHandle | None = None
 
     def start(self, started_ns: int) -> None:
-        """Record the server's start time, and start sampling the event loop."""
         self.started_ns = started_ns
         self._sample(self.loop.time())
 

@@ -21,13 +21,11 @@ class Shutdown:
     def __init__(self, loop: asyncio.AbstractEventLoop, options: Options) -> None:
         self._options = options
         self.status: asyncio.Future[int] = loop.create_future()
-        """A future that completes with the exit status when a shutdown is requested."""
         self.is_fatal = False
         """Whether a fatal error has occurred. Nothing is written after one."""
         self.is_stopping = False
 
     def request(self, status: int) -> None:
-        """Request an orderly shutdown with the exit `status`, unless a shutdown has already been requested."""
         if not self.status.done():
             self.status.set_result(status)
 

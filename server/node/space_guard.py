@@ -129,7 +129,6 @@ class SpaceGuard:
             await asyncio.sleep(max(MEASURE_INTERVAL_S, 9 * (self._loop.time() - start_s)))
 
     def stop(self) -> None:
-        """Stop the measurements and the background compaction."""
         self._storage_space.stop()
         self._quorum.timer.stop()
         self._timer.stop()

@@ -25,7 +25,6 @@ from server.errors import RequestError, ServerError
 PREFIX: Final = "_STAN.data"
 
 VALUE_MAX_CHARS: Final = 200
-"""Maximum number of characters of a value that appear in an error message or log line."""
 
 INTEGER_MAX: Final = 2**63 - 1
 
@@ -33,7 +32,6 @@ Result = TypeVar("Result")
 
 
 def subject(cluster_id: str, verb: str) -> str:
-    """Return the NATS subject on which the leader or a standalone server receives requests of the type `verb`."""
     return f"{PREFIX}.{cluster_id}.{verb}"
 
 
@@ -48,7 +46,6 @@ def format_value(value: object) -> str:
 
 
 def allowed_sequences(channel: str, first: int, last: int) -> str:
-    """Describe the valid sequences of a channel that stores `first` to `last`, for use in an error message."""
     if first > last:
         return f"none, since channel {format_value(channel)} is empty"
     return f"{first} to {last}, the sequences in channel {format_value(channel)}"
@@ -166,7 +163,6 @@ class Request(BaseModel, Generic[Result]):
         return self.model_dump(exclude_unset=True, exclude_none=True)
 
     def dump_result(self, result: Result) -> object:
-        """Convert a result of this request to a JSON value."""
         return _result_type(type(self)).dump_python(result, exclude_defaults=True)
 
     def parse_result(self, value: object) -> Result:

@@ -35,7 +35,6 @@ class ServerInfo(Reply):
     known_groups: list[str]
     """The cluster groups that this node has heard from since it started, or that channels have moved to."""
     has_jetstream: bool
-    """Whether any mirror or source is configured."""
     lists_names: bool = False
     """Whether the server knows `ReadNames`, which release 0.5.0 lacks."""
 
@@ -170,7 +169,6 @@ class MoveStatus(Reply):
     copied: int | None = None
     """The last sequence that the recipient has."""
     trouble: str | None = None
-    """The error that currently delays the move."""
 
 
 class MoveChannel(Request[MoveStatus]):

@@ -7,7 +7,6 @@ from urllib.parse import parse_qsl, urlencode
 PREFIX: Final = "_STAN.dead?"
 
 NUMBER_DIGITS_MAX: Final = 20
-"""Maximum number of decimal digits in a 64-bit number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +21,6 @@ class DeadLetter:
     """The name of the queue group, or empty for a plain subscription."""
     deliveries: int = 1
     reply: str = ""
-    """The reply field of the original message."""
 
     def encode(self) -> str:
         """Return the reply field for the dead letter: PREFIX and a URL query string without the empty fields."""

@@ -15,7 +15,6 @@ SUBJECT_MAX_BYTES: Final = 1024
 and two numbers."""
 
 JETSTREAM_NAME_ALLOWED: Final = f"1 to {NAME_MAX_BYTES} bytes without whitespace or any of . * > / \\"
-"""The rule that `is_jetstream_name` enforces, worded for error messages."""
 
 _JETSTREAM_REFUSED = re.compile(r"[ \t\r\n\f\0.*>/\\\ud800-\udfff]")
 _CLIENT_ID = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
@@ -47,7 +46,6 @@ def is_inbox(subject: str) -> bool:
 
 
 def is_jetstream_name(name: str) -> bool:
-    """Return whether JetStream accepts `name` for a stream or consumer."""
     return _JETSTREAM_REFUSED.search(name) is None and 0 < len(name.encode()) <= NAME_MAX_BYTES
 
 

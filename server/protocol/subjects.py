@@ -3,7 +3,6 @@
 from dataclasses import dataclass, field
 
 INTERNAL_CHANNEL_PREFIX = "_STAN."
-"""Name prefix of the channels that the server uses internally."""
 
 OUTBOX_PREFIX = "_STAN.outbox."
 """Name prefix of the internal channels that hold messages for other cluster groups. The name of the sending cluster
@@ -38,5 +37,4 @@ class Subjects:
 
     @property
     def publish(self) -> str:
-        """The wildcard subject that matches every publish."""
         return f"{self.publish_prefix}.>"

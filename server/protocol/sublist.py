@@ -90,7 +90,6 @@ class Sublist:
 
 
 def _any_entry(node: _Node) -> str:
-    """Return any channel name or pattern that is stored in the subtree of `node`."""
     while node.entry is None:
         node = next(iter(node.children.values()))
     return node.entry

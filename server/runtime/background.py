@@ -11,7 +11,6 @@ Result = TypeVar("Result")
 
 
 def start_in_thread(work: Callable[[], Result]) -> Future[Result]:
-    """Run `work` in a new daemon thread, and return a future for its result or exception."""
     future: Future[Result] = Future()
 
     def run() -> None:

@@ -44,7 +44,6 @@ OPERATOR_SETTINGS: Final = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_")
 """The environment variables with which an operator sets malloc's thresholds. They override `MALLOC_THRESHOLDS`."""
 
 CHECK_S: Final = 2.0
-"""The interval between checks of whether the server is idle, in seconds."""
 
 IDLE_MAX_S: Final = 0.15
 """The event loop counts as idle if it was busy for less than this time within `CHECK_S`.

@@ -53,12 +53,10 @@ class Notifications:
         self._notifier.ready()
 
     def reloading(self) -> None:
-        """Notify systemd that a reload has started, unless the server is starting or stopping."""
         if self._is_ready:
             self._notifier.reloading()
 
     def reloaded(self) -> None:
-        """Notify systemd that a reload has finished, unless the server is starting or stopping."""
         if self._is_ready:
             self._notifier.ready()
 

@@ -25,7 +25,6 @@ CHECK_INTERVAL_S: Final = 5.0
 
 
 def orphan_reaper(loop: asyncio.AbstractEventLoop) -> RepeatingTimer:
-    """Return a timer that reaps orphans once it is started."""
     previous = 0
 
     def check() -> None:

@@ -64,7 +64,6 @@ class PidFile:
                 logger.warning("could not remove the pid file after the failed start: %s", error)
 
     def _write(self) -> None:
-        """Write this process's PID, without a newline."""
         with open(self._path, "w", encoding="ascii") as file:  # noqa: PTH123  Path would normalize the name
             file.write(str(os.getpid()))
         self._is_written = True

@@ -47,7 +47,6 @@ else:
     _STOPS: Final = {signal.SIGINT: EXIT_INTERRUPTED, signal.SIGTERM: EXIT_TERMINATED}
 
     def _mask(*, is_held: bool) -> None:
-        """Block or unblock the signals in `_HELD`."""
         signal.pthread_sigmask(signal.SIG_BLOCK if is_held else signal.SIG_UNBLOCK, _HELD)
 
     def _install_wakeup_pipe(loop: asyncio.AbstractEventLoop) -> None:

@@ -69,7 +69,6 @@ class Notifier:
         return cls(environ.get(SOCKET_VARIABLE, ""), loop, watchdog_interval_s=interval_s)
 
     def ready(self) -> None:
-        """Report that startup or a reload is complete."""
         self._report("READY=1")
 
     def reloading(self) -> None:

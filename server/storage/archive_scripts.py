@@ -37,13 +37,11 @@ SLOW_WARNING_S: Final = 600.0
 """The running time after which a script causes a warning, in seconds. A few hung scripts stop all archiving."""
 
 STOP_MAX_S: Final = 5.0
-"""The time that shutdown waits for running and queued scripts, in seconds."""
 
 STOP_SIGNALS: Final = (signal.SIGTERM, getattr(signal, "SIGKILL", signal.SIGTERM))
 """The signals that are sent, in this order, to scripts that still run after STOP_MAX_S."""
 
 SIGNAL_WAIT_S: Final = 1.0
-"""The time that scripts are given to exit after each stop signal, in seconds."""
 
 
 class ArchiveScripts:
@@ -97,7 +95,6 @@ class ArchiveScripts:
                 return
 
     def _join_threads(self, max_s: float) -> bool:
-        """Wait up to `max_s` seconds for the worker threads, and return whether all have exited."""
         deadline_s = monotonic() + max_s
         for thread in self._threads:
             thread.join(max(0.0, deadline_s - monotonic()))

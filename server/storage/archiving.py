@@ -19,7 +19,6 @@ from store.store import Store
 logger = logging.getLogger(__name__)
 
 CHECK_S: Final = 1.0
-"""The interval between checks of the free disk space, in seconds."""
 
 SPLITTING_CHECK_S: Final = 0.05
 """The interval at which archiving is resumed while an archive file is being written in several parts, in seconds.

@@ -12,7 +12,6 @@ from store.lmdb.backend import Space
 from store.store import Store
 
 CHECK_S: Final = 1.0
-"""The interval between checks of whether a compaction is due, in seconds."""
 
 LOW_DISK_INTERVAL_S: Final = 3
 """The upper limit on `--file_compact_interval` while disk space is low, in seconds."""

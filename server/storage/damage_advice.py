@@ -13,7 +13,6 @@ RESTORE_ADVICE: Final = "this cannot be repaired: restore a backup, or start wit
 
 
 def with_advice(error: BaseException, options: Options) -> str:
-    """Return the message of `error`, followed by recovery advice if it reports damaged data."""
     advice = advice_on(error, options)
     return f"{error}; {advice}" if advice else str(error)
 

@@ -198,7 +198,6 @@ def _identity(found: StoredInfo | None, cluster_id: str) -> StoreIdentity:
 
 
 def _log_after(index: int, term: int) -> Log:
-    """Return an empty log whose next entry is `index` + 1."""
     log = Log(term=term)
     if index > 1:  # entry 1 is the same in every log and is written again
         log.reset(index, term, term)

@@ -31,7 +31,6 @@ logger = logging.getLogger(__name__)
 
 
 JOURNAL_DIRECTORY: Final = "journal"
-"""The subdirectory of the data directory that holds a standalone node's journal."""
 
 NOT_CLUSTERED_TEXT: Final = "stan: cannot restart server in clustered mode if it was not previously clustered"
 """The original server's exact error message for a clustered start on standalone data (O257)."""

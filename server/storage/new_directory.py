@@ -81,7 +81,6 @@ class NewDirectory:
     directory: Path
     staging: Path
     suffix: str
-    """The name suffix of the staging directories, which marks them as unfinished."""
     is_volume: bool
 
     @classmethod

@@ -218,7 +218,6 @@ async def warn_of_plan(data: DataLink, names: Iterable[str], group: str) -> None
 
 @contextmanager
 def move_progress(name: str, group: str) -> Iterator[Callable[[MoveStatus], None]]:
-    """Yield the callback that shows each progress report of the move of channel `name` to `group`."""
     title = f"Moving channel {quote(name)} to cluster group {quote(group)}"
     console = Console(stderr=True)
     if not console.is_interactive:

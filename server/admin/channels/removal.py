@@ -169,7 +169,6 @@ class MatchedChannels:
 
     @property
     def deletion_effect(self) -> str:
-        """A sentence that states what deleting the channels removes."""
         subscriptions = sum(channel.subscriptions for channel in self.channels)
         online = sum(channel.online for channel in self.channels)
         messages = _messages([(channel.first, channel.last) for channel in self.channels])
@@ -179,7 +178,6 @@ class MatchedChannels:
 
     @property
     def purge_effect(self) -> str:
-        """A sentence that states what purging the channels removes."""
         messages = _messages([(channel.first, channel.first_kept - 1) for channel in self.channels])
         kept = sum(channel.last + 1 - channel.first_kept for channel in self.channels)
         return f"Purging {self.text} removes {messages}, and keeps {kept:,}"

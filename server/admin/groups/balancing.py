@@ -114,7 +114,6 @@ class Balancing:
 
     @property
     def effect(self) -> str:
-        """A sentence that sums up the plan."""
         if not self.steps:
             return "There is nothing to do"
         counts = ((len(self.transfers), "leadership transfer"), (len(self.plan.moves), "channel move"))
@@ -155,7 +154,6 @@ class Balancing:
 
 
 def describe(step: Step) -> str:
-    """Return the sentence that presents a leadership transfer or a channel move to the operator."""
     if isinstance(step, Transfer):
         return (
             f"Transfer the leadership of {quote(step.group)} from node {quote(step.leader)} to"

@@ -39,7 +39,6 @@ MACHINES_TIMEOUT_S: Final = 3.0
 """Seconds to wait for the nodes to report their machines. Nodes of earlier releases never do."""
 
 ENTRIES_SHOWN: Final = 5
-"""The number of a cluster group's configured channel names and patterns that the table shows."""
 
 COLUMNS: Final = (
     Column("GROUP"),
@@ -77,7 +76,6 @@ class GroupStatus:
 
     @property
     def machine(self) -> str | None:
-        """The leader's machine."""
         return self.machines.get(self.leader or "")
 
     def document(self) -> dict[str, Any]:
@@ -231,7 +229,6 @@ def _channel_problems(group: str, info: GroupInfo, responding: Collection[str]) 
 
 
 def groups_text(groups: Sequence[GroupStatus]) -> Lines:
-    """Return the table of cluster groups, followed by the moves that are under way."""
     styles = {number: ALARMING for number, group in enumerate(groups) if group.error}
     moves = {move.channel: move for group in groups if group.info for move in group.info.moves}
     lines = (
@@ -265,7 +262,6 @@ class MachineReport(BaseModel):
 
 
 def parse_reports(replies: Iterable[bytes]) -> dict[Node, MachineReport]:
-    """Return the valid reports among `replies`."""
     reports = {}
     for reply in replies:
         try:

@@ -77,7 +77,6 @@ class Move:
         return min(self.channel.load, loads[self.channel.group] - loads[self.recipient] - self.channel.load)
 
     def applied_to(self, loads: Mapping[str, float]) -> dict[str, float]:
-        """Return the expected loads after the move."""
         donor, load = self.channel.group, self.channel.load
         return {**loads, donor: max(loads[donor] - load, 0.0), self.recipient: loads[self.recipient] + load}
 

@@ -123,7 +123,6 @@ class _Move:
         return {name: getattr(self.options, name) for name in names} | {"id": self.durable.id}
 
     def document(self) -> dict[str, Any]:
-        """Return the durable with the error, the result or the plan of its move, for --json."""
         document = self.durable.document("refused")
         if self.error:
             return document | {"error": self.error}
@@ -208,7 +207,6 @@ async def _run_all(data: DataLink, planned: list[tuple[_Move, ConsumerPlan]], *,
 
 
 def _effect(move: _Move, plan: ConsumerPlan) -> str:
-    """Describe what a move would do."""
     settings = {
         "pending": plan.pending,
         "ack_wait": format_duration(plan.ack_wait_ns),
@@ -226,7 +224,6 @@ def _effect(move: _Move, plan: ConsumerPlan) -> str:
 
 
 def _outcome(result: ConsumerInfo, plan: ConsumerPlan) -> str:
-    """Describe the consumer that has replaced a durable."""
     text = f"consumer {quote(result.consumer)} of stream {quote(result.stream)} resumes at message {result.next}"
     text += _destination(plan) if result.consumer == plan.consumer else ""
     text += " (it already existed, and was not changed)" if result.existed else ""

@@ -230,7 +230,6 @@ def _describe(server: ServerInfo) -> str:
 
 
 def describe_losses(row: CopyStatus) -> str:
-    """Return a sentence that names the messages that a mirror or source has lost."""
     stream, opposite = f"stream {quote(row.stream)}", "from" if row.direction == "to" else "to"
     kinds = (
         (row.lost_sequences, "", f"could not be copied {row.direction} {stream}; stream"),

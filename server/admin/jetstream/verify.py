@@ -22,7 +22,6 @@ from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
 
 DIFFERENCES_MAX: Final = 100
-"""Number of differing ranges at which a comparison stops."""
 
 AGREEMENTS: Final = {
     "removed": "removed from both during the comparison",
@@ -31,7 +30,6 @@ AGREEMENTS: Final = {
     "shifted": "not compared, because the offset has changed since then",
     "equal": "equal",
 }
-"""The description of each finding that is not a difference."""
 
 DIFFERENCES: Final = {
     "missing": "missing in the stream",
@@ -45,7 +43,6 @@ DIFFERENCES: Final = {
     "unreadable": "corrupted in the channel",
     "extra": "in the stream only, beyond the end of the channel",
 }
-"""The description of each finding that is a difference."""
 
 
 @with_connection_options
@@ -106,7 +103,6 @@ class Summary:
             self.differences.append((finding, first, last))
 
     def document(self) -> dict[str, Any]:
-        """Return the result as `--json` prints it."""
         mirror = self.start.mirror
         return {
             "channel": mirror.channel,
@@ -122,7 +118,6 @@ class Summary:
         } | ({"trouble": self.trouble} if self.trouble else {})
 
     def lines(self) -> Iterator[str]:
-        """Yield the result as text, with the verdict last."""
         mirror = self.start.mirror
         if mirror.offset:
             yield f"Sequences are those of the channel. Add {mirror.offset} for those of the stream."

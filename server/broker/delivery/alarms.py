@@ -53,12 +53,10 @@ class Alarms:
         self._heap: PrunedHeap[Entry] = PrunedHeap(lambda entry: entry[2].due_ns == entry[0])
         self._number = 0
         self._active_count = 0
-        """The number of alarms that are set."""
         self._timer: Cancellable | None = None
         self._timer_ns = NEVER_NS
 
     def add(self, alarm: Alarm, due_ns: int) -> None:
-        """Schedule `alarm` for `due_ns`, replacing its later deadline if it has one."""
         if alarm.due_ns == NEVER_NS:
             self._active_count += 1
         alarm.due_ns = due_ns

@@ -99,7 +99,6 @@ class Attempts:
         history.followed_by = next_seq
 
     def forget(self, seq: int) -> None:
-        """Discard the history of a message that is acknowledged or treated as acknowledged."""
         history = self.histories.pop(seq, None)
         if history is not None:
             self._uncount(history)

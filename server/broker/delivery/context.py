@@ -43,17 +43,13 @@ class DeliveryContext:
     lost: int = 0
     """The number of messages that channel limits removed before a subscription acknowledged them."""
     dead_letters: int = 0
-    """The number of messages that were moved to a dead-letter channel."""
     dropped: int = 0
     """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
     given_up: GivenUpCounts = field(default_factory=GivenUpCounts)
-    """The numbers of dead-lettered and dropped messages of each subscription and queue group."""
     unflushed_bytes: int = 0
     sent_bytes: int = 0
-    """The total size of all delivered and redelivered messages, in bytes."""
 
     def read(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
-        """Call `Store.read_messages`, with the size further limited by `read_max_bytes`."""
         bound = self.read_max_bytes
         return self.store.read_messages(channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes))
 

@@ -18,7 +18,6 @@ from store.rate_limit import RateLimit
 logger = logging.getLogger(__name__)
 
 LOG_INTERVAL_NS: Final = 60_000_000_000
-"""The minimum interval between similar log lines about the dead letters of one channel."""
 
 
 @dataclass(slots=True)

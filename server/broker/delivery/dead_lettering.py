@@ -22,7 +22,6 @@ GIVE_UP_MAX: Final = 128
 """The maximum number of messages that are dropped or dead-lettered in one step. That many take about 4 ms."""
 
 GIVE_UP_RETRY_NS: Final = 1_000_000_000
-"""The delay before retrying a message that could not be dropped or dead-lettered yet."""
 
 
 class DeadLetterOrigin(Protocol):

@@ -75,7 +75,6 @@ class Dispatcher(ABC):
         self.in_first_pass = False
         """True after a durable resumes (B284) or a restart (B363), while new messages wait for redeliveries."""
         self.resent = 0
-        """The number of messages that this dispatcher has redelivered."""
         self.lost = self._reported_lost = lost
         """The number of messages that channel limits removed before they were acknowledged."""
         self.replicated_last = last_sent
@@ -507,7 +506,6 @@ class Dispatcher(ABC):
         return max(wait_ns, ack_wait_ns) if history.attempts + 1 == self.limits.max_deliveries else wait_ns
 
     def note_redelivered(self, frames: list[bytes]) -> None:
-        """Count redeliveries that were just added to the output buffer."""
         self.context.redelivered += len(frames)
         self.resent += len(frames)
         self.context.sent(sum(map(len, frames)))

@@ -80,7 +80,6 @@ class MemberChoice(Generic[C]):
         """
 
     def add(self, member: C) -> None:
-        """Add a queue member at the end of the round-robin order."""
         self._use_heap()
         self.members[member.slot] = member
         self._rank = member.rank = self._rank + 1

@@ -86,7 +86,6 @@ class Probes:
     # ---- subscriptions
 
     def add(self, record: Subscription, client: Client) -> Subscriber:
-        """Start tracking a subscription's reachability, and return its `Subscriber` record."""
         contact = self._contacts.get(client.client_id)
         if contact is None:
             self._contact_count += 1
@@ -104,7 +103,6 @@ class Probes:
         return subscriber
 
     def remove(self, subscription_id: int) -> Subscriber:
-        """Stop tracking a subscription, and return its `Subscriber` record."""
         subscriber = self.subscribers.pop(subscription_id)
         subscriber.quiet_since_ns = None
         contact = subscriber.contact
@@ -126,7 +124,6 @@ class Probes:
         return pub_head_or_log(record.inbox, reply) or pub_head(f"_INBOX.{new_token()}", reply)
 
     def stop(self) -> None:
-        """Stop sending probes and notifying dispatchers."""
         self._is_stopped = True
         self._alarm.end()
         self._notices.clear()

@@ -169,7 +169,6 @@ class DeliveryRouter:
         return progress
 
     def resume_all(self) -> None:
-        """Start delivery, or resume it after the NATS connection has become writable again."""
         self.context.scheduler.resume()
 
     def begin_ending(self, subscription: Subscription | Subscribe) -> int:
@@ -277,7 +276,6 @@ class DeliveryRouter:
         self.context.scheduler.stop()
 
     def adopt_limits(self) -> Iterator[None]:
-        """Apply reloaded channel limits to all dispatchers, in steps."""
         for dispatcher in tuple(self.dispatchers.values()):
             if self._is_current(dispatcher) and not self.context.scheduler.is_stopped:
                 for _ in dispatcher.adopt_limits(self.context.channels.limits_of(dispatcher.channel.name)):
@@ -384,7 +382,6 @@ class DeliveryRouter:
 
     @property
     def subscription_count(self) -> int:
-        """The number of online subscriptions, including queue members."""
         return len(self._by_subscription)
 
     # ---- dispatchers

@@ -76,7 +76,6 @@ class Schedule:
         return len(self._entries) + len(self._others)
 
     def sent(self, first: int, last: int, now_ns: int) -> None:
-        """Schedule the sequences `first..last`, which were sent at `now_ns`, for redelivery after one ack wait."""
         self.extend(first, last, now_ns + self.ack_wait_ns)
 
     def extend(self, first: int, last: int, due_ns: int) -> None:
@@ -90,7 +89,6 @@ class Schedule:
         self.add(due_ns, first, last)
 
     def add(self, due_ns: int, first: int, last: int) -> None:
-        """Schedule the sequences `first..last` for redelivery at `due_ns`, as a new entry in the sorted list."""
         if not self._entries or self._entries[-1] <= (due_ns, first, last):
             self._entries.append(Due(due_ns, first, last))
         else:

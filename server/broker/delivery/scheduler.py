@@ -69,7 +69,6 @@ class Scheduler(Generic[S]):
     # ---- queueing work
 
     def submit(self, steps: Iterator[None]) -> None:
-        """Queue a job, given as an iterator of steps, to run after all previously submitted jobs."""
         self._jobs.append(steps)
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -102,7 +101,6 @@ class Scheduler(Generic[S]):
             after_load(self.shell, load, wake)
 
     def note_change(self, dispatcher: S) -> None:
-        """Note that the dispatcher has progress to replicate."""
         self.changed[dispatcher.key] = dispatcher
 
     def forget(self, dispatcher: S) -> None:

@@ -59,7 +59,6 @@ class Subscriber:
     contact: Contact
     ack_wait_ns: int
     sent_ns: int
-    """The time at which a message was last sent to the subscriber."""
     active_ns: int = LONG_AGO_NS
     """The time at which the subscriber last acknowledged a message, or subscribed."""
     subscribed_ns: int = LONG_AGO_NS
@@ -72,7 +71,6 @@ class Subscriber:
     """The next new sequence when the subscriber was last found stalled. Until it acknowledges that one, its buffer may
     start with duplicates, so the server does not know which message it is processing."""
     has_limit: bool = False
-    """Whether the subscriber's channel has `max_deliveries`."""
     bounced_ns: int = LONG_AGO_NS
     """The time at which NATS last reported no responders for a delivery to the subscriber."""
     quiet_since_ns: int | None = None

@@ -214,7 +214,6 @@ class Triage:
             self._candidates[subscriber] = None
 
     def forget(self, seq: int) -> None:
-        """Discard the history of a message that was acknowledged or dropped, and end its trial."""
         self.attempts.forget(seq)
         self._end_trial(seq)
 

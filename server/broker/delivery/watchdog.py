@@ -21,7 +21,6 @@ INTERVAL_S: Final = 1.0
 """The interval between checks. It is longer than any normal delay in delivery, so that none is reported."""
 
 CHECK_MAX: Final = 2000
-"""The maximum number of dispatchers that one check examines."""
 
 
 @dataclass(slots=True)

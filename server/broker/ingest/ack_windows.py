@@ -43,7 +43,6 @@ class AckWindow:
         """The inclusive ranges that limits removed before they were sent, until they are replicated as acked."""
 
     def check(self) -> None:
-        """Assert the invariants between the fields, in constant time."""
         assert self.base <= self.floor <= self.next_seq == self.base + len(self.is_acked)
         assert 0 <= self.ahead <= self.next_seq - self.floor
 
@@ -95,7 +94,6 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        """Record the acks of `seqs`, in that order."""
         end = self.floor + len(seqs)
         if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
             self.floor = end
@@ -215,7 +213,6 @@ class GroupWindow:
         return bool(slot)
 
     def count(self, slot: int, difference: int) -> None:
-        """Add `difference` to the number of pending messages of `slot`."""
         self.held[slot] += difference
         self.changed.add(slot)
 

@@ -93,7 +93,6 @@ class Batches:
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
-    """The total cost of the operations and channel creations in the open batch."""
     full: deque[EntryBatch] = field(default_factory=deque)
     """The full batches that wait to be proposed, oldest first. If there are none, the backlog is the open batch."""
     _progress_wanted: bool = False
@@ -197,7 +196,6 @@ class Batches:
 
     @property
     def waiting_bytes(self) -> int:
-        """The approximate size of the backlog."""
         return self.parser.batch.size + (sum(batch.size for batch in self.full) if self.full else 0)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
@@ -272,7 +270,6 @@ class Batches:
         return batches
 
     def _close(self) -> EntryBatch:
-        """Return the contents of the open batch, and start a new one."""
         size = self.parser.batch.size
         messages, acks = self.parser.batch.take()
         batch = EntryBatch(size, self._creations, messages, self._operations, acks)

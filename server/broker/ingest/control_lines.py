@@ -104,7 +104,6 @@ class LineParser:
         self._publish_sids.update(sids)
 
     def remove_publish_sid(self, sid: int, channel: str) -> None:
-        """Stop treating the messages of `sid`, the NATS subscription for just one channel, as publishes."""
         self._publish_sids.discard(sid)
         self.channel_changed(channel)
 

@@ -13,7 +13,6 @@ ENCODING_MARGIN_BYTES: Final = 40
 """The most by which a MsgProto, with its sequence, timestamp and redelivery fields, is longer than its PubMsg."""
 
 TIMESTAMP_FIELD_BYTES: Final = 10
-"""Size of the MsgProto timestamp (field 5): a tag plus nine bytes, until the year 2262."""
 
 REDELIVERY_FIELDS_BYTES: Final = 8
 """Maximum size of the MsgProto redelivery fields (6 and 7), which are a flag and a uint32."""
@@ -76,7 +75,6 @@ class OpenBatch:
         self.timestamp_ns: int = 0
         """The wall clock in Unix nanoseconds. New messages get this timestamp, unless their channel is ahead."""
         self.timestamp_field: bytes = b"(\0"
-        """`timestamp_ns`, encoded as a field of MsgProto."""
 
     def set_clock(self, now_ns: int) -> None:
         self.timestamp_ns = now_ns
@@ -100,7 +98,6 @@ class OpenBatch:
         self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
 
     def take(self) -> tuple[list[ChannelMessages], list[bytes]]:
-        """Empty the batch, and return its messages and its PubAcks."""
         messages = []
         for channel in self.channels:
             messages.append((channel, channel.seq + 1 - len(channel.messages), channel.messages, channel.timestamp_ns))

@@ -160,12 +160,10 @@ class IngestParser(LineParser):
         return control
 
     def take_replies(self) -> list[bytes]:
-        """Remove and return the NATS messages that refuse publishes."""
         replies, self.replies = self.replies, []
         return replies
 
     def take_touched(self) -> dict[AckWindow, list[int]]:
-        """Remove and return the windows that have received acks."""
         touched, self.touched = self.touched, {}
         return touched
 

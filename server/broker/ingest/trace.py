@@ -20,7 +20,6 @@ WAITING_MAX: Final = 100_000
 
 
 def is_enabled() -> bool:
-    """Return whether trace logging is enabled (`-SV`)."""
     return logger.isEnabledFor(TRACE)
 
 

@@ -31,7 +31,6 @@ from store.entries.operations import (
 from store.machine.state import Channel, Client, Group, GroupKey, Refusal, Result, Subscription, group_key
 
 NAMED_CLIENTS_MAX: Final = 5
-"""Maximum number of client IDs listed in the error that a durable queue group is online."""
 
 Durable = Subscription | Group
 
@@ -74,7 +73,6 @@ class Administration:
         return channel if channel is not None and channel.channel_id == channel_id else None
 
     def is_open(self, channel: Channel) -> bool:
-        """Return whether the channel still exists, and is not frozen."""
         return self._channels.get(channel.name) is not None and channel.channel_id in self._state.channels_by_id
 
     def delete_channel(self, channel: Channel, last: int | None, done: Done) -> None:

@@ -23,7 +23,6 @@ CONTEST_S: Final = 4.0
 """Time in which one of two connections with the same client ID must reply to a heartbeat."""
 
 CONNECT_POLL_S: Final = 0.01
-"""Interval at which a merge checks whether a connect with the same client ID is still in progress."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -113,7 +113,6 @@ class EarlyRequests:
         return key in self._numbers or key in self._refused
 
     def refuse(self, key: Key) -> None:
-        """Refuse the buffered requests with this key now."""
         for number in self._numbers.pop(key, ()):
             self._take(number).refuse()
 

@@ -15,7 +15,6 @@ LINE_FORMAT: Final = "[Client:%s] %s %s, subject=%s, inbox=%s%s, subid=%d%s"
 
 
 def is_enabled() -> bool:
-    """Return whether debug logging is enabled (`-SD`)."""
     return logger.isEnabledFor(logging.DEBUG)
 
 
@@ -28,7 +27,6 @@ def started(
     is_resumed: bool,
     now_ns: int,
 ) -> None:
-    """Log that a subscription is online: it is new, has joined a queue group, or has resumed a durable."""
     if not is_enabled():
         return
     last_sent, is_pending = (

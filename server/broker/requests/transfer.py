@@ -45,7 +45,6 @@ class Sender(NamedTuple):
     """The client's registration number in this cluster group."""
     heartbeat_inbox: str = ""
     guid: bytes = b""
-    """The guid of the request, if it is a publish."""
 
 
 def _sender(client: Client | None, conn_id: bytes = b"", guid: bytes = b"") -> Sender:
@@ -235,7 +234,6 @@ class ChannelTransfer:
                 self._batches.add(progress)
 
     def discard(self, channel: Channel, done: Done) -> None:
-        """Delete a frozen channel with its subscriptions."""
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
         self._channels.delete(channel.name, done, cost=cost)
 

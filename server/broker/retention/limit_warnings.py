@@ -68,7 +68,6 @@ def limits_replaced(channels: Sequence[tuple[Channel, Limits]]) -> str | None:
 
 
 def _differences(before: Limits, limits: Limits) -> list[str]:
-    """Describe each limit that differs between `before` and `limits`, skipping any that either does not record."""
     old, new = _values(before), _values(limits)
     return [f"{name}={new[name]} instead of {old[name]}" for name in old if new.get(name, old[name]) != old[name]]
 

@@ -284,7 +284,6 @@ class Sweeper:
     # ---- inactivity
 
     def _sweep_inactive(self) -> Iterator[None]:
-        """Check the channels that are due and delete the inactive ones, yielding after each channel."""
         now_ns = self.shell.monotonic_ns()
         for channel_id in self._inactive.take_due(now_ns):
             channel = self.store.state.channels_by_id.get(channel_id)

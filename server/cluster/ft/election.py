@@ -117,7 +117,6 @@ class LogBackoff:
     _pause_ns: int = REPEAT_MIN_NS
 
     def admit(self, text: str, now_ns: int) -> bool:
-        """Return whether `text` should be logged now."""
         if text != self._text:
             self._text, self._pause_ns = text, REPEAT_MIN_NS
         elif now_ns < self._next_ns:

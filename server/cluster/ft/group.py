@@ -66,7 +66,6 @@ class FtGroup:
         self._subject = group_subject(options.cluster_id, options.ft_group)
         self._link.listen(self._subject, self._on_heartbeat)
         self.connection = self._link.connection
-        """The NATS connection that carries the FT heartbeats."""
         self._standby = Standby(self._lock, clock, random.random, self.connection)
         self._active: Active | None = None
         self._serving: asyncio.Task[None] | None = None

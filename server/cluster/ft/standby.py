@@ -47,7 +47,6 @@ class Standby:
 
     @property
     def has_active(self) -> bool:
-        """Whether a recent heartbeat shows that another server is active."""
         return self._watch.has_active
 
     def on_heartbeat(self, heartbeat: Heartbeat | None) -> None:
@@ -78,7 +77,6 @@ class Standby:
         return False
 
     async def _wait(self) -> None:
-        """Wait until the next attempt is due or the state has changed."""
         self._changed.clear()
         left_s = (self._watch.due_ns - self._clock.monotonic_ns()) / 1e9
         with suppress(TimeoutError):

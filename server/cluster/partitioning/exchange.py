@@ -46,7 +46,6 @@ CLUSTER_GROUP: Final = "cluster group "
 """Prefix of the server ID of a cluster node. The name of its cluster group follows."""
 
 GROUPS_MAX: Final = 256
-"""Maximum number of other cluster groups that a server remembers."""
 
 SHOWN_MAX: Final = 255
 """Maximum number of characters of a received name that are logged. No valid name is longer."""

@@ -48,7 +48,6 @@ class ClientSubscription:
         self._sid = link.listen_to_reads(self.inbox, self._received)
 
     def accepted(self, ack_inbox: str) -> None:
-        """Record the ack inbox from the server's reply, and start passing messages to the callback."""
         self.ack_inbox = ack_inbox
         early, self._early = self._early, []
         if early:

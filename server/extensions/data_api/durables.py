@@ -25,7 +25,6 @@ from store.errors import CorruptionError
 from store.machine.state import Channel, Group, Refusal, Subscription
 
 REPLY_MAX_DURABLES: Final = 100
-"""Maximum number of durables in one `read.durables.all` reply."""
 
 START_POSITIONS: Final = {"first": stan_pb2.First, "last": stan_pb2.LastReceived, "new": stan_pb2.NewOnly}
 

@@ -131,9 +131,7 @@ class Republisher:
     """The channel to copy to, or None to replay dead letters."""
     done: Respond[Republished]
     _position: int = 0
-    """The sequence at which the next chunk begins."""
     _chunks_in_flight: int = 0
-    """The number of chunks that are proposed but not yet applied."""
     _count: int = 0
     _damage: list[tuple[int, int, str]] = field(default_factory=list)
     _reason: str = ""

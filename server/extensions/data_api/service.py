@@ -51,7 +51,6 @@ CHANGE_PREFIX: Final = "change."
 """The prefix of the verbs that modify data. Requests with these verbs are logged."""
 
 SENDER_MAX_CHARS: Final = 200
-"""Maximum number of characters of a request's `from` field that are logged."""
 
 MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
 """Minimum interval between log lines about the same unfinished channel move, in nanoseconds.

@@ -96,7 +96,6 @@ def complete(
 
 
 def merged(ranges: Iterable[Range]) -> list[Range]:
-    """Join adjacent ranges that have the same finding."""
     joined: list[Range] = []
     for finding, first, last in ranges:
         continues = joined and joined[-1][0] == finding and joined[-1][2] == first - 1

@@ -30,7 +30,6 @@ STATE: Final = "stan_state"
 FINISHED: Final = "finished"
 
 CONSUMER_MARK: Final = "{consumer}"
-"""The placeholder in a deliver subject that is replaced with the consumer's name."""
 
 # The defaults of the STAN clients, for a queue group whose last member an earlier release did not record.
 DEFAULT_ACK_WAIT_S: Final = 30

@@ -20,7 +20,6 @@ from server.protocol.tokens import new_token
 from store.entries.ranges import Ranges
 
 BATCH_MAX: Final = 500
-"""Maximum number of messages that a preparation receives or acknowledges at once."""
 
 PREPARING_ACK_WAIT_NS: Final = 365 * 24 * 3600 * 1_000_000_000
 

@@ -49,7 +49,6 @@ class Mark(NamedTuple):
 
 
 def mark_of(headers: bytes, stored_ns: int = 0) -> Mark:
-    """Return the mark of a stream message that has the header block `headers`."""
     sequence, timestamp = (header_value(headers, name) or b"" for name in (b"Stan-Sequence", b"Stan-Timestamp"))
     is_marker = header_value(headers, b"Nats-Marker-Reason") is not None
     return Mark(_number(sequence), _number(timestamp) or 0, stored_ns, is_marker)
@@ -142,13 +141,11 @@ class Window:
         return self.sent - self.acked >= IN_FLIGHT_MAX or self._bytes >= IN_FLIGHT_MAX_BYTES
 
     def add(self, count: int, size: int) -> None:
-        """Record that `count` frames of `size` bytes in total were sent."""
         self.sent += count
         self._bytes += size
         self._chunks.append((self.sent, size))
 
     def on_acks(self, received: Received) -> None:
-        """Process JetStream's publish acks and errors."""
         payloads = received.payloads
         if received.no_responders:
             self._fail(

@@ -42,13 +42,11 @@ from store.machine.state import Channel
 logger = logging.getLogger(__name__)
 
 READ_MAX_BYTES: Final = 64 * 1024
-"""Maximum size of the messages that a mirror reads and sends in one loop iteration, in bytes."""
 
 ACK_TIMEOUT_S: Final = 5.0
 """Time without an ack from JetStream after which the mirror checks the stream again, in seconds."""
 
 CATCH_UP_TIMEOUT_S: Final = 10.0
-"""Maximum time that `Mirror.wait_for_sequence` waits for the stream to catch up, in seconds."""
 
 MESSAGES_PER_SLOT_MAX: Final = 65536
 """Number of messages after which a mirror lets a waiting one send, so that a long backlog does not block others."""
@@ -100,12 +98,10 @@ class Mirror(Runner):
 
     @property
     def offset(self) -> int:
-        """A message's sequence in the stream minus its sequence in the channel."""
         return self._binding.offset
 
     @property
     def start(self) -> int:
-        """The first channel sequence to which `offset` applies."""
         return self._binding.start
 
     @property

@@ -35,7 +35,6 @@ from store.machine.state import Channel
 logger = logging.getLogger(__name__)
 
 CONNECT_RETRY_S: Final = 5.0
-"""Delay between attempts to make the bridge's first NATS connection, in seconds."""
 
 WATCH_INTERVAL_S: Final = 5.0
 WATCH_BATCH: Final = 32
@@ -62,7 +61,6 @@ class JetStreamConnection:
             observer()
 
     async def connect(self) -> None:
-        """Try to connect until that succeeds."""
         while True:
             try:
                 await self.link.connect()

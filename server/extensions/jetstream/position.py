@@ -21,7 +21,6 @@ Anchor: TypeAlias = tuple[int, int]
 NO_ANCHOR: Final = (0, 0)
 
 POSITION_KEY: Final = "jetstream.source"
-"""The key of the position in the channel's extension state."""
 
 _FIXED: Final = struct.Struct("<9q?B")
 """The start of an encoded position. Its last field counts the `_RANGE`s that follow; the rest is the stream's name."""

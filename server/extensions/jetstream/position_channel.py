@@ -40,7 +40,6 @@ _UNKNOWN: Final = "an earlier release may have copied part of the stream, but it
 
 
 def find(port: BrokerPort, name: str) -> Channel | None:
-    """Return the position channel of the channel `name`, if it exists."""
     return port.store.state.channels.get(POSITION_CHANNEL_PREFIX + name)
 
 

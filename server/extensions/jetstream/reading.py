@@ -21,7 +21,6 @@ from server.nats.link import new_inbox
 from server.nats.reader import Received, header_value, status_of
 
 PULL_MAX: Final = 1024
-"""Maximum number of messages that one pull request may deliver."""
 
 FIRST_PULL_BYTES: Final = 64 * 1024
 PULL_MAX_BYTES: Final = 2 * 1024 * 1024
@@ -66,7 +65,6 @@ def numbers_of(reply: bytes) -> list[bytes]:
 
 
 def sequence_of(reply: bytes) -> int:
-    """Return the stream sequence encoded in the reply subject of a message that a consumer delivered."""
     return int(numbers_of(reply)[0])
 
 
@@ -105,7 +103,6 @@ class Deliveries:
         return json.dumps(limits | {"expires": PULL_EXPIRY_NS, "idle_heartbeat": HEARTBEAT_NS}).encode()
 
     def add(self, received: Received) -> None:
-        """Process the messages and statuses of one socket read."""
         subjects = iter(received.subjects)
         for index, (payload, reply) in enumerate(zip_longest(received.payloads, received.replies, fillvalue=b"")):
             if self.error is not None:

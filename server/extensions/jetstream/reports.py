@@ -17,10 +17,8 @@ from server.protocol.data_requests import CopyPage, ReadCopies, ReadJetStream
 from server.protocol.sublist import Sublist
 
 PAGE_MAX: Final = 250
-"""Maximum number of mirrors, sources and unmatched `mirror` entries in one reply."""
 
 CHECKING_MAX: Final = 16
-"""Maximum number of mirrors and sources that one request checks at the same time."""
 
 CHECK_TIMEOUT_S: Final = 7.0
 """Time for all the checks of one request, in seconds.

@@ -204,7 +204,6 @@ async def past_copies(jetstream: JetStream, info: Info, channel: Channel, bindin
 
 
 def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
-    """Return the error of a mirror whose stream ends with another publisher's messages, `first` to `seq`."""
     remove = f"remove its last message (nats stream rmm {stream} {seq}), and mirroring will continue after it"
     remedy = f"Stop that publisher and {remove}"
     if position_in(channel.extension_state, stream) != Position(stream):

@@ -35,7 +35,6 @@ class Shared:
     sending: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
     checking: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
     creating: set[str] = field(default_factory=set)
-    """The names of the streams that are being created."""
 
     @property
     def has_deleted_channels(self) -> bool:
@@ -119,7 +118,6 @@ class Runner(ABC):
                 self._checked_on = 0  # until the check, which is still due or running, has finished
 
     async def run(self) -> None:
-        """Copy until the stage is ENDED or the task is cancelled."""
         self.state = State()
         try:
             while (stage := self.state.stage) is not Stage.ENDED:

@@ -23,14 +23,12 @@ class Losses:
     """The first and last sequence of the most recent ranges, oldest first."""
 
     def plus(self, first: int, last: int) -> "Losses":
-        """Return these losses with the messages `first` to `last` added."""
         count, ranges = self.count + last - first + 1, self.ranges
         if ranges and ranges[-1][1] == first - 1:
             first, ranges = ranges[-1][0], ranges[:-1]
         return Losses(count, (*ranges, (first, last))[-SHOWN_RANGES_MAX:])
 
     def before(self, seq: int) -> "Losses":
-        """Return these losses without the sequences from `seq` on."""
         ranges = tuple((first, min(last, seq - 1)) for first, last in self.ranges if first < seq)
         return Losses(self.count - count_of(self.ranges) + count_of(ranges), ranges)
 

@@ -129,7 +129,6 @@ async def find_boundary(
 
 
 async def has_messages_after(jetstream: JetStream, stream: str, sequence: int) -> bool:
-    """Return whether the stream has a message after `sequence`."""
     if await probe(jetstream, stream, sequence + 1) is not None:
         return True
     # The probe may have read a replica that lags, whereas the stream's leader answers this request.

@@ -33,7 +33,6 @@ STEP_NS: Final = 1_000_000_000
 """Time after which a request stops comparing and replies, in nanoseconds."""
 
 RANGES_MAX: Final = 32
-"""Maximum number of ranges in one reply."""
 
 READ_MAX: Final = 256
 READ_MAX_BYTES: Final = 256 * 1024

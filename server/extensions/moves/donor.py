@@ -44,7 +44,6 @@ class Donor(Side):
     """Gives a channel to another cluster group."""
 
     on_failure: Callable[[str], None] = field(kw_only=True)
-    """Called with the reason when the move is about to be withdrawn."""
     is_starting: bool = False
     """Whether the event START is waiting or being handled."""
     is_withdrawn: bool = False

@@ -113,7 +113,6 @@ class Record(NamedTuple):
 
 
 def stage_of(move: MoveId, group: str, record: Record) -> Stage:
-    """Return the stage of `move` in the cluster group `group`."""
     if group == move.donor:
         if record.move != move:
             return Stage.NO_OFFER
@@ -128,7 +127,6 @@ def stage_of(move: MoveId, group: str, record: Record) -> Stage:
 
 
 def record_of(state: State, name: str, group: str) -> Record:
-    """Read the record of the channel `name` from the state of the cluster group `group`."""
     channel, home, move = state.channels.get(name), state.homes.get(name, ""), None
     if channel is not None and name not in state.stale:
         donor, recipient = state.arriving.get(name, group), state.offered.get(name, home or group)

@@ -41,14 +41,12 @@ class Moves(Extension):
     def __init__(self, port: BrokerPort, transfer: ChannelTransfer) -> None:
         self.port, self.transfer, self.group = port, transfer, port.options.cluster_group
         self._sides: dict[str, dict[MoveId, Donor | Recipient]] = {}
-        """The running moves, by channel name."""
         self.failures: dict[tuple[str, str], str] = {}
         """The errors of the moves that have just failed, by channel name and recipient."""
         self._subject = moves_subject(port.options.cluster_id, self.group)
         self._markers = marker_subject(port.options.cluster_id)
 
     def side(self, move: MoveId) -> Donor | Recipient:
-        """Return this cluster group's side of `move`, and start it if it is not running."""
         sides = self._sides.setdefault(move.channel, {})
         if move not in sides:
             if move.donor == self.group:

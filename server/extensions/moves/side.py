@@ -22,10 +22,8 @@ from store.machine.state import Channel, Refusal
 logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 0.25
-"""Interval of a move's timer, in seconds."""
 
 RESTART_S: Final = 5.0
-"""Delay in seconds before a move continues after an unexpected exception."""
 
 WAITING_MAX: Final = 32
 """Maximum number of messages that wait while an action runs. Further ones are dropped, and their sender retries."""
@@ -57,7 +55,6 @@ class Side:
 
     @property
     def peer(self) -> str:
-        """The name of the other cluster group."""
         return self.move.recipient if self.port.options.cluster_group == self.move.donor else self.move.donor
 
     def is_over(self) -> bool:

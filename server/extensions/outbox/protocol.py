@@ -54,7 +54,6 @@ def count_stored(position: Position, batch: Batch, sequences: Sequence[int]) -> 
 
 
 def advance(position: Position, batch: Batch, sequence: int) -> None:
-    """Record in `position` that the batch has been stored up to `sequence`."""
     last = _last(position, batch) or position.lasts.add(leadership=batch.mark.leadership)
     last.outbox_id, last.sequence = batch.outbox_id, sequence
     if len(position.lasts) > LEADERSHIPS_MAX:

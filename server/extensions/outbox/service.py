@@ -15,7 +15,6 @@ from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import SetExtensionState
 
 RESTART_S: Final = 5.0
-"""Delay in seconds before a sender is restarted after an unexpected exception."""
 
 PROBE_TIMEOUT_S: Final = 2.0
 """Time in which the owner of a channel must answer a probe, in seconds."""
@@ -27,7 +26,6 @@ class Outboxes(Extension):
     def __init__(self, port: BrokerPort) -> None:
         self._port = port
         self._senders: dict[str, Sender] = {}
-        """The running senders, by the name of their outbox."""
         self._leadership = 1 + secrets.randbits(63)
         """The number that identifies this leadership. It is random, because terms repeat after a restore."""
         port.destinations.route, port.destinations.probe = self._route, self._probe

@@ -26,7 +26,6 @@ logger = logging.getLogger(__name__)
 PATH_BITS: Final = 24
 
 REPLY_TIMEOUT_S: Final = 1.0
-"""Time after which an unanswered query is repeated, in seconds."""
 
 STATUS_ATTEMPTS: Final = 3
 """Number of missing "no responders" statuses in a row after which NATS is taken not to send them, as before 2.2."""

@@ -281,7 +281,6 @@ class Owners(Extension):
         self._accept(claim)
 
     def discard(self, name: str, done: Done) -> None:
-        """Delete the stale copy of a channel."""
 
         def deleted(result: Result) -> None:
             self._busy.discard(name)

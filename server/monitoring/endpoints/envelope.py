@@ -20,7 +20,6 @@ def cluster(options: Options) -> list[Field]:
 
 
 def identity(source: MonitoringSource, zone: tzinfo | None) -> list[Field]:
-    """Return the fields that identify the cluster and the server, and the current time."""
     return [
         *cluster(source.options()),
         ("server_id", string(source.status().server_id)),
@@ -39,5 +38,4 @@ def paging(query: Query, *, count: int, total: int) -> list[Field]:
 
 
 def paginate(names: list[str], query: Query) -> list[str]:
-    """Return the slice of the sorted `names` that the query's offset and limit select."""
     return names[query.offset : query.offset + query.limit]

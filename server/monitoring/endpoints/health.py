@@ -13,7 +13,6 @@ from server.monitoring.response import EndpointResponse, text_response
 from server.monitoring.routes import KIND, parameters
 
 VALUE_SHOWN_MAX: Final = 64
-"""Maximum number of characters of an invalid value that the error message repeats."""
 
 
 class ProbeKind(StrEnum):

@@ -166,5 +166,4 @@ class SubscriptionWriter:
         )
 
     def _optional_field(self, key: str, name: str) -> str:
-        """Return a string field, or an empty string if its value is empty."""
         return f'{self._next}"{key}": {string(name)}' if name else ""

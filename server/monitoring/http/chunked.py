@@ -129,5 +129,4 @@ async def send_text(
 
 
 def response_headers(result: EndpointResponse) -> list[tuple[str, str]]:
-    """Return the headers of `result`, together with Content-Type and Server."""
     return [(hdrs.CONTENT_TYPE, result.content_type), *result.headers, (hdrs.SERVER, SERVER_NAME)]

@@ -121,7 +121,6 @@ class HttpConnection(web.RequestHandler, asyncio.BufferedProtocol):
             self._set_deadline(None)
 
     def begin_response(self) -> None:
-        """Mark the connection as responding, once the request headers are complete."""
         self.is_responding = True
         if not self.writing_paused:
             self._set_deadline(None)
@@ -230,7 +229,6 @@ class Acceptor:
                     await asyncio.wait(self._handshakes)
 
     async def _accept_all(self, accepting: asyncio.Event) -> None:
-        """Wait until `accepting` is set, then accept connections until the task is cancelled."""
         await accepting.wait()
         loop = asyncio.get_running_loop()
         is_failing = False

@@ -51,7 +51,6 @@ class EventStream:
         self._is_stopped = False
 
     async def send(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Send events until the client disconnects or the server stops."""
         if self._is_stopped:
             return await send_text(request, 503, STOPPING)
         if self._client_count >= self._limits.event_clients_max:
@@ -70,7 +69,6 @@ class EventStream:
             self._client_count -= 1
 
     async def stop(self) -> None:
-        """Stop producing events and end the responses of all clients."""
         self._is_stopped = True
         if self._producer is not None:
             self._producer.cancel()
@@ -88,7 +86,6 @@ class EventStream:
             event = await asyncio.shield(self._next)
 
     async def _produce_events(self) -> None:
-        """Build an event every `event_s` seconds until no client is left."""
         try:
             while self._client_count and not self._is_stopped:
                 text = await self._sender.compose(self._create_event())

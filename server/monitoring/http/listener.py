@@ -77,7 +77,6 @@ class MonitoringPort:
 
     @property
     def url(self) -> str:
-        """The base URL of the endpoints."""
         return f"{self._scheme}://{join(self.host, self.number)}"
 
     @property

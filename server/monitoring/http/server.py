@@ -27,7 +27,6 @@ from .listener import MonitoringPort
 from .proxy import Child, ChildProxy
 
 SHUTDOWN_TIMEOUT_S: Final = 0.1
-"""Time that the handler tasks of closed connections have to finish at shutdown, in seconds."""
 
 logger = logging.getLogger(__name__)
 

@@ -229,7 +229,6 @@ class _Channels:
         self.messages = self.counted_bytes = self.offline_groups = 0
 
     def collect(self, channels: Sequence[Channel]) -> Fragments:
-        """Add a row of metric values for each channel, in time slices."""
         for start in range(0, len(channels), SLICE_SIZE):
             current_slice = channels[start : start + SLICE_SIZE]
             for channel in current_slice:
@@ -259,10 +258,8 @@ class _Subscriptions:
         self.rows = Rows(3)
         self.shared_rows = Rows(5)
         self._used_labels: set[str] = set()
-        """The label sets already in `rows`, for detecting duplicates."""
 
     def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Fragments:
-        """Add the rows of metric values for all subscriptions and queue groups, in time slices."""
         cost_us = 0.0
         for step_us in self._steps(subscriptions, groups):
             cost_us += step_us
@@ -368,7 +365,6 @@ def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_c
 
 
 def jetstream_fragments(links: Sequence[MirrorOrSource]) -> Fragments:
-    """Generate the metrics of the given mirrors and sources, or nothing if there are none."""
     for metric, value_of in _COPY_VALUES if links else ():
         yield Fragment(metric.head(), 0)
         for link in links:

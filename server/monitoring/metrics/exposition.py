@@ -35,12 +35,10 @@ class Metric:
     help: str
     """The description for the `HELP` line. It must not contain line breaks or backslashes."""
     labels: tuple[str, ...] = ()
-    """The label names, in output order."""
     unit: str = ""
     """The unit of the value; empty for flags, Raft terms, indexes and similar values."""
 
     def head(self) -> str:
-        """Return the `HELP` and `TYPE` lines that precede the samples."""
         return f"# HELP {self.name} {self.help}\n# TYPE {self.name} {self.kind}\n"
 
 
@@ -60,12 +58,10 @@ def format_metrics(readers: Iterable[MetricReader[Stats]], stats: Stats, *label_
 
 
 def sample(metric: Metric, label_values: Sequence[str], value: float) -> str:
-    """Format one sample line: the metric's name, its labels and the value."""
     return f"{metric.name}{labels_text(metric.labels, label_values)} {number(value)}\n"
 
 
 def labels_text(names: Sequence[str], values: Sequence[str]) -> str:
-    """Format labels as `{name="value",...}`, or return an empty string if there are none."""
     if not names:
         return ""
     pairs = ",".join(f'{name}="{escaped(value)}"' for name, value in zip(names, values, strict=True))
@@ -84,7 +80,6 @@ def sample_prefix(metric: Metric, values: Sequence[str]) -> str:
 
 
 def escaped(text: str) -> str:
-    """Escape backslashes, quotes and newlines for use in a label value."""
     return text.translate(_ESCAPES) if _SPECIAL.search(text) else text
 
 

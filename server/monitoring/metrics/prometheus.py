@@ -31,7 +31,6 @@ METRICS: Final[tuple[Metric, ...]] = (
     *channels.METRICS,
     *VARZ.values(),
 )
-"""The definitions of all metrics that the endpoint can return."""
 
 SUBSCRIPTIONS: Final = "subs"
 """The query parameter that omits per-subscription metrics when it is 0."""
@@ -81,7 +80,6 @@ def _fragments(
 
 
 def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, process: ProcessStatistics) -> str:
-    """Format the node-level metrics, which do not depend on the replicated state."""
     options, traffic = source.options(), source.traffic()
     cluster_id = options.cluster_id
     started = rfc3339(server.started_ns, None)
@@ -144,12 +142,10 @@ def _storage(storage: StorageStatistics) -> str:
 
 
 def _single(metric: Metric, value: float, *label_values: str) -> str:
-    """Format a metric that has one sample, with its header."""
     return metric.head() + sample(metric, label_values, value)
 
 
 def _each(metric: Metric, values: list[tuple[str, float]]) -> str:
-    """Format a one-label metric with a sample per (label value, value) pair, or nothing if there are no pairs."""
     if not values:
         return ""
     return metric.head() + "".join(sample(metric, (name,), value) for name, value in values)

@@ -37,7 +37,6 @@ VARZ: Final = {
 
 
 def varz_lines(varz: Mapping[str, object]) -> str:
-    """Format the metrics whose key has a numeric value in `varz`."""
     server_id = str(varz.get("server_id", ""))
     return "".join(
         f"{metric.head()}{sample(metric, (server_id,), value)}"

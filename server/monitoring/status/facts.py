@@ -71,7 +71,6 @@ class Loss:
 
 
 def copy_document(copy: CopyStatus) -> dict[str, object]:
-    """Return the JSON object for a mirror or source in a report or in `/streaming/statusz`."""
     return {key: getattr(copy, name) for name, key in _COPY_KEYS.items()}
 
 
@@ -145,6 +144,5 @@ class Facts:
     peers: Mapping[str, NodeFacts] = field(default_factory=dict)
     """The facts that other nodes have recently sent, by node ID. This includes removed and joining nodes."""
     unreachable: Sequence[str] = ()
-    """The IDs of the members that this node cannot reach."""
     is_partial: bool = False
     """True if the facts were read from the metrics of a release before 0.5.0, which has no reports and no losses."""

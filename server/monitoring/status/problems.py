@@ -80,7 +80,6 @@ class Problem:
     severity: str
     place: str
     text: str
-    """What is wrong."""
     advice: str
     """What the operator should do. Backticks mark commands and configuration keys."""
     node: str = ""

@@ -58,7 +58,6 @@ class Reports:
         return is_new
 
     def current(self, now_ns: int) -> dict[str, Report]:
-        """Return the reports that are not too old, by node ID."""
         self._received = {name: entry for name, entry in self._received.items() if now_ns - entry[0] < CURRENT_NS}
         return {name: report for name, (_, report) in self._received.items()}
 

@@ -24,7 +24,6 @@ from .problems import SAME_KIND_MAX, copy_name
 Item = TypeVar("Item")
 
 ROWS_MAX: Final = 50
-"""The maximum number of mirrors and sources, and of moves, that are listed."""
 
 NAME_MAX: Final = 256
 """The maximum number of characters of a consumer's name that a problem repeats. Clients choose these names."""
@@ -69,7 +68,6 @@ class Survey:
         """The result of the last run, without the facts about cluster members. None if that run has failed."""
 
     def run(self) -> Generator[Fragment, None, LeaderFacts]:
-        """Run one survey in time slices, and return its result."""
         try:
             self.latest = yield from self._findings(is_first=not self._has_totals)
         except Exception:

@@ -33,7 +33,6 @@ class StatusView:
         """The reports of the other nodes; None until this node is connected to a cluster."""
 
     def survey(self) -> Fragments:
-        """Run a survey in time slices, if this node serves clients."""
         if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
             yield from survey.run()
 

@@ -34,7 +34,6 @@ class StatusWatch:
         self._surveys.start(INTERVAL_S)
 
     def connect(self, connection: RaftConnection, secret: bytes) -> None:
-        """Begin to exchange reports with the other nodes of the cluster."""
         reports = self.view.reports = Reports(secret, connection.subjects.reports)
         self._connection = connection
 

@@ -83,7 +83,6 @@ class ChildConfig:
 
     @property
     def address(self) -> str:
-        """The configured `host:port`, for log lines and error messages."""
         return join(self.host, self.port)
 
     @property
@@ -93,7 +92,6 @@ class ChildConfig:
 
 
 def arguments(config_path: str) -> list[str]:
-    """Return the command-line arguments for nats-server, without the program name."""
     return ["-c", config_path]
 
 
@@ -189,5 +187,4 @@ def connectable_host(host: str) -> str:
 
 
 def join(host: str, port: int) -> str:
-    """Return `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -57,7 +57,6 @@ if sys.platform == "win32":
         return process, int(job)
 
     def release(guard_handle: int) -> None:
-        """Close the guard handle from `spawn`, after the process has exited."""
         ctypes.WinDLL("kernel32").CloseHandle(wintypes.HANDLE(guard_handle))
 
 else:
@@ -92,5 +91,4 @@ else:
         return process, write_end
 
     def release(guard_handle: int) -> None:
-        """Close the guard handle from `spawn`, after the process has exited."""
         os.close(guard_handle)

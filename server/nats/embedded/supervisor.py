@@ -54,10 +54,8 @@ IDLE_CHECKS: Final = 10
 """Number of times that the child's CPU time is sampled per `READY_TIMEOUT_S` or `STOP_TIMEOUT_S`."""
 
 RELOAD_TIMEOUT_S: Final = 5.0
-"""Timeout for nats-server to log the result of a reload."""
 
 MONITOR_LINE: Final = "Starting http monitor on "
-"""Prefix of the log line in which nats-server reports its monitoring address."""
 
 LISTENING: Final = re.compile(rb"\] Listening for client connections on \S*:(\d+)\r?\n")
 """Matches the line that nats-server logs just before it accepts clients. The ports file follows within 25 ms."""
@@ -73,7 +71,6 @@ STOPPING: Final = "has not exited"
 EXITED: Final = "nats-server exited during the reload"
 
 DIRECTORY_PREFIX: Final = "nats-streaming-server-"
-"""Name prefix of the temporary directory for nats-server's configuration and ports files."""
 
 READ_BYTES: Final = 64 * 1024
 CONFIG_MODE: Final = 0o600
@@ -132,7 +129,6 @@ class _Child:
         await asyncio.wait((self.relay,))
 
     def exit_text(self) -> str:
-        """Return the exit status or the fatal signal, for log lines."""
         status = self.process.returncode
         assert status is not None
         if status < 0:
@@ -395,7 +391,6 @@ class Supervisor:
             self._reloading.set_result(reason)
 
     async def _terminate(self, child: _Child) -> None:
-        """Stop the child if it is running, and reap it."""
         with suppress(ProcessLookupError):
             if sys.platform != "win32":
                 child.process.send_signal(signal.SIGCONT)  # a stopped process would not handle SIGTERM

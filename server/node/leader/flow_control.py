@@ -14,7 +14,6 @@ from server.broker.publish_gate import PublishGate
 from server.node.leader.shell import LeaderShell
 
 RECHECK_S: Final = 0.1
-"""The interval between checks of whether paused reading should resume."""
 
 
 @dataclass(slots=True)

@@ -214,7 +214,6 @@ class Leadership:
             components.batches.confirm_received()
 
     def on_connected(self) -> None:
-        """Resume delivery after the connection to NATS was restored."""
         self._connected.set()
         self.components.delivery.context.probes.reconnected_ns = self._services.monotonic_ns()
         self._adopt_max_payload()

@@ -64,7 +64,6 @@ def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operat
 
 
 async def _apply(batches: Batches, operations: Sequence[Operation]) -> None:
-    """Propose the operations, and wait until they are applied."""
     for operation in operations[:-1]:
         batches.add(operation)
     result: Result = await batches.shell.wait(partial(batches.add, operations[-1]))

@@ -189,7 +189,6 @@ class Proposer:
     flow_control: FlowControl
     _in_flight: bool = False
     _on_idle: list[Callable[[None], None]] = field(default_factory=list)
-    """The callbacks that wait until there is nothing to propose."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self._stop)

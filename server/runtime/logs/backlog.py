@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 MAX_BYTES: Final = 4 * 1024 * 1024
-"""The maximum total size of the queued lines, in bytes."""
 
 LOW_BYTES: Final = MAX_BYTES // 2
 """The low-water mark, in bytes. After an overflow, lines are dropped until the queue has drained to this size."""

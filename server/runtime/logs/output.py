@@ -110,7 +110,6 @@ class TextFormatter(logging.Formatter):
     """Formats a record as `STREAM: text`, followed by any traceback. Lines from the NATS server have no prefix."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the formatted record, without a trailing newline."""
         head = self._head(record) + ("" if record.name == CHILD_LOGGER else "STREAM: ")
         text = "\n".join([head + line.translate(_CONTROLS) for line in _texts(record)])
         if record.exc_info:
@@ -118,7 +117,6 @@ class TextFormatter(logging.Formatter):
         return text
 
     def _head(self, _record: logging.LogRecord) -> str:
-        """Return the prefix for each line of the record."""
         return ""
 
 
@@ -162,7 +160,6 @@ class JsonFormatter(logging.Formatter):
         self._is_utc = is_utc
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the JSON object, without a trailing newline."""
         entry: dict[str, str | int] = {}
         if self._logtime:
             moment = _timestamp(record.created, is_utc=self._is_utc).isoformat(timespec="microseconds")
@@ -207,7 +204,6 @@ def set_levels(options: LogOptions) -> None:
 
 
 def tear_down() -> None:
-    """Remove the handler that `set_up` installed, and close its log file or connection."""
     for handler in _installed():
         logging.getLogger().removeHandler(handler)
         handler.close()

@@ -18,7 +18,6 @@ from typing import Final
 from server.runtime.logs.backlog import Backlog
 
 CLOSE_WAIT_S: Final = 2
-"""The time that the process waits at exit for the reader to consume the remaining lines, in seconds."""
 
 _POLL_MS: Final = 200
 

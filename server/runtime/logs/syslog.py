@@ -46,7 +46,6 @@ STABLE_AFTER_MESSAGES: Final = 16
 """The number of messages after which a connection counts as stable, which resets the reconnect backoff."""
 
 CLOSE_WAIT_S: Final = 2
-"""The time that the process waits at exit for the receiver to accept the remaining lines, in seconds."""
 
 _POLL_MS: Final = 200
 
@@ -92,7 +91,6 @@ class Receiver:
 
     @property
     def name(self) -> str:
-        """The address as it is shown in error messages."""
         if self.paths:
             return " or ".join(self.paths)
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

@@ -39,10 +39,8 @@ from store.lmdb.live import copy_live, read_applied
 from store.tls import system_context
 
 DIRECTORY_PREFIX: Final = ".stan-backup-"
-"""The name prefix of the temporary directories in which backups are written."""
 
 POLL_S: Final = 0.05
-"""The interval between reads of the store's applied index, in seconds."""
 
 JOURNAL_INTERVAL_S: Final = 1.0
 """The interval between checks of whether the journal was truncated, in seconds. Each reads up to two files."""
@@ -80,7 +78,6 @@ def make_backup(directory: Path, file: Path, *, wait_s: float, monitoring_urls: 
 
 
 def current_timestamp() -> str:
-    """Return the current time in the manifest's format: RFC 3339, in UTC and whole seconds."""
     return datetime.fromtimestamp(now_ns() // SECOND_NS, tz=UTC).isoformat().replace("+00:00", "Z")
 
 

@@ -41,7 +41,6 @@ class Manifest:
 
     cluster_id: str
     node_id: str
-    """The ID of the node that was backed up."""
     index: int
     term: int
     created: str

@@ -35,7 +35,6 @@ class Restored:
     """The value to pass as -cluster_log_path, or None for a standalone node."""
     index: int
     created: str
-    """The time at which the backup started, in RFC 3339 format and UTC."""
     omitted_streams: int | None = None
     """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
     omitted_consumers: int | None = None

@@ -45,7 +45,6 @@ class _Decryptor:
     has_decrypted: bool = False
 
     def for_channel(self, channel: str) -> Callable[[bytes], bytes]:
-        """Return a function that decrypts the payloads of `channel`."""
 
         def decrypt(payload: bytes) -> bytes:
             found = self.cipher.open(channel, payload)
@@ -141,7 +140,6 @@ def _extend_to_last_seq(source: OriginalData, reader: MessageReader, target: Tar
 
 
 def _database_runs(source: OriginalData, reader: MessageReader) -> Iterator[Run]:
-    """Yield the messages of the reader's channel that are stored as rows of an SQL database."""
     name = f'{source.place}, channel "{reader.channel}"'
     for payload in source.rows(reader.channel):
         try:

@@ -27,7 +27,6 @@ from store.migrate.stored import subjects
 from store.migrate.target import TERM, Survey, TargetStore
 
 STAGING_SUFFIX: Final = ".importing"
-"""The suffix of an import's staging directories."""
 
 PROGRESS_FILE: Final = "import.json"
 """The file in the staging directory that records the source's fingerprint and the new node's identity."""

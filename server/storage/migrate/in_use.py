@@ -81,7 +81,6 @@ def locked(path: Path, directory: Path) -> Iterator[None]:
 
 
 def file_stamps(directory: Path) -> list[tuple[str, int, int]]:
-    """Return the path, size and modification time of every file under `directory`."""
     files = ((path, path.stat()) for path in sorted(directory.rglob("*")) if path.is_file())
     return [(str(path), status.st_size, status.st_mtime_ns) for path, status in files]
 

@@ -71,7 +71,6 @@ class ImportReport:
     start_options: list[str]
     """The command line options that keep limits from deleting imported messages when the server first starts."""
     warnings: list[str]
-    """Messages about problems that need the operator's attention."""
 
 
 def channel_reports(state: State) -> list[ChannelReport]:

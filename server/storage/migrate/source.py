@@ -116,7 +116,6 @@ class OriginalData:
     rows: Callable[[str], Iterator[bytes]] = lambda _: iter(())
     """A function that yields a channel's encoded messages from the SQL database, in sequence order."""
     total_bytes: int = 0
-    """The approximate size of all messages, in bytes."""
     fingerprint: str = ""
     """A hash of the data to import and of the options for reading it, used to detect that either has changed."""
     changes: list[Change] = field(default_factory=list)
@@ -221,7 +220,6 @@ def _find_slices(source: OriginalData, directory: Path) -> None:
 
 
 def _read_standalone(source: OriginalData, directory: Path) -> None:
-    """Read the clients and subscriptions of a standalone server from its record files."""
     path = directory / CLIENTS_FILE
     with _salvaging(source), content(path) as data:
         records = read_records(data, str(path), source.checksum, is_typed=True)
