@@ -75,7 +75,6 @@ class SnapshotStore(Protocol):
 
     def copy_bytes(self) -> int:
         """Return the estimated size of a snapshot. Call this on the event loop's thread."""
-        ...
 
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a consistent copy of the durable state into `directory`, which must exist and be empty.

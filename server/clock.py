@@ -16,11 +16,7 @@ class Clock(Protocol):
     """The interface for reading the time. All readings are in nanoseconds."""
 
     def now_ns(self) -> int:
-        """Return the time since the Unix epoch.
-
-        It may jump either way, so use it for timestamps, never for intervals.
-        """
-        ...
+        """Return the Unix time. It may jump either way, so use it for timestamps, never for intervals."""
 
     def monotonic_ns(self) -> int: ...
 
@@ -29,7 +25,6 @@ class Clock(Protocol):
 
         Use it for deadlines after which another machine may have acted, such as the expiry of a lock.
         """
-        ...
 
 
 class SystemClock:

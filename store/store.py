@@ -59,7 +59,6 @@ class EncodedEntry(Protocol):
     @property
     def index(self) -> int:
         """The entry's position in the log, starting at 1."""
-        ...
 
     @property
     def term(self) -> int: ...
@@ -67,17 +66,14 @@ class EncodedEntry(Protocol):
     @property
     def data(self) -> memoryview:
         """The entry's content: serialized operations (see `store.entries.entry.encode`), or a Raft configuration."""
-        ...
 
     @property
     def is_configuration(self) -> bool:
         """True if `data` is a Raft configuration, which is opaque to the store."""
-        ...
 
     @property
     def encoded_from(self) -> object:
         """The operations serialized in `data`, or None unless this process created the entry. Saves decoding them."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -370,7 +370,6 @@ async def resolve(data: DataLink, channel: str, position: Position) -> int:
 
 
 def reset_effect(found: DurableInfo) -> str:
-    """Describe how many messages a reset skips or redelivers, from the counts in the `read.durables` reply."""
     if found.skipped is None:
         return (
             "has an effect that this server version cannot count"

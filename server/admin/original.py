@@ -1,4 +1,4 @@
-"""What `stan-admin` knows about the original Go server, on which operators run it before they migrate (O804). Pure.
+"""What `stan-admin` knows about the original, on which operators run it before they migrate (O804). Pure.
 
 The original has the same `/streaming` endpoints, but no `/metrics`. Its `/healthz` belongs to the embedded NATS server,
 and says nothing about streaming: it is missing before release 0.24.0, and always fails with an external NATS server.

@@ -1,4 +1,4 @@
-"""Logs refused requests, using the same log lines as the original Go server (O214, O220, O221).
+"""Logs refused requests, using the same log lines as the original (O214, O220, O221).
 
 Each kind of refusal is logged at most once per second, with a count of the suppressed lines, so that a client in a
 retry loop cannot flood the log. A suppressed line is not formatted.

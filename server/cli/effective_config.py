@@ -68,7 +68,6 @@ def document(options: Options) -> Document:
 
 
 def text(found: Document) -> str:
-    """Format the result of `document` as two tables: the general settings, and the limits per channel or pattern."""
     cluster, limits = found["cluster"] or {}, found["store_limits"]
     rows = {
         "cluster ID": found["cluster_id"],
@@ -152,10 +151,7 @@ def _format_limit(name: str, value: int | str | list[str]) -> str:
 
 
 def _listen_addresses(options: Options) -> Iterator[tuple[str, str]]:
-    """Yield the purpose and address of each port that this server or the embedded NATS server listens on.
-
-    Port -1 means any free port.
-    """
+    """Yield the purpose and address of each listening port, including those of NATS. Port -1 means any free port."""
     settings = options.nats_settings
     if not options.nats_urls:
         yield "clients", f"{'tls' if settings.get('tls') else 'nats'}://{join(options.host, options.port)}"

@@ -332,8 +332,5 @@ def _used_by_monitoring(options: Options) -> set[str]:
 
 
 def _affects_embedded_nats(flag: Flag) -> bool:
-    """Return whether `flag` configures the embedded NATS server (O82, O83, O92, O93, O102, O103, O107).
-
-    Such flags have no effect with an external NATS server.
-    """
+    """Return whether `flag` configures the embedded NATS server (O82, O83, O92, O93, O102, O103, O107)."""
     return flag.target in _EMBEDDED_NATS_ONLY or flag.target.startswith(CHILD_PREFIX) or flag.target == TLS_TARGET

@@ -1,4 +1,4 @@
-"""Implements `nats-streaming-server import`, which imports the data of the original Go server."""
+"""Implements `nats-streaming-server import`, which imports the data of the original."""
 
 import os
 import sys
@@ -198,7 +198,7 @@ def _abort(text: str) -> NoReturn:
 
 
 def _key(file: Path | None) -> bytes:
-    """Return the key that the original Go server encrypted with, from `file` or the environment, or else b""."""
+    """Return the key that the original encrypted with, from `file` or the environment, or else b""."""
     if file is not None:
         secret, _ = read_secret(str(file), "key file", "--key-file")
         return secret.get_secret_value().encode()
@@ -223,7 +223,6 @@ def _exit_on_error(*, is_clustered: bool) -> Iterator[None]:
 
 @contextmanager
 def _progress() -> Iterator[Callable[[int, int], None]]:
-    """Yield a callback that takes the bytes read and the total, and shows a temporary progress bar on a terminal."""
     if not sys.stderr.isatty():
         yield lambda _done, _total: None
         return
@@ -262,7 +261,6 @@ def _log_line(log: LogReport) -> str:
 
 
 def _print_report(report: ImportReport) -> None:
-    """Print the report as text: the channels, then losses, changes and warnings, then how to start the server."""
     from rich.console import Console  # noqa: PLC0415  only when there is something to show
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -2,7 +2,7 @@
 
 The order of processing is: syntax, version, help, TLS help, stray arguments, signal, configuration files and option
 values, and then the log, the PID file and the server (O14). The exit status is 0 after help, version and SIGINT, 143
-after SIGTERM, and 1 after any failure (O233). The original Go server exits with 0 after a malformed option. This server
+after SIGTERM, and 1 after any failure (O233). The original exits with 0 after a malformed option. This server
 exits with 1, so that a supervisor can detect the failure (O9).
 
 Only the command line parser is imported up front. The other imports take about half a second, which must not delay
@@ -30,7 +30,6 @@ IMPORT_WORD: Final = "import"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command with `argv`, which excludes the program name, and return the exit status."""
     prepare_streams()
     try:
         return _run(sys.argv[1:] if argv is None else argv)

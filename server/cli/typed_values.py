@@ -58,10 +58,7 @@ _URLS: Final = ("nats_urls", "jetstream.url", ROUTES_TARGET, LISTEN_TARGET)
 
 
 def check(values: Mapping[str, object]) -> tuple[str, ...]:
-    """Check option values, keyed by setting name, for copy-and-paste and shell mistakes, and return the warnings.
-
-    Raises OptionError for a value that is rejected.
-    """
+    """Return warnings about copy-and-paste and shell mistakes in option values. Raises OptionError for fatal ones."""
     return tuple(text for target, value in values.items() for text in _check_value(target, value))
 
 

@@ -199,7 +199,6 @@ class Bootstrap:
 
 
 def _report(decision: Decision) -> None:
-    """Log why this node has not formed or joined a cluster yet."""
     match decision:
         case Join():
             logger.info('node "%s" belongs to a cluster: waiting for its leader to accept this node', decision.witness)

@@ -99,10 +99,7 @@ class ClusterNode:
         self._limits_digest = digest_of(limits)
 
     async def connect(self) -> None:
-        """Connect to NATS.
-
-        Raises NatsUnavailableError, or OptionError if the NATS server's max_payload is too small.
-        """
+        """Raises NatsUnavailableError, or OptionError if the NATS server's max_payload is too small."""
         await self.link.connect()
         await self.link.connection.barrier()  # the limit of an account arrives in a second INFO
         name = f"max_payload of the NATS server {self.link.connection.connected_url}"
@@ -135,7 +132,6 @@ class ClusterNode:
             self._members.close()
 
     def link_changed(self) -> None:
-        """Notify the procedure that forms the cluster that a peer has connected, disconnected or changed state."""
         if self._bootstrap is not None:
             self._bootstrap.changed()
 

@@ -106,7 +106,6 @@ def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
 
 
 def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
-    """Return the contents of the CSV file, with one row per client and the subscribers first."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(COLUMNS)

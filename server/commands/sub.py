@@ -146,10 +146,7 @@ class _Signals:
 
 
 def _options(values: Values) -> "SubscriptionOptions":
-    """Build the subscription options. Raises UsageError.
-
-    If several start positions are given, they take precedence in the same order as in the Go `stan-sub`.
-    """
+    """Raises UsageError. Several start positions have the same precedence as in the Go `stan-sub`."""
     from server.commands.client.subscription import SubscriptionOptions  # noqa: PLC0415  keeps --help fast
 
     start, sequence, ago_ns = NewOnly, values.number("sequence"), 0

@@ -39,7 +39,7 @@ class ChannelLimits(Frozen):
     """The limits set by one entry of `store_limits.channels`.
 
     None means inherited, and 0 means unlimited regardless of wider entries (O177). Negative values also mean unlimited,
-    because configurations for the original Go server use -1 (B336).
+    because configurations for the original use -1 (B336).
     """
 
     max_subs: int | None = None
@@ -174,10 +174,7 @@ class LimitRules:
 
 
 def is_pattern(name: str) -> bool:
-    """Return whether `name` is a valid channel name (B61, B62) or wildcard pattern (O471).
-
-    Wildcards must be whole tokens, and the name must be valid UTF-8.
-    """
+    """Return whether `name` is a valid channel name (B61, B62) or wildcard pattern (O471)."""
     if not is_utf8(name):
         return False
     tokens = name.split(".")

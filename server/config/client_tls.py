@@ -20,14 +20,11 @@ SERVER_NAME_OPTION: Final = "server_name"
 
 _NAME_ALLOWED: Final = "a host name or an address"
 _INSECURE_WARNING: Final = "TLS certificate chain and hostname will not be verified. DO NOT USE IN PRODUCTION!"
-"""The original Go server's warning about disabled certificate verification. It must stay unchanged (O171)."""
+"""The original's warning about disabled certificate verification. It must stay unchanged (O171)."""
 
 
 class ClientTls(Frozen):
-    """The client certificate and the server verification settings for TLS connections to NATS.
-
-    Construction raises OptionError if the settings are invalid.
-    """
+    """The settings for TLS connections to NATS. Construction raises OptionError if they are invalid."""
 
     secure: bool = default("client_tls.secure")
     cert: str = default("client_tls.cert")

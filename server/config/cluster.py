@@ -1,6 +1,6 @@
 """The options of a clustered server, and their validation (O40-O50, O108, O400-O407, O416, O425, O435-O438).
 
-`ClusterOptions` is validated on construction. Options of the original Go server that have no effect here cause a
+`ClusterOptions` is validated on construction. Options of the original that have no effect here cause a
 warning.
 """
 
@@ -43,7 +43,7 @@ ORIGINAL_TIMEOUTS_NS: Final = {
     "raft_lease_timeout_ns": SECOND_NS,
     "raft_commit_timeout_ns": 100 * MILLISECOND_NS,
 }
-"""The default Raft timeouts of the original Go server, in nanoseconds (O172)."""
+"""The default Raft timeouts of the original, in nanoseconds (O172)."""
 
 _NAME_ALLOWED: Final = f"at most {NAME_MAX_BYTES} bytes without slashes"
 
@@ -82,7 +82,7 @@ class ClusterOptions(Frozen):
     @model_validator(mode="before")
     @classmethod
     def _default_timeouts(cls, fields: object) -> object:
-        """If any Raft timeout is set, fill in the others with the defaults of the original Go server.
+        """If any Raft timeout is set, fill in the others with the defaults of the original.
 
         A value taken from a configuration for that server was chosen to fit those defaults.
         """
@@ -183,7 +183,6 @@ class ClusterOptions(Frozen):
         )
 
     def warnings(self) -> tuple[str, ...]:
-        """Return the startup warnings about options that are risky, look mistaken or have no effect."""
         no_effect = (
             ("--cluster_log_cache_size", self.log_cache_size != default("cluster.log_cache_size"), _CACHE_REASON),
             ("--cluster_log_snapshots", self.log_snapshots != default("cluster.log_snapshots"), _SNAPSHOTS_REASON),
@@ -198,7 +197,7 @@ class ClusterOptions(Frozen):
 
 
 _COMMA_WARNING: Final = "Peer name contains ',' make sure you provided an array of peer names, not a string with commas"
-"""The original Go server's warning for a peer name that contains a comma, which must stay unchanged (O407)."""
+"""The original's warning for a peer name that contains a comma, which must stay unchanged (O407)."""
 
 _CACHE_REASON: Final = "--cluster_trailing_logs determines how many log entries are kept in memory"
 _SNAPSHOTS_REASON: Final = "snapshots are created on demand and are not retained"

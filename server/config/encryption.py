@@ -100,7 +100,7 @@ class EncryptionOptions(Frozen):
         return bool(self.given_digest) if self.encrypt is None else self.encrypt
 
     def check(self) -> None:
-        """Raise OptionError for an unknown cipher or a missing key, in the original Go server's wording (O37, O571)."""
+        """Raise OptionError for an unknown cipher or a missing key, in the original's wording (O37, O571)."""
         if not self.is_on:
             return
         if self.cipher.upper() not in _CIPHERS:
@@ -125,7 +125,7 @@ class EncryptionOptions(Frozen):
         return OperatorKey(current, cipher=self._cipher(), older=older, must_encrypt=must_encrypt)
 
     def payload_cipher(self) -> PayloadCipher:
-        """Return the cipher that encrypts individual payloads in the original Go server's format. Requires a key."""
+        """Return the cipher that encrypts individual payloads in the original's format. Requires a key."""
         return PayloadCipher(self.key.texts[0], self._cipher().name)
 
     def _cipher(self) -> Cipher:

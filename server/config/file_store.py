@@ -1,6 +1,6 @@
 """The options of the FILE store, and their validation (O51-O67).
 
-Options of the original Go server that have no effect here cause a warning (O540-O555). The error messages are the same
+Options of the original that have no effect here cause a warning (O540-O555). The error messages are the same
 as that server's.
 """
 
@@ -44,7 +44,7 @@ class FileOptions(Frozen):
     """Interval between fsyncs when `sync` is off, in nanoseconds. 0 or less means never (O549)."""
 
     def check(self) -> None:
-        """Raise OptionError, with the original Go server's message, if a value is out of range (O52-O66)."""
+        """Raise OptionError, with the original's message, if a value is out of range (O52-O66)."""
         check_ranges(self, "file")
 
     def unit_bounds(self, limits: EffectiveLimits) -> SliceBounds:

@@ -308,10 +308,7 @@ class Scanner:
         return BOOLEANS.get(text.lower(), text)
 
     def _bare(self, start: int) -> tuple[str, bool]:
-        """Read the rest of the unquoted string that begins at `start`.
-
-        Return the string, and whether it was free of escape sequences and apostrophes.
-        """
+        """Return the unquoted string that begins at `start`, and whether it has neither escapes nor apostrophes."""
         parts: list[str] = []
         self.offset = self._end(_WORD)
         while self.char == "\\":

@@ -1,7 +1,7 @@
 """The server's options as pydantic models, and their validation (O20-O33, O40, O82-O121).
 
 `Options` is validated on construction. Times are in nanoseconds and sizes in bytes. Error messages are those of the
-original Go server wherever it has the same check.
+original wherever it has the same check.
 """
 
 from collections.abc import Mapping

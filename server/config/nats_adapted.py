@@ -1,6 +1,6 @@
-"""Adapts NATS settings that were written for the original Go server to the current nats-server. Pure.
+"""Adapts NATS settings that were written for the original to the current nats-server. Pure.
 
-The original Go server embedded NATS Server 2.9. A setting that 2.9 accepted, but that the current version rejects or
+The original embedded NATS Server 2.9. A setting that 2.9 accepted, but that the current version rejects or
 interprets differently, is rewritten to keep its meaning. The differences were found by starting both versions with the
 same files. A short `write_deadline` is also raised, because this server is itself a client of the NATS server.
 """

@@ -1,6 +1,6 @@
 """Reads the NATS settings of a configuration file, which are outside `streaming` (O112-O114, O145, O180). Pure.
 
-Some keys configure this server, and the others are passed to the embedded NATS server. The original Go server ignored
+Some keys configure this server, and the others are passed to the embedded NATS server. The original ignored
 unknown keys, but nats-server rejects them, so unknown top-level keys are dropped with a warning. nats-server validates
 the contents of the known keys itself.
 """

@@ -1,6 +1,6 @@
 """Validates and normalises the URLs of external NATS servers (O240). Pure.
 
-As in the original Go server, a single URL without credentials must have a scheme and a port. In a list, or in a URL
+As in the original, a single URL without credentials must have a scheme and a port. In a list, or in a URL
 with credentials, a missing scheme or port gets its default, as in NATS clients. The scheme `tls` is matched
 case-insensitively, and any other scheme becomes `nats`.
 """
@@ -34,7 +34,6 @@ _COMMA_BEFORE_SCHEME = re.compile(r",(?=\s*[A-Za-z]+://)")
 _PORT = re.compile(r"-?[0-9:]*/?")
 
 ESCAPES: Final = "in credentials, / ? # [ ] and , must be escaped as %2F %3F %23 %5B %5D and %2C"
-"""The hint that is appended to the error for a malformed URL that may contain credentials."""
 
 
 def complete(urls: tuple[str, ...]) -> tuple[str, ...]:

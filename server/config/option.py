@@ -18,7 +18,7 @@ class FlagKind(StrEnum):
     SIZE = "size"
     """A size in bytes, which the command line parser leaves as a string.
 
-    The original Go server reports an invalid size only when it evaluates the options, after parsing (O5, O10).
+    The original reports an invalid size only when it evaluates the options, after parsing (O5, O10).
     """
     LIST = "list"
     DURATIONS = "list of durations"

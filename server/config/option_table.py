@@ -1,4 +1,4 @@
-"""Declares every option: those of the original Go server (O20-O108, O154-O180) and a few additional ones.
+"""Declares every option: those of the original (O20-O108, O154-O180) and a few additional ones.
 
 The command line flags, the configuration keys, the help text, the reference pages, and the defaults and range checks of
 the models all derive from this table. It must not import pydantic, because the command line is parsed before that.

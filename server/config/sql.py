@@ -44,7 +44,7 @@ class SqlOptions(Frozen):
         return self.bulk_insert_limit if is_used else 0
 
     def data_source(self) -> Source:
-        """Parse and return the connection string. Raises OptionError, worded as in the original Go server."""
+        """Parse and return the connection string. Raises OptionError, worded as in the original."""
         text = self.source.get_secret_value().strip("\r\n")  # secret files usually end with a newline
         if self.driver in DRIVERS and not text:
             raise OptionError("for SQL stores, a data source must be specified", option="--sql_source")

@@ -1,6 +1,6 @@
 """Reads the `streaming` section of a configuration file into values keyed by setting (O150-O179). Pure.
 
-Unknown keys are ignored with a warning (O152). A value of the wrong type raises an error with the original Go server's
+Unknown keys are ignored with a warning (O152). A value of the wrong type raises an error with the original's
 message (O153). Errors and warnings begin with the position in the file. `file_keys` defines the keys and the settings
 that they set.
 """
@@ -209,7 +209,6 @@ def _unquoted(wanted: KeyType, value: object) -> int | tuple[str, ...] | None:
 
 
 def _hint(wanted: KeyType, found: str) -> str:
-    """Return the hint to append to a type error, or an empty string if the fix is not obvious."""
     if wanted is KeyType.DURATION and found in ("int64", "float64"):
         return _DURATION_HINT
     if wanted is KeyType.DURATIONS:
@@ -234,15 +233,12 @@ def _strings(name: str, items: Sequence[ConfigValue]) -> Iterator[str]:
 
 
 def type_of(node: ConfigValue) -> str:
-    """Return the Go name of the value's type, as it appears in the original Go server's error messages (O153)."""
+    """Return the Go name of the value's type, as it appears in the original's error messages (O153)."""
     return _TYPES.get(type(node.value), "map")
 
 
 def _unknown(block: ConfigBlock, name: str, where: str, place: unknown_keys.Place, settings: Settings) -> None:
-    """Add a warning about the unknown configuration key `name`, unless the file uses it as a variable.
-
-    The original Go server ignores such keys silently.
-    """
+    """Warn of an unknown key, which the original ignores, unless the file uses it as a variable."""
     node = block.entries[name]
     if node.is_referenced:
         return

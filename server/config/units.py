@@ -1,7 +1,7 @@
 """Parses and formats durations, sizes and integers as Go does, and also accepts a few forms that Go rejects. Pure.
 
 The formats are specified in O3 (integers), O4 (durations), O5 and O131 (sizes) and O212 (human-readable bytes).
-Durations are integers in nanoseconds. As in the original Go server, every value fits in 64 bits.
+Durations are integers in nanoseconds. As in the original, every value fits in 64 bits.
 """
 
 import re

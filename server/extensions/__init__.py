@@ -1,1 +1,1 @@
-"""Features that the original Go server does not have: the data API, channel moves and the JetStream bridge."""
+"""Features that the original does not have: the data API, channel moves and the JetStream bridge."""

@@ -126,10 +126,7 @@ class MonitoringSource(Protocol):
     def internals(self) -> Internals: ...
 
     def state(self) -> State | None:
-        """Return the replicated data (channels, clients and subscriptions), or None until it is loaded at startup.
-
-        Installing a snapshot replaces the object.
-        """
+        """Return the replicated state, or None until it is loaded. Installing a snapshot replaces the object."""
 
     def snapshot_space(self) -> SnapshotSpace | None:
         """Return a snapshot's estimated size and the disk space for it, or None if that is unknown or irrelevant."""

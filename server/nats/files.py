@@ -10,10 +10,7 @@ FILE_MAX_BYTES: Final = 4 * 1024 * 1024
 
 
 def read(path: str, kind: str, option: str) -> bytes:
-    """Return the content of the file that `option` names. `kind` describes the file in error messages.
-
-    Raises OptionError, which names the file and the reason.
-    """
+    """Return the content of the file that `option` names. Raises OptionError, which calls it a `kind` file."""
     try:
         with open(path, "rb") as file:  # noqa: PTH123  a Path would turn "" into the working directory
             content = file.read(FILE_MAX_BYTES + 1)

@@ -208,10 +208,7 @@ class Server:
         return data
 
     def _connect_jetstream(self, options: Options, nats: NatsAccess) -> "JetStreamConnection":
-        """Open a separate NATS connection for the JetStream mirrors and sources.
-
-        JetStream works at its own pace, and may run on a different NATS server.
-        """
+        """Open a separate connection, because JetStream works at its own pace and may be on another NATS server."""
         from server.extensions.jetstream.mirrors import JetStreamConnection  # noqa: PLC0415  see `import_extensions`
 
         dialling = nats.dialling()

@@ -64,10 +64,7 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
 
 
 def security(options: Options) -> Security:
-    """Return the credentials and TLS settings for connections to NATS (O245, O246).
-
-    Raises OptionError if a credentials, key or certificate file cannot be used.
-    """
+    """Return the credentials and TLS settings for NATS (O245, O246). Raises OptionError for an unusable file."""
     return build_security(
         login=Login(
             user=options.user or None,

@@ -36,10 +36,7 @@ def subject(cluster_id: str, verb: str) -> str:
 
 
 def format_value(value: object) -> str:
-    """Return `value` as JSON for an error message or log line, truncated to VALUE_MAX_CHARS characters.
-
-    Only unprintable characters are escaped.
-    """
+    """Return `value` as truncated JSON for an error or a log line. Only unprintable characters are escaped."""
     start = json.dumps(value, ensure_ascii=False)[: VALUE_MAX_CHARS + 1]
     line = "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in start)
     return line if len(line) <= VALUE_MAX_CHARS else f"{line[:VALUE_MAX_CHARS]}..."

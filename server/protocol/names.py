@@ -29,10 +29,7 @@ def is_client_id(name: str) -> bool:
 
 
 def is_channel(name: str) -> bool:
-    """Return whether `name` is a literal channel name (B61) of at most 255 bytes (B62).
-
-    Whitespace and control characters are not allowed.
-    """
+    """Return whether `name` is a literal channel name (B61) of at most 255 bytes (B62)."""
     if not name or name[0] == "." or name[-1] == "." or ".." in name:
         return False
     if _CHANNEL_REFUSED.search(name) is not None:

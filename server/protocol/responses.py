@@ -41,18 +41,17 @@ MESSAGE_UNREADABLE: Final = "stan: a message needed for the start position canno
 """Error for a failed read from the store. Clients are not shown file paths (B124)."""
 
 WAITED_TOO_LONG: Final = "stan: request waited too long and was not processed"
-"""Error for a request that was dropped under overload. The original Go server drops it without a reply (B81)."""
+"""Error for a request that was dropped under overload. The original drops it without a reply (B81)."""
 
 ACK_TIMEOUT: Final = "stan: publish ack timeout"
 """Error for a publish that was not stored because the backlog is full. Client libraries report the same text when a
 PubAck does not arrive (B122), and applications compare it to decide whether to publish again."""
 
 LOW_DISK_SPACE: Final = "stan: publish refused, disk space is low"
-"""Error for a publish while free disk space is below the minimum. The original Go server has no such error."""
+"""Error for a publish while free disk space is below the minimum. The original has no such error."""
 
 FULL_STORE: Final = "stan: publish refused, the store is nearly full"
-"""Error for a publish while the virtual address space for the store's memory-mapped file is nearly used up. The
-original Go server has no such error."""
+"""The error for a publish while the store's memory map is nearly used up. The original has no such error."""
 
 
 def read_only(setting: str) -> str:
@@ -71,7 +70,7 @@ def no_owner(name: str) -> str:
 def case_conflict(name: str, existing: str) -> str:
     """Return the error for a channel name that differs from an existing one only in case (B63).
 
-    The misspelling in the text is deliberate: it matches the original Go server.
+    The misspelling in the text is deliberate: it matches the original.
     """
     return f'rejecting channel "{name}" because channel "{existing}" alreay exists (different cases not allowed)'
 

@@ -5,7 +5,7 @@ import string
 from typing import Final
 
 TOKEN_LENGTH: Final = 22
-"""Number of characters in a random ID, such as that of an ack inbox. The original Go server uses the same (B16)."""
+"""Number of characters in a random ID, such as that of an ack inbox. The original uses the same (B16)."""
 
 _ALPHABET: Final = string.ascii_letters + string.digits
 

@@ -67,7 +67,6 @@ class Notifications:
         self._notifier.stopping()
 
     def close(self) -> None:
-        """Close the systemd socket, stop reaping orphaned processes, and remove the file that lists the ports."""
         self._notifier.close()
         self._orphans.stop()
         if self._ports_file is not None:

@@ -59,7 +59,6 @@ class Archiving:
         return cls(Archiver(directory, _bounds_of(options), scripts.call, payloads), scripts, directory)
 
     def adopt_limits(self, options: Options) -> None:
-        """Update the size and age limits of archive files after the channel limits have been reloaded."""
         self.archiver.bounds_of = _bounds_of(options)
 
     async def watch(self, store: Store, storage_space: StorageSpace) -> None:

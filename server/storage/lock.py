@@ -30,7 +30,6 @@ class StoreLock(Protocol):
 
         Raises ForeignDirectoryError if retrying is pointless. Any other exception may be temporary.
         """
-        ...
 
     def renew(self) -> None:
         """Renew the lock.
@@ -38,7 +37,6 @@ class StoreLock(Protocol):
         Raises LockLostError if another server holds it or may hold it. Any other exception means that its state is
         unknown.
         """
-        ...
 
     def release(self) -> None: ...
 
@@ -47,7 +45,6 @@ class StoreLock(Protocol):
 
         It is "" if there is no data, or None if the store has no ID.
         """
-        ...
 
 
 class FileLock:

@@ -108,7 +108,6 @@ class NewDirectory:
         (self.staging / STORE_DIRECTORY).mkdir(mode=0o700)
 
     def staged_journal(self, node: NewNode) -> Path:
-        """Return the temporary directory in which the node's Raft log is built before `finish` moves it into place."""
         if node.journal.is_relative_to(self.directory):
             return self.staging / node.journal.relative_to(self.directory)
         return node.journal.with_name(f".{node.journal.name}{self.suffix}")

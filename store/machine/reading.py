@@ -32,7 +32,6 @@ class BlockSource(Protocol):
 
         Raises CorruptionError if the block is damaged or missing.
         """
-        ...
 
 
 class BlockReader(BlockSource, Protocol):
@@ -44,7 +43,6 @@ class BlockReader(BlockSource, Protocol):
         Checksums are not verified. The iterator may stop early or yield nothing, in which case the caller gets the
         remaining sizes block by block from `lengths_at`.
         """
-        ...
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
         """Return the first sequence of a block that contains `seq`, and the byte lengths of its messages.
@@ -52,7 +50,6 @@ class BlockReader(BlockSource, Protocol):
         The state machine cannot continue without the result, so this method waits if the backend is unavailable. Raises
         CorruptionError if the block is damaged or missing.
         """
-        ...
 
 
 def search(seqs: range, time_ns: int, timestamp_of: Callable[[int], int]) -> int:

@@ -40,14 +40,12 @@ class Prepared(Protocol):
     @property
     def configuration(self) -> bytes:
         """The encoded Raft configuration as of `index`. Empty if there is none."""
-        ...
 
     @property
     def state(self) -> State: ...
 
     def discard(self) -> None:
         """Release the snapshot's resources. Does nothing after it has been installed. May be called from any thread."""
-        ...
 
 
 class Backend(BlockReader, Protocol):
@@ -56,15 +54,12 @@ class Backend(BlockReader, Protocol):
     @property
     def place(self) -> str:
         """A description of the file or database for log and error messages. It contains no secrets."""
-        ...
 
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first sequence of the next block that starts after `seq`, or 0 if none. Raises CorruptionError."""
-        ...
 
     def load(self) -> tuple[State, int, int]:
         """Return the stored state, with the index and term of its last entry. Raises CorruptionError."""
-        ...
 
     @property
     def has_background_work(self) -> bool:
@@ -72,41 +67,33 @@ class Backend(BlockReader, Protocol):
 
         The store reads this property only while no transaction is being written.
         """
-        ...
 
     def collect_part(self, state: State) -> bool:
         """If `state` has many unwritten changes, encode some of them for the next transaction and return True.
 
         This spreads the work of `collect` over several loop iterations.
         """
-        ...
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
         """Move `state.changes` into a new transaction. `index` and `term` identify the last applied entry."""
-        ...
 
     def sizes(self) -> tuple[int, int]:
         """Return the bytes in use, and the size to which the backend can grow without intervention. 0 means unknown."""
-        ...
 
     def free_bytes(self) -> int:
         """Return the number of bytes that can still be written, or a very large number if there is no known limit."""
-        ...
 
     def reusable_bytes(self) -> int:
         """Return the disk space that the backend occupies but does not use. Writes fill this space first."""
-        ...
 
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot of the durable state into `directory` as an LMDB file. Return its last index and term.
 
         Blocks, and may be called from any thread. Raises StoreError, in which case no file is left.
         """
-        ...
 
     def copy_key(self) -> bytes:
         """Return the data keys that another node needs to read the snapshots written so far, if any. Thread-safe."""
-        ...
 
     def prepare(self, directory: Path, key: bytes) -> Prepared:
         """Verify and load a snapshot received from another node, so that it can be installed.
@@ -114,34 +101,27 @@ class Backend(BlockReader, Protocol):
         `key` holds the encryption keys for the snapshot, from that node's `copy_key`. Takes ownership of `directory`.
         Blocks, and may be called from any thread. Raises StoreError.
         """
-        ...
 
     def install(self, prepared: Prepared) -> "Backend":
         """Durably replace all data with a prepared snapshot. Close this backend and return the one to use instead.
 
         Raises WriteError, in which case the storage holds either the old state or the new one.
         """
-        ...
 
     @property
     def cluster_record_max_bytes(self) -> int:
         """The size limit of the record with the cluster-wide fields of the state, in bytes."""
-        ...
 
     @property
     def message_max_bytes(self) -> int:
         """The size of the largest encoded message that can be written, in bytes."""
-        ...
 
     @property
     def write_error(self) -> str:
         """The error that is currently blocking writes while the backend retries. Empty if writes succeed."""
-        ...
 
     def begin_shutdown(self) -> None:
         """Signal that the process is shutting down, to shorten the wait for an unreachable database. Thread-safe."""
-        ...
 
     def close(self) -> None:
         """Close the backend, after waiting for any snapshot that is being written."""
-        ...

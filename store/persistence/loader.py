@@ -41,15 +41,12 @@ class SlowReader(Protocol):
 
     def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         """Return the first stored sequence at or after `seq`, and a block that starts there."""
-        ...
 
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first stored sequence after `seq`, or 0 if there is none."""
-        ...
 
     def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> int:
         """Return the first of `seqs` with a timestamp >= `time_ns`, or the end of `seqs` if there is none."""
-        ...
 
 
 @dataclass(eq=False)

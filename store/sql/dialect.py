@@ -40,22 +40,18 @@ class Session(Protocol):
     @property
     def errors(self) -> tuple[type[Exception], ...]:
         """The exception classes that the driver raises."""
-        ...
 
     @property
     def is_lost(self) -> bool:
         """Whether the connection is closed or broken."""
-        ...
 
     @staticmethod
     def reason(error: Exception) -> str:
         """Return the error message of the database or driver, on one line and without row values."""
-        ...
 
     @staticmethod
     def is_conflict(error: Exception) -> bool:
         """Return whether the error is a conflict with another transaction, such as a deadlock."""
-        ...
 
     @staticmethod
     def is_duplicate(error: Exception) -> bool: ...
@@ -63,32 +59,25 @@ class Session(Protocol):
     @staticmethod
     def needs_reconnect(error: Exception) -> bool:
         """Return whether the error requires a new connection, even though this one may still respond."""
-        ...
 
     def begin(self, *, is_snapshot: bool) -> None:
         """Begin a transaction. With `is_snapshot`, it sees one consistent state throughout and must not write."""
-        ...
 
     def commit(self) -> None:
         """Commit the transaction durably."""
-        ...
 
     def rollback(self) -> None: ...
 
     def execute(self, statement: str, parameters: Sequence[object]) -> int:
         """Execute the statement and return the number of affected rows."""
-        ...
 
     def rows(self, statement: str, parameters: Sequence[object]) -> list[Row]: ...
 
     def stream(self, statement: str, parameters: Sequence[object]) -> Iterator[Row]:
         """Run the query and yield its rows without loading them all into memory."""
-        ...
 
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
         """Insert rows with the fastest method that the database supports."""
-        ...
 
     def close(self) -> None:
         """Close the connection, whatever its state. Never raises."""
-        ...

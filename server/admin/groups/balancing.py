@@ -132,7 +132,6 @@ class Balancing:
         return {"groups": list(map(self._group_document, self.groups)), "steps": steps, "notes": self.notes}
 
     def text(self) -> RenderableType:
-        """Return the load of each cluster group before and after the plan, followed by the steps and the notes."""
         rows = [
             (
                 row["group"],

@@ -127,7 +127,6 @@ class Exchange:
             self._startup_failure = None
 
     async def close(self) -> None:
-        """Stop sending the channel list and reporting conflicts, and disconnect."""
         self._is_started = False
         if self._timer is not None:
             self._timer.cancel()

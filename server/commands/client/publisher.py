@@ -192,7 +192,6 @@ class Publisher:
         self._timer = asyncio.get_running_loop().call_later(after_ns / 1e9, self._check_timeout)
 
     def _check_timeout(self) -> None:
-        """Fail if the oldest unacknowledged message has timed out, and otherwise schedule the next check."""
         self._timer = None
         if not self._unacked:
             return

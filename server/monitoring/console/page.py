@@ -42,7 +42,6 @@ class Console:
             "require-trusted-types-for 'script'; trusted-types 'none'"
         )
         self.etag = f'"{sha256(self.text.encode()).hexdigest()[:32]}"'
-        """The entity tag with which browsers revalidate their cached copy."""
         self._headers = (
             ("Content-Security-Policy", policy),
             ("X-Content-Type-Options", "nosniff"),

@@ -22,10 +22,7 @@ LIMIT_DEFAULT: Final = 1024
 """Maximum number of entries returned if the request has no `limit`. Source: O327."""
 
 CALLBACK_ALLOWED: Final = "1 to 64 letters, digits or characters from _ . $ [ ]"
-"""Description of the valid values of the JSONP `callback` parameter, for error messages.
-
-They are restricted because the value becomes part of a script (O307).
-"""
+"""The JSONP `callback` parameter is restricted, because its value becomes part of a script (O307)."""
 
 _CALLBACK: Final = re.compile(r"[A-Za-z0-9_.$\[\]]{1,64}")
 _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")

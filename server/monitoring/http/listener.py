@@ -142,5 +142,4 @@ def _bind_error(host: str, number: int, error: OSError) -> MonitorPortError:
 
 
 def _go_error_text(error: OSError) -> str:
-    """Return the system's message for `error` in lower case, as Go prints it: `address already in use`."""
     return os.strerror(error.errno).lower() if error.errno else str(error)

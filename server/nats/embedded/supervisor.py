@@ -1,6 +1,6 @@
 """Supervises the nats-server child process: starts it, relays its output, restarts it and stops it (O110-O120).
 
-Unlike in the original Go server (O118), a NATS server failure does not stop this server. Clients and this server's own
+Unlike in the original (O118), a NATS server failure does not stop this server. Clients and this server's own
 connections survive a NATS restart, so the child is restarted on the same port, with exponential backoff. The supervisor
 gives up only after `QUICK_FAILURES_MAX` consecutive restarts have failed.
 

@@ -121,7 +121,6 @@ class Listener:
         return sid
 
     def unsubscribe(self, sid: int) -> None:
-        """Cancel the NATS subscription `sid`, and ignore any of its messages that still arrive."""
         self._handlers.pop(sid, None)
         if sid in self._sids:  # otherwise `stop` has already unsubscribed
             del self._sids[sid]

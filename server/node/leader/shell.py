@@ -122,7 +122,6 @@ class LeaderShell:
             self.owner.on_lease_changed()
 
     def resume(self) -> None:
-        """Send the output and run the work that were held during the suspension."""
         self._stop_polling()
         if self.is_suspended and not self.is_ended:
             self.is_suspended = False

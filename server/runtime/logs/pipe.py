@@ -80,7 +80,6 @@ class PipeHandler(logging.Handler):
         self._backlog.put([line])
 
     def close(self) -> None:
-        """Flush the queued lines, waiting at most `CLOSE_WAIT_S` for the reader, and close the handler."""
         self._backlog.close()
         self._thread.join(CLOSE_WAIT_S)
         self._abandoned.set()

@@ -154,7 +154,6 @@ class SyslogHandler(logging.Handler):
         self._backlog.put(messages)
 
     def close(self) -> None:
-        """Flush the queued messages, waiting at most `CLOSE_WAIT_S` for the receiver, and close the connection."""
         self._backlog.close()
         self._writer.finish()
         super().close()

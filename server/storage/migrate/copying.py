@@ -26,11 +26,9 @@ class Target(Protocol):
 
     def channel(self, name: str, first_seq: int) -> Channel:
         """Return the channel `name`. If it is missing, create it empty, with `first_seq` as its next sequence."""
-        ...
 
     def append(self, channel: Channel, run: Run) -> None:
         """Append a run that directly follows the channel's last message."""
-        ...
 
 
 Progress = Callable[[int, int], None]

@@ -88,7 +88,6 @@ def _read(database: Database, connection: Connection, found: StoredInfo, reading
 
 
 def _read_state(source: OriginalData, rows: StoredRows) -> None:
-    """Read the clients, the channels, and the subscriptions with their pending messages into `source`."""
     source.clients = original_clients(rows)
     names = {channel_id: name for channel_id, name, *_ in rows.channels}
     source.channels = {name: ChannelState(last_seq=max_seq) for _, name, max_seq, *_ in rows.channels}
