@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cserver/cluster/cluster.proto\x12\x11streaming.cluster\"[\n\x0bJoinRequest\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\x12\x15\n\rfeature_level\x18\x04 \x01(\r\"0\n\x0cJoinResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cserver/cluster/cluster.proto\x12\x11streaming.cluster\"[\n\x0bJoinRequest\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\x12\x15\n\rfeature_level\x18\x04 \x01(\r\"0\n\x0cJoinResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\t\"i\n\tHeartbeat\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x14\n\x0c\x61\x63tivated_ns\x18\x02 \x01(\x03\x12\x10\n\x08store_id\x18\x03 \x01(\t\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\x12\x10\n\x08rival_id\x18\x05 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,4 +35,6 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_JOINREQUEST']._serialized_end=142
   _globals['_JOINRESPONSE']._serialized_start=144
   _globals['_JOINRESPONSE']._serialized_end=192
+  _globals['_HEARTBEAT']._serialized_start=194
+  _globals['_HEARTBEAT']._serialized_end=299
 # @@protoc_insertion_point(module_scope)

@@ -15,7 +15,7 @@ from typing import Final, Unpack
 from google.protobuf.message import DecodeError
 
 from server.clock import Clock
-from server.cluster.ft import heartbeat_pb2
+from server.cluster import cluster_pb2
 from server.cluster.ft.active import Active
 from server.cluster.ft.election import Heartbeat
 from server.cluster.ft.standby import Standby
@@ -129,7 +129,7 @@ class FtGroup:
             self._on_fatal(error)
 
     def send(self, heartbeat: Heartbeat) -> bool:
-        return self._link.publish(self._subject, heartbeat_pb2.Heartbeat(**asdict(heartbeat)).SerializeToString())
+        return self._link.publish(self._subject, cluster_pb2.Heartbeat(**asdict(heartbeat)).SerializeToString())
 
     def abort(self, error: FtGroupError) -> None:
         logger.critical("%s", error)
@@ -150,7 +150,7 @@ def group_subject(cluster_id: str, group: str) -> str:
 def decode(payload: bytes) -> Heartbeat | None:
     """Decode a heartbeat. Return None if `payload` is malformed or has no server ID."""
     try:
-        found = heartbeat_pb2.Heartbeat.FromString(payload)
+        found = cluster_pb2.Heartbeat.FromString(payload)
     except DecodeError:
         return None
     if not found.server_id:
