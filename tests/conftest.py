@@ -12,6 +12,7 @@ from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support import log_allowances
 
@@ -22,6 +23,8 @@ SLOW_DIRECTORIES = ("tests/integration/", "tests/deploy/", "tests/containers/")
 
 settings.register_profile("seeded", settings.get_profile("ci"), derandomize=False)  # for tools/soak
 settings.load_profile("ci")  # random tests draw the same inputs everywhere, each time
+# Hypothesis also draws the literals of all imported modules, so inputs would depend on which tests ran before.
+providers._get_local_constants = lambda: providers._local_constants
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to `command &`, and children inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)

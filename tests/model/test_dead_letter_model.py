@@ -10,7 +10,7 @@ from server.broker.delivery.probes import Probes
 from server.broker.delivery.triage import Triage
 from tests.model.machine import DeliveryMachine
 from tests.model.poisoned import check_scenario, scenarios
-from tests.model.rules import DisagreementError, Rules
+from tests.model.rules import Condition, DisagreementError, Rules
 from tests.model.wishes import wishes
 from tests.support.effort import counts
 
@@ -41,6 +41,23 @@ def random_operations():
     run_state_machine_as_test(LimitedMachine, settings=UNTIL_FOUND)
 
 
+def clients_that_return():
+    """Among all operations, an outage that ends just before the last ack wait is too rare."""
+
+    @UNTIL_FOUND
+    @given(wishes, st.sampled_from(Condition), st.integers(1, 2500))
+    def run(wish, condition, ms):
+        machine = LimitedMachine()
+        try:
+            machine.start(1, [wish])
+            machine.fail_client(wish.client, condition, ms, count=1, is_back=True)
+            machine.move(5000)
+        finally:
+            machine.teardown()
+
+    run()
+
+
 def poisoned_workers():
     UNTIL_FOUND(given(scenarios)(check_scenario))()
 
@@ -61,7 +78,7 @@ def never_blame(self, seq, slot, history, _subscriber):
 @pytest.mark.parametrize(
     ("target", "name", "defect", "run", "finding"),
     [
-        pytest.param(Triage, "_has_arrived", lambda *_: True, random_operations, "B453", id="lost deliveries count"),
+        pytest.param(Triage, "_has_arrived", lambda *_: True, clients_that_return, "B453", id="lost deliveries count"),
         pytest.param(Triage, "_end", blame_everything_in_flight, random_operations, "B453", id="interruptions count"),
         pytest.param(Attempts, "settle", count_twice, random_operations, "B453", id="attempts count twice"),
         pytest.param(Probes, "reserve", lambda *_: True, poisoned_workers, "B45[35]", id="trials share a client"),
