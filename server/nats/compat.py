@@ -9,6 +9,7 @@ that.
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
+from ipaddress import ip_address
 from types import ModuleType
 from typing import Any, Final
 
@@ -32,6 +33,9 @@ OVERRIDDEN_METHODS: Final = (
 
 READ_ATTRIBUTES: Final = ("_bare_io_writer", "_io_reader", "_io_writer", "_server_info", "options")
 """Attributes that the library's `Client.__init__` must set, because `dial.py` reads them."""
+
+NEXT_ADDRESS_S: Final = 0.25
+"""The delay before a host's next address is tried too. Otherwise a dead one would use up the whole timeout."""
 
 PROXY_NAME: Final = "asyncio without loop parameters"
 
@@ -69,12 +73,21 @@ def check(client_module: ModuleType) -> None:
 def proxy() -> ModuleType:
     """Return a module that behaves like asyncio, except that `LOOP_FUNCTIONS` accept and ignore `loop=`."""
     module = ModuleType(PROXY_NAME)
+    replaced: dict[str, Callable[..., Any]] = {"wait_for": _wait_for, "open_connection": _open_connection}
     for name in LOOP_FUNCTIONS:
-        setattr(module, name, _without_loop(_wait_for if name == "wait_for" else getattr(asyncio, name)))
+        setattr(module, name, _without_loop(replaced.get(name) or getattr(asyncio, name)))
     # Python 3.14 deprecates asyncio.iscoroutinefunction, and 3.16 removes it.
     module.__dict__["iscoroutinefunction"] = inspect.iscoroutinefunction
     module.__dict__["__getattr__"] = lambda name: getattr(asyncio, name)
     return module
+
+
+async def _open_connection(host: str, port: int, **options: Any) -> Any:
+    try:
+        ip_address(host)
+    except ValueError:  # only a name can have several addresses
+        options["happy_eyeballs_delay"] = NEXT_ADDRESS_S
+    return await asyncio.open_connection(host, port, **options)
 
 
 async def _wait_for(awaitable: Awaitable[Any], timeout_s: float | None) -> Any:
