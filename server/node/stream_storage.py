@@ -3,7 +3,6 @@
 import logging
 import os
 import secrets
-import tempfile
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,6 +20,7 @@ from server.storage.streams.layout import SUBDIRECTORY, has_key, record_version,
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
 from store.files.system import is_owned_by_user
+from store.files.temporary import default_parent
 
 logger = logging.getLogger(__name__)
 
@@ -108,7 +108,7 @@ def _check_identity(options: Options, directory: Path | None) -> None:
 
 def _shared_directory() -> Path:
     """Return the directory that nats-server uses if its settings name none."""
-    return Path(tempfile.gettempdir(), "nats")
+    return Path(default_parent(), "nats")
 
 
 def _own_directory(options: Options) -> Path | None:
@@ -158,7 +158,7 @@ def _choose_directory(options: Options) -> StreamStorage:
 def _lasting_temporary_directory(options: Options) -> Path:
     """Return a temporary directory for streams that is the same at each start, and unique to this user and server."""
     identity = f"{getattr(os, 'getuid', int)()} {options.cluster_id} {options.port}"
-    return Path(tempfile.gettempdir(), f"stan-jetstream-{sha256(identity.encode()).hexdigest()[:16]}")
+    return Path(default_parent(), f"stan-jetstream-{sha256(identity.encode()).hexdigest()[:16]}")
 
 
 def _open(

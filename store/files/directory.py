@@ -8,7 +8,6 @@ process closes another descriptor of the same file.
 import atexit
 import math
 import os
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -19,7 +18,7 @@ from typing import Final
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, ForeignDirectoryError, LockLostError
 from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, try_lock, uptime_ns, write_at
-from store.files.temporary import TemporaryDirectory
+from store.files.temporary import SHARED_MEMORY, TemporaryDirectory, default_parent
 from store.files.volume import mount_of, read_volume
 
 LOCK_FILE: Final = "store.lock"
@@ -42,7 +41,6 @@ SNAPSHOT_DIRECTORY: Final = "snapshots"
 FOREIGN_FILE: Final = "server.dat"
 """The file whose presence shows that the original wrote a data directory (O530)."""
 
-SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - used only if it is a tmpfs
 MEMORY_PREFIX: Final = "streaming-store-"
 
 
@@ -160,7 +158,7 @@ def private_directory(parent: Path | None = None) -> Iterator[Path]:
     exits. On Windows, the directory is removed when the process exits, or at the next start.
     """
     if parent is None:
-        parent = SHARED_MEMORY if _is_usable_tmpfs(SHARED_MEMORY) else Path(tempfile.gettempdir())
+        parent = SHARED_MEMORY if _is_usable_tmpfs(SHARED_MEMORY) else default_parent()
     directory = TemporaryDirectory(MEMORY_PREFIX, parent)
     try:
         yield directory.path

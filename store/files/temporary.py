@@ -14,6 +14,17 @@ from typing import Final
 from store.files.system import is_owned_by_user, open_file, try_lock
 
 OWNER_FILE: Final = "owner.lock"
+SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108  only private directories are created in it
+
+
+def default_parent() -> Path:
+    """Return the system's temporary directory. In a read-only container, only /dev/shm may be writable."""
+    try:
+        return Path(tempfile.gettempdir())
+    except FileNotFoundError:
+        if not os.access(SHARED_MEMORY, os.W_OK):
+            raise
+        return SHARED_MEMORY
 
 
 class TemporaryDirectory:
@@ -21,7 +32,7 @@ class TemporaryDirectory:
 
     def __init__(self, prefix: str, parent: Path | None = None) -> None:
         """Remove abandoned directories with the same `prefix`, then create the new directory."""
-        parent = Path(tempfile.gettempdir()) if parent is None else parent
+        parent = default_parent() if parent is None else parent
         for found in parent.glob(f"{prefix}*"):
             if is_abandoned(found / OWNER_FILE):
                 shutil.rmtree(found, ignore_errors=True)

@@ -285,6 +285,11 @@ def open_handle(
                 )
         except lmdb.Error as error:
             code = getattr(error, "code", 0)
+            if code == errno.ENODEV:
+                raise StoreError(
+                    f"{path}: the file system does not support shared memory maps (mmap): use another volume, mount"
+                    " this one without direct_io, or use the SQL store"
+                ) from error
             is_refused = isinstance(error, lmdb.MemoryError) or code in REFUSED_MAP_CODES
             if not is_refused or map_bytes // 2 < LMDB_MAP_MIN_BYTES:
                 raise

@@ -16,14 +16,14 @@ MOUNT_TIMEOUT_S = 20
 
 
 @contextmanager
-def mounted(directory: Path, point: Path) -> Iterator[Path]:
+def mounted(directory: Path, point: Path, *options: str) -> Iterator[Path]:
     """Mount `directory` at `point`. Skips the test if that is not possible."""
     if shutil.which("bindfs") is None:
         pytest.skip("bindfs is not installed")
     if os.geteuid() != 0 or not Path("/dev/fuse").exists():
         pytest.skip("only root can mount, with /dev/fuse")
     point.mkdir()
-    command = ["bindfs", "--enable-lock-forwarding", "--multithreaded", str(directory), str(point)]
+    command = ["bindfs", "--enable-lock-forwarding", "--multithreaded", *options, str(directory), str(point)]
     subprocess.run(command, check=True, timeout=MOUNT_TIMEOUT_S)
     try:
         yield point
