@@ -1,10 +1,12 @@
 # The streaming server: clients on port 4222, routes on 6222, monitoring on 8222. See docs/operate/docker.md.
 #
 #     docker build -t nats-streaming-server .
+#     docker build --target drop-in -t nats-streaming-server:drop-in .    # for deployments of the original's image
 #
 # BASE_IMAGE must provide `python3`, version 3.11 or newer, with the `venv` module.
 ARG BASE_IMAGE=docker.io/library/python:3.13-slim-bookworm
-# BUILD_IMAGE is only needed for an offline build: the same Python as in BASE_IMAGE, with a C compiler and the headers.
+# BUILD_IMAGE is only needed for an offline build: the same Python as in BASE_IMAGE, with a C compiler, the headers
+# and, for drop-in, BusyBox and netcat-traditional.
 ARG BUILD_IMAGE=${BASE_IMAGE}
 
 FROM ${BUILD_IMAGE} AS build
@@ -24,15 +26,38 @@ RUN python3 -m venv /opt/nats-streaming-server \
 COPY . .
 RUN python deploy/docker/install.py
 
-FROM ${BASE_IMAGE}
+FROM ${BASE_IMAGE} AS installed
 LABEL org.opencontainers.image.title="nats-streaming-server" \
       org.opencontainers.image.description="Streaming server for NATS Streaming (STAN) applications" \
       org.opencontainers.image.version="0.5.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /opt/nats-streaming-server /opt/nats-streaming-server
-RUN ln -s /opt/nats-streaming-server/bin/nats-streaming-server /nats-streaming-server \
-    && install -d -o 1000 -g 1000 /data
+RUN ln -s /opt/nats-streaming-server/bin/nats-streaming-server /nats-streaming-server
 ENV PATH=/opt/nats-streaming-server/bin:$PATH
+# `--build-arg COMMIT=$(git rev-parse HEAD)` sets the label. The server logs its commit even without this argument.
+ARG COMMIT=""
+LABEL org.opencontainers.image.revision="${COMMIT}"
+ENV NATS_STREAMING_SERVER_COMMIT=${COMMIT}
+
+# Like the original's images, this one runs as root in /, and has neither a volume nor a health check.
+FROM installed AS drop-in
+COPY --from=build /bin/busybox /bin/busybox
+# Debian's BusyBox lacks `nc -z`.
+COPY --from=build /bin/nc.traditional /usr/bin/nc
+COPY deploy/docker/docker-entrypoint.sh /usr/local/bin/
+# Commands and health checks that were written for Alpine expect BusyBox's shell and tools, such as wget.
+# hadolint ignore=DL4005
+RUN chmod 755 /usr/local/bin/docker-entrypoint.sh \
+    && ln -s /nats-streaming-server /usr/local/bin/ \
+    && for tool in $(busybox --list); do command -v "$tool" >/dev/null || ln -s /bin/busybox "/usr/bin/$tool"; done \
+    && busybox ln -sf /bin/busybox /bin/sh
+EXPOSE 4222 8222
+ENTRYPOINT ["/usr/local/bin/docker-entrypoint.sh"]
+CMD ["-m", "8222"]
+
+FROM installed
+RUN install -d -o 1000 -g 1000 /data
+ENV NATS_STREAMING_SERVER_WORKDIR=/data
 # The IDs are numeric so that Kubernetes can verify runAsNonRoot. Relative paths in options are resolved in /data.
 USER 1000:1000
 WORKDIR /data
@@ -42,8 +67,3 @@ HEALTHCHECK --interval=30s --timeout=10s --start-period=60s --retries=3 \
     CMD ["/opt/nats-streaming-server/bin/python", "-P", "-m", "server.cli.alive_command"]
 ENTRYPOINT ["/nats-streaming-server"]
 CMD ["-m", "8222"]
-# `--build-arg COMMIT=$(git rev-parse HEAD)` sets the label. The server logs its commit even without this argument.
-# These lines come last because the value changes with every commit and would invalidate the layer cache.
-ARG COMMIT=""
-LABEL org.opencontainers.image.revision="${COMMIT}"
-ENV NATS_STREAMING_SERVER_COMMIT=${COMMIT}

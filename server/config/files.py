@@ -40,10 +40,7 @@ class FileSettings:
     misplaced: str = ""
     """The error message if a key of `streaming.jetstream` is in NATS's own `jetstream` section, or else empty."""
     empty_file: str = ""
-    """The path of the `-c` configuration file if it has no settings, otherwise an empty string.
-
-    Such a file is allowed at startup (O144), but a reload refuses it.
-    """
+    """The path of a configuration file that has no settings, or ""."""
 
 
 def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) -> FileSettings:
@@ -60,8 +57,7 @@ def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) 
             settings.warnings += parsed.warnings
             if not parsed.root.entries:
                 text = f"{path}: config has no values or is empty"
-                # The file's volume may not be mounted. The defaults would admit any client and persist nothing.
-                if option == "--stan_config":
+                if not nats_file:  # as in the original (O144)
                     raise OptionError(text, option=option)
                 settings.empty_file = path
                 settings.warnings.append(text)

@@ -34,7 +34,7 @@ from server.runtime import memory
 from server.runtime.background import start_in_thread
 from server.runtime.loop_timing import LoadMeter, TimedSelector
 from server.runtime.timer import RepeatingTimer
-from server.storage.file_access import check_shared_storage
+from server.storage.file_access import check_relative_paths, check_shared_storage
 from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
@@ -86,6 +86,7 @@ class Server:
         accepting.set()
 
     async def _start_components(self, options: Options, nats: NatsAccess) -> None:
+        check_relative_paths(options)
         check_shared_storage(options)
         self._source.router = router = ClientRouter(
             nats.dialling(),

@@ -75,6 +75,7 @@ class EarlyStart:
             else:
                 config = child_config(self.reloader.options, self.reloader.stream_storage)
                 listeners.start_child(config, binary.find(options.nats_server_binary))
+        self.reloader.monitoring = listeners.monitoring
         self.nats.child = listeners.child
         if head_start is None:
             await listeners.opened(HOLD_MAX_S)  # JetStream may recover for minutes before the port opens

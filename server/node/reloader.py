@@ -2,17 +2,19 @@
 
 Only one reload runs at a time. If a reload fails, all components keep their old settings.
 
-Log levels, limits and the embedded NATS server's settings can be reloaded. Other changes require a restart.
+Log levels, limits, certificates and the embedded NATS server's settings can be reloaded. The rest requires a restart.
 """
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.config.model import Evaluation, Options
 from server.errors import ConfigError, OptionError
+from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, tls_context
 from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import child_config, log_options, security
 from server.node.nats_access import NatsAccess
@@ -45,8 +47,9 @@ CHILD_FIELDS: Final = (
 )
 """The option fields that configure the embedded NATS server, except for its address, which cannot be reloaded."""
 
+_FILE_KEYS: Final = ("cert_file", "ca_file", "operator", "operators")
 _CREDENTIALS: Final = ("user", "password", "token")
-_RELOADABLE: Final = frozenset((*LOG_LEVEL_FIELDS, "limits", *CHILD_FIELDS))
+_RELOADABLE: Final = frozenset((*LOG_LEVEL_FIELDS, "limits", "https_cert", "https_key", *CHILD_FIELDS))
 _SECTIONS: Final[Mapping[str, str]] = {"client_tls": "tls", "file": "file_options", "limits": "store_limits"}
 
 
@@ -99,6 +102,7 @@ class Reloader:
     """The node's `RaftRole`, or None until the store has been recovered."""
     stream_storage: StreamStorage = field(default_factory=StreamStorage)
     """The directory and the key with which the embedded JetStream was started."""
+    monitoring: MonitoringPort | None = None
     _task: asyncio.Task[None] | None = None
     _is_queued: bool = False
 
@@ -130,11 +134,12 @@ class Reloader:
         old = self.options
         try:
             new = self.read()
-            _refuse_empty(new.empty_file)
             changes = plan(old, new.options)
+            _refuse_empty(new.empty_file, changes)
             check_reload(old, changes.options, self.stream_storage)
             identity = security(changes.options) if changes.changes_child else None
-        except ConfigError as error:
+            https = tls_context(changes.options.https_cert, changes.options.https_key) if old.https_port else None
+        except (ConfigError, MonitorCertificateError) as error:
             logger.error("Reload: %s", error)  # noqa: TRY400  a configuration error needs no traceback
             return
         if old.nats_urls:
@@ -143,11 +148,15 @@ class Reloader:
             logger.warning("%s", warning)
         if changes.ignored:
             logger.warning("Reload: changes that need a restart are ignored: %s", ", ".join(changes.ignored))
-        if child is not None and changes.changes_child:
+        # A file can change under the same name, as when a certificate is renewed. Windows has no reload signal.
+        has_files = child is not None and sys.platform != "win32" and names_files(old.nats_settings)
+        if child is not None and (changes.changes_child or has_files):
             reason = await child.reload(child_config(changes.options, self.stream_storage))
             if reason:
                 logger.error("Reload: %s", reason)
                 return
+        if self.monitoring is not None:
+            self.monitoring.ssl_context = https
         if changes.changes_levels:
             output.set_levels(log_options(changes.options))
         self.options = changes.options
@@ -160,17 +169,25 @@ class Reloader:
                 ("log levels", changes.changes_levels),
                 ("limits", changes.changes_limits),
                 ("NATS server", changes.changes_child),
+                ("certificates and keys", has_files or https is not None),
             )
             if is_changed
         ]
         logger.info("Reloaded: %s", ", ".join(changed) or "nothing has changed")
 
 
-def _refuse_empty(path: str) -> None:
-    """Reject the reload of an empty configuration file with ConfigError. `path` names that file, or is "" if none is.
+def names_files(settings: object) -> bool:
+    """Return whether the NATS server's settings may name a file that it reads again on a reload."""
+    if isinstance(settings, Mapping):
+        return any(key.lower() in _FILE_KEYS or names_files(value) for key, value in settings.items())
+    return isinstance(settings, list | tuple) and any(map(names_files, settings))
+
+
+def _refuse_empty(path: str, changes: ReloadPlan) -> None:
+    """Raise ConfigError if a reload would change settings while the configuration file `path`, if any, is empty.
 
     An editor may be about to write the file, and replacing its limits with the defaults could delete messages.
     """
-    if path:
+    if path and (changes.changes_limits or changes.changes_child or changes.changes_levels or changes.ignored):
         text = f"configuration file {path} is empty, keeping the current settings"
         raise OptionError(text, option="--config")

@@ -1,4 +1,4 @@
-"""Diagnoses problems with the data directory's volume: missing permissions, and network file systems (O460).
+"""Diagnoses problems with the data's volume: missing permissions, wrong paths and network file systems (O460).
 
 A permission error names the file's owner and the user that the server runs as, because mounted volumes often belong to
 a different user.
@@ -9,17 +9,22 @@ import logging
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
+from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY
 from store.files.volume import mount_of
 
 logger = logging.getLogger(__name__)
 
+WORKDIR_VARIABLE: Final = "NATS_STREAMING_SERVER_WORKDIR"
+"""The default image sets this to its working directory, which differs from that of the original's image."""
+
+_DATA_FILES: Final = (FOREIGN_FILE, f"{STORE_DIRECTORY}/data.mdb", "*/raft.log")
 _ACCESS_ERRNOS: Final = (errno.EACCES, errno.EPERM)
 
 
@@ -93,3 +98,36 @@ def check_shared_storage(options: Options) -> None:
         quote(str(directory)),
         mount.file_system,
     )
+
+
+def check_relative_paths(options: Options, root: Path = Path("/")) -> None:
+    """Raise DataError instead of creating data at a relative path that was meant for the original's image (O260).
+
+    That image resolves paths in `root`. Here the data would miss its volume, and be lost with the container.
+    """
+    if not (workdir := os.environ.get(WORKDIR_VARIABLE)) or Path(workdir) != Path.cwd():
+        return
+    paths = [(Path(options.dir), STORE_DIRECTORY)] if options.store == "FILE" else []
+    if options.cluster is not None:
+        paths.append((options.cluster.log_path_of(options.cluster_id, options.cluster.node_id), ""))
+    for path, content in paths:
+        ours, theirs = path.resolve(), (root / path).resolve()
+        if ours == theirs or not (evidence := _evidence_of_use(theirs, ours, root)):
+            continue
+        text = (
+            f"{quote(str(path))} is {quote(str(ours))} in this image, but {quote(str(theirs))} {evidence}:"
+            " use the drop-in image, or an absolute path"
+        )
+        if not (ours / content).exists():
+            raise DataError(text)
+        logger.warning("%s", text)
+
+
+def _evidence_of_use(theirs: Path, ours: Path, root: Path) -> str:
+    with suppress(OSError):
+        mount = mount_of(theirs)
+        if mount and mount not in (mount_of(root), mount_of(ours)) and mount.file_system != "tmpfs":
+            return "is on a volume"
+        if any(any(theirs.glob(pattern)) for pattern in _DATA_FILES):
+            return "holds data"
+    return ""

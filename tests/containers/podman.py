@@ -12,6 +12,7 @@ from typing import Final, Self, TypeVar
 T = TypeVar("T")
 
 IMAGE: Final = os.environ.get("STREAMING_IMAGE", "")
+DROP_IN: Final = "localhost/nats-streaming-server:drop-in"
 TIMEOUT_S: Final = 120.0
 """The timeout of a command or of a wait for a container. Exporting an image can take 60 s on a loaded machine."""
 
@@ -66,9 +67,9 @@ def retry(look: Callable[[], T]) -> T:
 class Container:
     """`podman run OPTIONS IMAGE ARGUMENTS`, removed with its volumes at the end of the block."""
 
-    def __init__(self, *arguments: str, options: Sequence[str] = ()) -> None:
+    def __init__(self, *arguments: str, options: Sequence[str] = (), image: str = IMAGE) -> None:
         self.name = ""
-        self._command = ("run", "--detach", *options, IMAGE, *arguments)
+        self._command = ("run", "--detach", *options, image, *arguments)
 
     def __enter__(self) -> Self:
         self.name = podman(*self._command).splitlines()[-1]

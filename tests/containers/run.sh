@@ -20,9 +20,13 @@ fi
 build_image="localhost/python:$(basename "$BUILDER" .tar)"
 podman image exists "$build_image" || podman import --quiet "$BUILDER" "$build_image"
 step "build"
-podman build --quiet --format docker --pull=never --network none --volume "$WHEELS:/wheels:ro" \
-    --build-arg BASE_IMAGE="$BASE_IMAGE" --build-arg BUILD_IMAGE="$build_image" \
-    --build-arg PIP_NO_INDEX=1 --build-arg PIP_FIND_LINKS=/wheels --tag "$STREAMING_IMAGE" .
+build() {
+    podman build --quiet --format docker --pull=never --network none --volume "$WHEELS:/wheels:ro" \
+        --build-arg BASE_IMAGE="$BASE_IMAGE" --build-arg BUILD_IMAGE="$build_image" \
+        --build-arg PIP_NO_INDEX=1 --build-arg PIP_FIND_LINKS=/wheels "$@" .
+}
+build --tag "$STREAMING_IMAGE"
+build --target drop-in --tag localhost/nats-streaming-server:drop-in
 podman image prune --force --filter until=168h >/dev/null # the others are the next build's cache
 if [ -n "$KUBERNETES_PROGRAMS" ]; then
     printf 'FROM %s\nENTRYPOINT ["sleep", "infinity"]\n' "$BASE_IMAGE" |

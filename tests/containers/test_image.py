@@ -7,7 +7,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.version import VERSION, checked_out
-from tests.containers.podman import IMAGE, READY, TIMEOUT_S, Container, podman, retry, run
+from tests.containers.podman import DROP_IN, IMAGE, READY, TIMEOUT_S, Container, podman, retry, run
 from tests.support.pages import fetch
 from tests.support.raw_client import RawClient
 from tests.support.server_process import SIGTERM_STATUS
@@ -100,9 +100,35 @@ def test_with_a_volume_of_the_original_s_image() -> None:
     podman("volume", "rm", "old")
 
 
+@pytest.mark.asyncio
+async def test_drop_in_keeps_data_where_the_original_does(tmp_path: Path) -> None:
+    """O260: relative paths, a volume of root, each form of command, and a read-only root without /tmp."""
+    (tmp_path / "stan.conf").write_text("streaming { store: file, dir: datastore }\nhttp: 8222")
+    (tmp_path / "volume").mkdir()
+    options = ("-v", f"{tmp_path}/volume:/datastore", "-v", f"{tmp_path}/stan.conf:/stan.conf:ro")
+    options += ("--read-only", "--read-only-tmpfs=false")
+    refused = run("podman", "run", "--rm", *options, IMAGE, "-sc", "/stan.conf", check=False)
+    assert (refused.returncode, '"/data/datastore"' in refused.stderr, '"/datastore"' in refused.stderr) == (
+        1,
+        True,
+        True,
+    )
+    script = 'source /dev/null && exec /usr/local/bin/nats-streaming-server "$@"'
+    for count, program in enumerate(((), ("nats-streaming-server",), ("sh", "-c", script, "sh")), 1):
+        with Container(*program, "-sc", "stan.conf", options=options, image=DROP_IN) as server:
+            server.wait_log(READY)
+            assert len(await publish_and_read(f"nats://{server.address}:4222", "a", b"%d" % count)) == count
+            checks = "wget -q --spider http://127.0.0.1:8222/varz && nc -z 127.0.0.1 4222 && ! nc -z 127.0.0.1 1"
+            podman("exec", server.name, "sh", "-c", checks)
+            assert server.stop() == SIGTERM_STATUS
+    assert "stan-file" in podman("run", "--rm", "--network", "none", DROP_IN, "import", "--help")
+    config = json.loads(podman("image", "inspect", DROP_IN))[0]["Config"]
+    assert not any(map(config.get, ("User", "Volumes", "WorkingDir")))
+
+
 def test_with_the_original_s_entry_point_and_no_rights() -> None:
     """The server runs under the original's path, with a read-only root file system and no capabilities."""
-    bare = ("--read-only", "--read-only-tmpfs=false", "--tmpfs", "/tmp", "--cap-drop", "all")
+    bare = ("--read-only", "--read-only-tmpfs=false", "--cap-drop", "all")
     with Container("-m", "8222", options=(*bare, "--entrypoint", "/nats-streaming-server")) as server:
         server.wait_log(READY)
         assert server.health()[0] == 0

@@ -293,17 +293,18 @@ def test_files(tmp_path: Path) -> None:
 
 
 def test_files_without_values(tmp_path: Path) -> None:
-    """O144: a volume without its files must not become an open server that keeps everything in memory."""
+    """O144: only `-sc` alone is refused, as in the original."""
     (tmp_path / "nats.conf").write_text("port: -1")
     for name, text in (("a", ""), ("b", "# port: 4222\n"), ("c", 'include "a"\ninclude "b"'), ("d", "{}")):
         path = tmp_path / name
         path.write_text(text)
         said = f"{path}: config has no values or is empty"
-        for words in (["-sc", path], ["-sc", path, "-t"], ["-c", tmp_path / "nats.conf", "-sc", path]):
+        for words in (["-sc", path], ["-sc", path, "-t"]):
             done = run(list(map(str, words)))
             assert (text, done.stderr, done.stdout, done.returncode) == (text, f"{said}\n", "", 1)
-        done = run(["-c", str(path), "-t"])
-        assert (text, said in done.stderr + done.stdout, done.returncode) == (text, True, 0)
+        for words in (["-c", path], ["-c", tmp_path / "nats.conf", "-sc", path]):
+            done = run([*map(str, words), "-t"])
+            assert (text, said in done.stderr + done.stdout, done.returncode) == (text, True, 0)
 
 
 def test_no_secret_is_in_any_text(tmp_path: Path) -> None:

@@ -147,7 +147,9 @@ def test_with_an_external_nats_server() -> None:
     """
     with NatsProcess() as nats, ServerProcess(store="MEMORY", nats_url=nats.url, monitoring=True) as running:
         assert page(f"{running.monitoring_url}/streaming/serverz")["state"] == "STANDALONE"
-        reply = fetch(f"{running.monitoring_url}/varz")
+        assert fetch(f"{running.monitoring_url}/").status == 200
+        assert page(f"{running.monitoring_url}/varz")["connections"] == 0
+        reply = fetch(f"{running.monitoring_url}/other")
         assert (reply.status, reply.text.count("\n")) == (404, 1)
         assert page(f"{running.monitoring_url}/healthz") == {"status": "ok"}
         nats.stop()

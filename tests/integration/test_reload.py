@@ -5,19 +5,22 @@ import os
 import re
 import signal
 import socket
+import ssl
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import trustme
 
 from server.nats.address import parse
 from server.nats.dial import Security, dial
 from server.protocol import stan_pb2 as pb
+from tests.support.certificates import write_certificate
 from tests.support.nats_jwt import user_key
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import page, wait_page
-from tests.support.ports import HOST
+from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
@@ -349,3 +352,34 @@ async def test_reload_while_publishing(configured: Configured) -> None:
         assert {ack.error for ack in await asyncio.gather(*acks)} == {""}
         await subscription.wait_count(1000)
         assert subscription.sequences == list(range(1, 1001))
+
+
+def presented(port: int, *, has_greeting: bool) -> bytes:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with socket.create_connection((HOST, port), 30) as plain:
+        if has_greeting:
+            plain.recv(4096)
+        with context.wrap_socket(plain) as secure:
+            return secure.getpeercert(binary_form=True)
+
+
+def test_a_renewed_certificate(tmp_path: Path) -> None:
+    """O227, O144: each port presents it, also with a placeholder file. A half-written one changes nothing."""
+    authority, https, websocket, leaf = trustme.CA(), free_port(), free_port(), free_port()
+    files = write_certificate(authority, tmp_path, "server", HOST)
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}'
+    ports = (
+        f'{name} {{ listen: "{HOST}:{port}", {tls} }}' for name, port in (("websocket", websocket), ("leaf", leaf))
+    )
+    (tmp_path / "nats.conf").write_text("\n".join((tls, f'https: "{HOST}:{https}"', *ports)))
+    (tmp_path / "stan.conf").write_text("# placeholder")
+    with ServerProcess(options=("-c", f"{tmp_path}/nats.conf", "-sc", f"{tmp_path}/stan.conf")) as server:
+        write_certificate(authority, tmp_path, "server", HOST)
+        renewed = ssl.PEM_cert_to_DER_cert(Path(files.cert).read_text())
+        for outcome in ("Reloaded: certificates and keys", "Reload: can't use certificate"):
+            os.kill(server.pid, signal.SIGHUP)
+            server.wait_for_log(outcome)
+            for port in (server.port, https, websocket, leaf):
+                assert presented(port, has_greeting=port in (server.port, leaf)) == renewed, port
+            Path(files.key).write_text("")

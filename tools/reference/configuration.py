@@ -153,8 +153,8 @@ are described in the NATS documentation. If the NATS server rejects one, startup
 _RELOAD: Final = """\
 ## What a reload changes
 
-SIGHUP or `-sl reload` makes the server read its configuration files again. The options that it was started with still
-take precedence. The log reports the result:
+SIGHUP or `-sl reload` makes the server read its configuration files and certificates again. The options that it was
+started with still take precedence. The log reports the result:
 
 - `Reloaded: …` lists the changes that were applied.
 - `Reload: changes that need a restart are ignored: …` lists the changes that were not applied.

@@ -46,7 +46,7 @@ _NATS_PATHS: Final = (
 
 _STREAMING_NOTES: Final = """\
 `http_base_path` applies to the NATS server's endpoints, but not to `/streaming` or `/metrics`. With an external NATS
-server (`-ns`), the NATS endpoints are unavailable, and this server answers `/healthz` even without `kind`.
+server (`-ns`), the NATS endpoints show no activity, and this server answers `/healthz` even without `kind`.
 """
 
 _PARAMETERS: Final = f"""\

@@ -10,6 +10,7 @@ from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.option_table import SECTIONS
 from server.nats.embedded import binary
 from server.runtime import systemd
+from server.storage.file_access import WORKDIR_VARIABLE
 from store.compiled import PURE_PYTHON_VARIABLE
 
 from .markdown import code, codes, head, table
@@ -79,6 +80,7 @@ _VARIABLES: Final = {
         "Previous encryption keys, one per line. Data that one of them unlocks is readable with the new key afterwards"
     ),
     version.COMMIT_VARIABLE: "The commit to report in the log and metrics, if the build did not record one",
+    WORKDIR_VARIABLE: "Set by the default image. Set it empty to allow new data at any relative path",
     PURE_PYTHON_VARIABLE: "Set to 1 to use the Python inner loop even if the compiled one is installed",
     systemd.SOCKET_VARIABLE: (
         "Set by systemd (`Type=notify`). The socket on which the server reports startup, readiness, reload and shutdown"

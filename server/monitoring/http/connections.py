@@ -8,7 +8,6 @@ aborted if the client takes too long to send its request headers, to read the re
 import asyncio
 import logging
 import socket
-import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
@@ -17,6 +16,7 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from .limits import SERVER_NAME, HttpLimits
+from .listener import MonitoringPort
 
 logger = logging.getLogger(__name__)
 
@@ -181,18 +181,10 @@ class HttpConnection(web.RequestHandler, asyncio.BufferedProtocol):
 class Acceptor:
     """Accepts connections, at most one per loop iteration, and enforces the connection limit."""
 
-    def __init__(
-        self,
-        listener: socket.socket,
-        server: web.Server,
-        accepting: asyncio.Event,
-        *,
-        ssl_context: ssl.SSLContext | None,
-        limits: HttpLimits,
-    ) -> None:
-        self._listener = listener
+    def __init__(self, port: MonitoringPort, server: web.Server, accepting: asyncio.Event, limits: HttpLimits) -> None:
+        self._port = port
+        self._listener = port.socket
         self._server = server
-        self._ssl_context = ssl_context
         self._limits = limits
         self._open: set[HttpConnection] = set()
         self._handshakes: set[asyncio.Task[None]] = set()
@@ -261,12 +253,12 @@ class Acceptor:
 
     async def _connect(self, connection: HttpConnection, accepted: socket.socket) -> None:
         """Attach the socket to `connection` and perform the TLS handshake, if any. Failures are not logged."""
-        is_tls = self._ssl_context is not None
+        is_tls = self._port.ssl_context is not None
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection,
                 accepted,
-                ssl=self._ssl_context,
+                ssl=self._port.ssl_context,
                 ssl_handshake_timeout=self._limits.head_s if is_tls else None,
                 ssl_shutdown_timeout=self._limits.write_s if is_tls else None,
             )

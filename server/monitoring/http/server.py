@@ -13,7 +13,7 @@ from aiohttp import hdrs, web
 
 from server.monitoring import routes
 from server.monitoring.console.page import Console
-from server.monitoring.endpoints import health
+from server.monitoring.endpoints import health, idle_nats
 from server.monitoring.endpoints.streaming import NOT_FOUND
 from server.monitoring.node_status import NodeStatus, is_degraded
 from server.monitoring.response import EndpointResponse
@@ -29,8 +29,6 @@ from .proxy import Child, ChildProxy
 SHUTDOWN_TIMEOUT_S: Final = 0.1
 
 logger = logging.getLogger(__name__)
-
-EXTERNAL: Final = "404 page not found: the NATS server is external, so use its own monitoring port"
 
 
 class Endpoints(Protocol):
@@ -71,7 +69,7 @@ class MonitoringServer:
         self._sender = ResponseSender(limits)
         self._events = EventStream(endpoints.next_event, self._sender, limits)
         self._server = web.Server(self._handle, handler_cancellation=True)
-        self._acceptor = Acceptor(port.socket, self._server, accepting, ssl_context=port.ssl_context, limits=limits)
+        self._acceptor = Acceptor(port, self._server, accepting, limits)
 
     @property
     def connection_count(self) -> int:
@@ -140,7 +138,7 @@ class MonitoringServer:
                 assert self._proxy is not None
                 return await self._proxy.send(request, route.path, route.query)
             case Responder.EXTERNAL:
-                return await send_text(request, 404, EXTERNAL)
+                result = idle_nats.respond(route.path.removeprefix(self._base_path), self._endpoints.status().server_id)
         return await send(request, result, "".join(result.body))
 
     def _streaming(self, path: str, query: str) -> EndpointResponse:

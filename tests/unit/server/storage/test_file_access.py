@@ -1,10 +1,11 @@
-"""The warning about a data directory on a network file system."""
+"""Data on a network file system, or at a path that misses its volume."""
 
 import pytest
 
+from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.file_access import check_shared_storage
+from server.storage.file_access import WORKDIR_VARIABLE, check_relative_paths, check_shared_storage
 from store.files import volume
 
 
@@ -64,3 +65,23 @@ def test_locks_that_stay_on_the_machine(mounted, file_system, option):
     with pytest.raises(DataError, match=f"is mounted with {option}: other machines cannot see the store.s lock"):
         check_shared_storage(options(directory, ft_group="g"))
     check_shared_storage(options(directory))
+
+
+def test_relative_paths_in_the_default_image(tmp_path, monkeypatch, caplog):
+    """O260: only new data is refused, and only if the same path under the root is in use."""
+    for name in ("data/used/store", "old"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "old/server.dat").touch()
+    points = {"/": "overlay", tmp_path / "tmp": "tmpfs"} | {tmp_path / name: "ext4" for name in ("data", "v", "used")}
+    (tmp_path / "mounts").write_text("".join(f"x {point} {kind} rw 0 0\n" for point, kind in points.items()))
+    monkeypatch.setattr(volume, "MOUNTS", tmp_path / "mounts")
+    monkeypatch.chdir(tmp_path / "data")
+    check_relative_paths(options("v"), tmp_path)
+    monkeypatch.setenv(WORKDIR_VARIABLE, str(tmp_path / "data"))
+    for directory in (".", "data", "data/a", "other", "tmp/a", tmp_path / "v", "used"):
+        check_relative_paths(options(directory), tmp_path)
+    assert [message.split()[0] for message in caplog.messages] == ['"used"']
+    clustered = options("other", cluster=ClusterOptions(log_path="v/log", bootstrap=True), nats_urls=("nats://n:1",))
+    for refused, text in ((options("v/a"), 'v/a" is on a'), (options("old"), 'old" holds'), (clustered, 'log" is on')):
+        with pytest.raises(DataError, match=text):
+            check_relative_paths(refused, tmp_path)

@@ -126,9 +126,10 @@ async def test_unknown_streaming_page() -> None:
 
 @pytest.mark.asyncio
 async def test_pages_of_an_external_nats_server() -> None:
-    """O304: 404 with a hint where to look, in one line."""
+    """O304: probes succeed, and other paths get 404 with a hint where to look, in one line."""
     async with serving() as server:
-        reply = await fetch(server.port, "/varz")
+        assert [(await fetch(server.port, path)).status for path in ("/", "/varz", "/connz")] == [200] * 3
+        reply = await fetch(server.port, "/other")
     assert reply.status == 404
     assert "its own monitoring port" in reply.text
     assert reply.text.count("\n") == 1
