@@ -28,13 +28,20 @@ from store.migrate.record import IEEE
 REFRESH_BYTES: Final = 4 * 1024 * 1024
 """Number of bytes to read between two updates of the progress bar."""
 
-app = typer.Typer(
-    name="nats-streaming-server import",
-    help="Import the data of a stopped NATS Streaming Server (the original). The source data is not modified.",
-    no_args_is_help=True,
-    pretty_exceptions_enable=False,
-    add_completion=False,
-    rich_markup_mode=None,
+
+def new_app(name: str, help_text: str) -> typer.Typer:
+    return typer.Typer(
+        name=f"nats-streaming-server {name}",
+        help=help_text,
+        no_args_is_help=True,
+        pretty_exceptions_enable=False,
+        add_completion=False,
+        rich_markup_mode=None,
+    )
+
+
+app = new_app(
+    "import", "Import the data of a stopped NATS Streaming Server (the original). The source data is not modified."
 )
 
 
@@ -165,7 +172,7 @@ def _read_options(
     return ReadOptions(
         polynomial=polynomial,
         is_salvaging=drop_damaged,
-        key=b"" if not_encrypted else _key(key_file),
+        key=b"" if not_encrypted else read_key(key_file),
         is_plain=not_encrypted,
         log_path=log_path,
     )
@@ -183,11 +190,11 @@ def _run_import(
         _print_report(report)
 
 
-def main(argv: Sequence[str]) -> int:
+def main(argv: Sequence[str], command: typer.Typer) -> int:
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]  # for unencodable names
     try:
-        app(args=list(argv), prog_name="nats-streaming-server import")
+        command(args=list(argv), prog_name=command.info.name)
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else 1
     return 0
@@ -197,8 +204,8 @@ def _abort(text: str) -> NoReturn:
     raise typer.Exit(fail(f"nats-streaming-server import: {clean(text)}"))
 
 
-def _key(file: Path | None) -> bytes:
-    """Return the key that the original encrypted with, from `file` or the environment, or else b""."""
+def read_key(file: Path | None) -> bytes:
+    """Return the encryption key from `file` or the environment, or else b""."""
     if file is not None:
         secret, _ = read_secret(str(file), "key file", "--key-file")
         return secret.get_secret_value().encode()

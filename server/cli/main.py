@@ -12,7 +12,6 @@ help, version or opening the client port (see `head_start`). Ctrl-C during those
 import os
 import sys
 from collections.abc import Sequence
-from typing import Final
 
 from server.config.option import FlagKind
 from server.config.option_table import HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, VERSION_TARGET
@@ -26,8 +25,6 @@ from .flags import DURATIONS_ALLOWED, FlagError, ParsedLine, parse
 from .printing import EXIT_DONE, EXIT_FAILED, fail, print_output
 from .usage import tls_text, usage_text, version_line
 
-IMPORT_WORD: Final = "import"
-
 
 def main(argv: Sequence[str] | None = None) -> int:
     prepare_streams()
@@ -39,10 +36,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _run(argv: Sequence[str]) -> int:
-    if argv and argv[0] == IMPORT_WORD:
-        from server.cli import import_command  # noqa: PLC0415  only this subcommand needs it
+    if argv and argv[0] in ("import", "export"):
+        from server.cli import export_command, import_command  # noqa: PLC0415  only these subcommands need them
 
-        return import_command.main(argv[1:])
+        return import_command.main(argv[1:], import_command.app if argv[0] == "import" else export_command.app)
     try:
         line = parse(argv, FLAGS)
     except FlagError as error:

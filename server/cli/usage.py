@@ -23,6 +23,7 @@ def usage_text() -> str:
     for section in SECTIONS:
         lines += ["", f"{section}:", *_section_lines([flag for flag in FLAGS if flag.section == section])]
     lines += ["", f"To import data from NATS Streaming Server, see: {PROGRAM} import --help"]
+    lines += [f"To go back to it, see: {PROGRAM} export --help"]
     return "\n".join(lines) + "\n"
 
 

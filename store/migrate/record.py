@@ -113,13 +113,18 @@ def checksum(polynomial: int) -> Checksum:
         return zlib.crc32
     if polynomial == CASTAGNOLI:
         return lambda data: int(google_crc32c.value(data))
+    return crc_by_table(polynomial, 32)
+
+
+def crc_by_table(polynomial: int, bits: int) -> Checksum:
+    ones = (1 << bits) - 1
     table = [_remainder(byte, polynomial) for byte in range(256)]
 
     def by_table(data: bytes) -> int:
-        register = 0xFFFFFFFF
+        register = ones
         for byte in data:
             register = table[(register ^ byte) & 0xFF] ^ register >> 8
-        return register ^ 0xFFFFFFFF
+        return register ^ ones
 
     return by_table
 

@@ -11,7 +11,7 @@ Rules:
 
 import shutil
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -36,7 +36,7 @@ from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.repair import repair_store
 from store.machine.tail import Block
-from store.store import Callbacks, open_store
+from store.store import Callbacks, Store, open_store
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,27 +62,61 @@ def back_up_survivor(
     Raises DataError, StoreError, RaftError, OSError. In that case `file` is unchanged.
     """
     created = current_timestamp()
-    paths = find_data_paths(directory, log_path)
-    with _lock_stopped_node(paths), TemporaryDirectory(DIRECTORY_PREFIX, file.parent) as temporary:
+    with recovered_copy(find_data_paths(directory, log_path), file.parent, operator_key) as copy:
+        backup = write_backup(copy.directory / STORE_DIRECTORY, file, created, location_of(directory))
+    return SurvivorReport(
+        **asdict(backup),
+        uncertain_from_index=copy.entries[0].index if copy.entries else None,
+        uncertain_entries=len(copy.entries),
+        uncertain_messages=copy.messages,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveredCopy:
+    """A temporary copy of a node's store, to which the `entries` of its journal have added `messages`."""
+
+    source: Path
+    directory: Path
+    identity: StoreIdentity
+    is_encrypted: bool
+    entries: Sequence[LogEntry]
+    messages: int
+    log_end: tuple[int, int]
+    """The term and index of the last entry."""
+
+
+@contextmanager
+def recovered_copy(paths: DataPaths, parent: Path, operator_key: OperatorKey | None) -> Iterator[RecoveredCopy]:
+    """Copy a stopped node into a temporary directory in `parent`. Raises DataError, StoreError, RaftError, OSError."""
+    with _lock_stopped_node(paths), TemporaryDirectory(DIRECTORY_PREFIX, parent) as temporary:
         copy = temporary / STORE_DIRECTORY
         copy.mkdir()
         shutil.copyfile(paths.store / DATA_FILE, copy / DATA_FILE)
         applied = repair_store(copy, operator_key)
         identity = read_store_identity(copy)
         if applied is None or identity is None:
-            raise DataError(f'"{directory}" contains no data yet: its server has never been ready')
+            raise DataError(f'"{paths.path}" contains no data yet: its server has never been ready')
         _check_journal(paths.journal, identity)
         keyring = _journal_keyring(copy, paths.journal, operator_key)
         index, term = applied
         entries = list(consistent_prefix(read_entries_after(paths.journal, index, keyring), term))
         messages = _apply(temporary, identity, entries, operator_key)
-        backup = write_backup(copy, file, created, location_of(directory))
-    return SurvivorReport(
-        **asdict(backup),
-        uncertain_from_index=index + 1 if entries else None,
-        uncertain_entries=len(entries),
-        uncertain_messages=messages,
-    )
+        yield RecoveredCopy(
+            source=paths.path,
+            directory=temporary,
+            identity=identity,
+            is_encrypted=read_meta(copy, layout.KEYS_KEY) is not None,
+            entries=entries,
+            messages=messages,
+            log_end=(entries[-1].term if entries else term, index + len(entries)),
+        )
+
+
+def open_copy(directory: Path, identity: StoreIdentity, operator_key: OperatorKey | None) -> closing[Store]:
+    # No callbacks are needed, because `close` waits for all writes.
+    callbacks = Callbacks(post=lambda _: None, on_durable=lambda _: None, on_fatal=lambda _: None)
+    return closing(open_store(DataDirectory(directory), identity, callbacks, operator_key=operator_key))
 
 
 @contextmanager
@@ -147,16 +181,11 @@ def _apply(
     """Durably apply `entries` to the store in `directory`, and return the number of messages that they contained."""
     if not entries:
         return 0
-    # No callbacks are needed, because `close` waits for all writes.
-    callbacks = Callbacks(post=lambda _: None, on_durable=lambda _: None, on_fatal=lambda _: None)
-    store = open_store(DataDirectory(directory), identity, callbacks, operator_key=operator_key)
-    try:
+    with open_copy(directory, identity, operator_key) as store:
         results = store.apply(
             [
                 CommittedEntry(index, term, memoryview(command)[1:], command[:1] == CONFIGURATION)
                 for command, index, term in entries
             ]
         )
-    finally:
-        store.close()
     return sum(result.count for entry_results in results for result in entry_results if isinstance(result, Block))

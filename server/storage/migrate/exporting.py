@@ -1,0 +1,260 @@
+"""Writes the data of a stopped node as a file store of the original (O806).
+
+The node's own files are only read. The result is built next to its target and then renamed, so that the original never
+finds half an export.
+"""
+
+import logging
+import os
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from itertools import groupby
+from logging.handlers import BufferingHandler
+from operator import attrgetter, itemgetter
+from pathlib import Path
+from sys import maxsize
+from typing import Final
+
+from raft.membership import decode_configuration
+from server.config.units import quote
+from server.errors import DataError
+from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Subjects
+from server.storage.backup.salvage import RecoveredCopy, open_copy, recovered_copy
+from server.storage.location import find_data_paths
+from server.storage.migrate.in_use import CLIENTS_FILE
+from server.storage.migrate.source import KNOWN_FILES, META_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
+from server.storage.streams.layout import location_of, streams
+from store.encryption.operator_key import OperatorKey
+from store.encryption.payloads import PayloadCipher
+from store.entries.message import timestamp_ns
+from store.files.directory import FOREIGN_FILE
+from store.files.system import sync_directory
+from store.files.temporary import TemporaryDirectory
+from store.machine.state import Channel, State
+from store.migrate import export
+from store.migrate.original_pb2 import ChannelSnapshot, Message, RaftSnapshot, ServerInfo
+from store.migrate.recovery import Change
+from store.store import Store
+
+SLICE_BYTES: Final = 64 * 1024 * 1024
+"""The size at which a new message file begins. The original frees disk space only in whole files."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExportOptions:
+    """How to read this server's data, and for which servers to write it."""
+
+    operator_key: OperatorKey | None = None
+    is_salvaging: bool = False
+    node_ids: Sequence[str] = ()
+    """The nodes of the original's cluster, or none for a standalone server or an FT group."""
+    discover_prefix: str = DEFAULT_DISCOVER_PREFIX
+
+
+@dataclass(slots=True, kw_only=True)
+class ExportReport:
+    """The result of an export. The field names are JSON keys."""
+
+    source: str
+    cluster_id: str
+    is_encrypted: bool
+    channels: int = 0
+    messages: int = 0
+    clients: int = 0
+    losses: list[str] = field(default_factory=list)
+    changes: list[Change] = field(default_factory=list)
+
+
+def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options: ExportOptions) -> ExportReport:
+    """Export the most up-to-date of `nodes`, each a data directory and its Raft log's path if that has moved.
+
+    Raises DataError, StoreError, RaftError, OSError.
+    """
+    if os.path.lexists(target):
+        raise DataError(f"{quote(str(target))} exists already: choose a directory that the export can create")
+    with ExitStack() as stack:
+        with _logged_errors() as losses:
+            copies = [
+                stack.enter_context(recovered_copy(find_data_paths(*node), target.parent, options.operator_key))
+                for node in nodes
+            ]
+        newest = max(copies, key=attrgetter("log_end"))
+        store = stack.enter_context(open_copy(newest.directory, newest.identity, options.operator_key))
+        losses += _missing_nodes(store, copies)
+        if losses and not options.is_salvaging:
+            raise DataError(f"{losses[0]}; to export anyway, pass --drop-damaged")
+        report = ExportReport(
+            source=str(newest.source),
+            cluster_id=store.state.cluster_id,
+            is_encrypted=newest.is_encrypted,
+            losses=losses,
+        )
+        if streams(jetstream := location_of(newest.source)):
+            report.changes.append(Change(str(jetstream), "left out: the streams of the embedded JetStream"))
+        temporary = stack.enter_context(TemporaryDirectory(".stan-export-", target.parent))
+        result = _write(store, temporary, options, report)
+        _sync_tree(result)
+        result.rename(target)
+        sync_directory(target.parent)
+    return report
+
+
+@contextmanager
+def _logged_errors() -> Iterator[list[str]]:
+    """Collect the errors that are logged during the block, which is how the recovery reports unreadable data."""
+    handler, errors = BufferingHandler(maxsize), list[str]()
+    handler.setLevel(logging.ERROR)
+    logging.getLogger().addHandler(handler)
+    try:
+        yield errors
+    finally:
+        logging.getLogger().removeHandler(handler)
+        errors += (record.getMessage() for record in handler.buffer)
+
+
+def _missing_nodes(store: Store, copies: Sequence[RecoveredCopy]) -> Iterator[str]:
+    """Yield a loss unless `copies` include a member of every quorum, and so every acknowledged message."""
+    members = {member.incarnation: member.node_id for member in decode_configuration(store.configuration()).members}
+    given = {copy.identity.incarnation for copy in copies}
+    if len(copies) > 1 and not given <= members.keys():
+        raise DataError(f"the directories must all belong to members of one cluster: {', '.join(members.values())}")
+    missing = [node_id for incarnation, node_id in members.items() if incarnation not in given]
+    if 2 * len(missing) > len(members):
+        yield f"the nodes {', '.join(missing)} may have newer messages: list their directories too"
+
+
+def _write(store: Store, temporary: Path, options: ExportOptions, report: ExportReport) -> Path:
+    """Write the export into a new directory in `temporary`, and return that."""
+    state, files, cipher = store.state, temporary / "store", None
+    if report.is_encrypted and options.operator_key is not None:
+        cipher = PayloadCipher(options.operator_key.payload_keys()[0], is_text=False)
+    unserved = state.arriving.keys() | state.stale.keys()
+    served = [channel for name, channel in state.channels.items() if name not in unserved]
+    snapshot = export.snapshot_of(state, served)
+    report.channels, report.clients = len(served), len(snapshot.clients)
+    for name, channel in state.channels.items():
+        report.changes += (Change(f"channel {quote(name)}", text) for text in _differences(state, channel))
+    files.mkdir(mode=0o700)
+    for channel, stored in zip(served, snapshot.channels, strict=True):
+        if channel.name in KNOWN_FILES:
+            raise DataError(f"the original cannot store channel {quote(channel.name)}, because it has such a file")
+        messages = _messages(store, channel, report)
+        _write_messages(files / channel.name, _sealed(channel.name, messages, cipher) if cipher else messages, stored)
+        records = () if options.node_ids else export.subscription_records(stored)
+        (files / channel.name / SUBSCRIPTIONS_FILE).write_bytes(export.record_file(records))
+    (files / CLIENTS_FILE).write_bytes(export.record_file(export.client_records(snapshot)))
+    subjects = Subjects(state.cluster_id, options.discover_prefix)
+    if not options.node_ids:
+        _write_server(files, subjects, "")
+        return files
+    _write_nodes(temporary / "nodes", files, snapshot, subjects, options.node_ids)
+    return temporary / "nodes"
+
+
+def _differences(state: State, channel: Channel) -> Iterator[str]:
+    """Describe what the original cannot store of a channel."""
+    name = channel.name
+    if name in state.arriving or name in state.stale:
+        yield "left out: it is a stale copy, or has not finished moving to this cluster group"
+        return
+    if name in state.homes or name in state.offered:
+        yield "it has moved or is moving: list it in store_limits.channels of exactly one server"
+    if name.startswith(OUTBOX_PREFIX) and channel.count:
+        yield "its messages will not be forwarded to the other cluster group"
+    if any(key.startswith("jetstream.") for key in channel.extension_state):
+        yield "left out: the position of its JetStream mirror or source"
+    subscriptions = map(state.subscriptions.__getitem__, channel.subscription_ids)
+    groups = map(state.groups.__getitem__, channel.group_ids)
+    if any(plain.tallies or plain.lost for plain in subscriptions) or any(
+        group.tallies or group.lost for group in groups
+    ):
+        yield "left out: its subscriptions' counts of deliveries and of lost messages"
+
+
+def _messages(store: Store, channel: Channel, report: ExportReport) -> Iterator[tuple[int, bytes]]:
+    """Yield each message with its sequence."""
+    last = 0
+    while True:
+        first, messages = store.read_messages(channel, last + 1, 4096, 1024 * 1024)
+        if not messages:
+            break
+        yield from enumerate(messages, first)
+        last = first + len(messages) - 1
+        report.messages += len(messages)
+    if last < channel.last_seq:
+        text = f"the removed message {channel.last_seq} is stored empty, because the original would reuse its sequence"
+        report.changes.append(Change(f"channel {quote(channel.name)}", text))
+        empty = Message(sequence=channel.last_seq, subject=channel.name, timestamp=channel.last_timestamp_ns)
+        yield channel.last_seq, empty.SerializeToString()
+
+
+def _sealed(channel: str, messages: Iterator[tuple[int, bytes]], cipher: PayloadCipher) -> Iterator[tuple[int, bytes]]:
+    prefix = os.urandom(4)  # with the sequence, this gives a nonce of the original's form, which an import recognises
+    for seq, encoded in messages:
+        message = Message.FromString(encoded)
+        cipher.begin(channel, prefix + seq.to_bytes(8))
+        message.data = cipher.seal(channel, message.data)
+        yield seq, message.SerializeToString()
+
+
+def _write_messages(directory: Path, messages: Iterator[tuple[int, bytes]], stored: ChannelSnapshot) -> None:
+    """Write a channel's message files and their indexes, and set the range of sequences in `stored`."""
+
+    def numbered() -> Iterator[tuple[int, int, bytes]]:
+        number, size = 0, SLICE_BYTES
+        for seq, message in messages:
+            if size >= SLICE_BYTES or seq != stored.last_seq + 1:  # the sequences in one file must be consecutive
+                number, size = number + 1, 0
+            stored.first_seq, stored.last_seq = stored.first_seq or seq, seq
+            size += len(message)
+            yield number, seq, message
+
+    directory.mkdir()
+    for number, part in groupby(numbered(), itemgetter(0)):
+        path = directory / f"msgs.{number}.dat"
+        with path.open("wb") as data, path.with_suffix(".idx").open("wb") as index:
+            index.write(export.FILE_HEAD)
+            offset = data.write(export.FILE_HEAD)
+            for _, seq, message in part:
+                index.write(export.index_entry(seq, offset, timestamp_ns(message), len(message)))
+                offset += data.write(export.record(message))
+
+
+def _write_server(directory: Path, subjects: Subjects, node_id: str) -> None:
+    info = ServerInfo(
+        cluster_id=subjects.cluster_id,
+        discovery=subjects.connect,
+        publish=subjects.publish_prefix,
+        subscribe=subjects.subscribe,
+        unsubscribe=subjects.unsubscribe,
+        close=subjects.close,
+        close_subscription=subjects.close_subscription,
+        acks=f"_STAN.ack.{subjects.cluster_id}",
+        node_id=node_id,
+    )
+    (directory / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
+
+
+def _write_nodes(
+    target: Path, files: Path, snapshot: RaftSnapshot, subjects: Subjects, node_ids: Sequence[str]
+) -> None:
+    """Give each node of a cluster a copy of `files`, and the snapshot from which it restores the subscriptions."""
+    content, meta = export.snapshot_files(snapshot, subjects.cluster_id, node_ids)
+    target.mkdir(mode=0o700)
+    for node_id in node_ids:
+        _write_server(shutil.copytree(files, target / node_id / "store"), subjects, node_id)
+        directory = target / node_id / "log" / subjects.cluster_id / "snapshots" / export.SNAPSHOT_ID
+        directory.mkdir(parents=True)
+        (directory / STATE_FILE).write_bytes(content)
+        (directory / META_FILE).write_bytes(meta)
+
+
+def _sync_tree(root: Path) -> None:
+    for path in (*root.rglob("*"), root):
+        if path.is_dir():
+            sync_directory(path)
+        else:
+            with path.open("r+b") as file:
+                os.fsync(file.fileno())

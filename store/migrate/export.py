@@ -1,0 +1,111 @@
+"""Encodes the state in the original's file formats, which `record`, `stored` and `slice_index` describe. Pure."""
+
+import json
+import zlib
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from google.protobuf.message import Message
+
+from store.machine.state import Channel, FormerMember, State, Subscription
+from store.migrate import original_pb2 as pb
+from store.migrate.raft_log import VOTER
+from store.migrate.record import HEAD, SIZE_BITS, VERSION, VERSION_FIELD, crc_by_table
+from store.migrate.slice_index import CHECKSUM_BYTES, ENTRY
+from store.migrate.stored import CLIENT_ADDED, SNAPSHOT_SIZE_BYTES, SUB_NEW, SUB_SENT
+
+FILE_HEAD: Final = VERSION_FIELD.pack(VERSION)
+
+SNAPSHOT_ID: Final = "1-1-0"
+"""The name of an exported Raft snapshot: its term, its index and a time."""
+
+_CRC64_ECMA: Final = 0xC96C5795D7870F42
+
+
+def record(payload: bytes, kind: int = 0) -> bytes:
+    return HEAD.pack(kind << SIZE_BITS | len(payload), zlib.crc32(payload)) + payload
+
+
+def index_entry(seq: int, offset: int, timestamp_ns: int, size: int) -> bytes:
+    fields = ENTRY.pack(seq, offset, timestamp_ns, size, 0)[:-CHECKSUM_BYTES]
+    return fields + zlib.crc32(fields).to_bytes(CHECKSUM_BYTES, "little")
+
+
+def record_file(records: Iterable[tuple[int, Message]]) -> bytes:
+    """Return the content of a file with these records, each given with its type."""
+    return FILE_HEAD + b"".join(record(message.SerializeToString(), kind) for kind, message in records)
+
+
+def client_records(snapshot: pb.RaftSnapshot) -> Iterator[tuple[int, Message]]:
+    return ((CLIENT_ADDED, client) for client in snapshot.clients)
+
+
+def subscription_records(channel: pb.ChannelSnapshot) -> Iterator[tuple[int, Message]]:
+    for subscription in channel.subscriptions:
+        yield SUB_NEW, subscription.state
+        yield from ((SUB_SENT, pb.SubUpdate(id=subscription.state.id, seq=seq)) for seq in subscription.pending)
+
+
+def snapshot_of(state: State, channels: Iterable[Channel]) -> pb.RaftSnapshot:
+    """Return the clients, and the subscriptions of `channels`. The caller adds each channel's range of sequences."""
+    fields = pb.ClientInfo.DESCRIPTOR.fields_by_name
+    snapshot = pb.RaftSnapshot()
+    for client in state.clients.values():
+        snapshot.clients.add(**{name: getattr(client, name) for name in fields})
+    for channel in channels:
+        subscriptions = snapshot.channels.add(name=channel.name).subscriptions
+        for number, (stored, pending) in enumerate(_subscriptions(state, channel), 1):
+            stored.id = number
+            stored.last_sent = max(stored.last_sent, channel.first_seq - 1)
+            subscriptions.add(state=stored, pending=(seq for seq in pending if seq >= channel.first_seq))
+    return snapshot
+
+
+def _subscriptions(state: State, channel: Channel) -> Iterator[tuple[pb.SubState, Iterable[int]]]:
+    """Yield each subscription with its pending sequences."""
+    for plain in map(state.subscriptions.__getitem__, channel.subscription_ids):
+        if not plain.group_id:
+            stored = _stored(plain, plain.last_sent, is_durable=bool(plain.durable_name))
+            stored.durable_name, stored.is_closed = plain.durable_name, not plain.is_online
+            gaps = plain.acked.gaps(max(plain.floor + 1, channel.first_seq), plain.last_sent)
+            yield stored, [seq for first, last in gaps for seq in range(first, last + 1)]
+    for group in map(state.groups.__getitem__, channel.group_ids):
+        held = group.holders.held_by(group.members)
+        for slot, member in group.members.items():
+            stored = _stored(member, group.holders.last, is_durable=bool(group.durable_name))
+            stored.queue_group = group.full_name
+            yield stored, held[slot]
+        if not group.members:  # the original keeps an offline queue group as a member without a client
+            stored = _stored(group.last_member, group.holders.last, is_durable=True)
+            stored.queue_group, stored.client_id, stored.is_closed = group.full_name, "", True
+            yield stored, group.holders.held()
+
+
+def _stored(subscriber: Subscription | FormerMember, last_sent: int, *, is_durable: bool) -> pb.SubState:
+    return pb.SubState(
+        client_id=subscriber.client_id,
+        inbox=subscriber.inbox,
+        ack_inbox=subscriber.ack_inbox,
+        max_in_flight=subscriber.max_in_flight,
+        ack_wait_s=subscriber.ack_wait_s,
+        last_sent=last_sent,
+        is_durable=is_durable,
+    )
+
+
+def snapshot_files(snapshot: pb.RaftSnapshot, cluster_id: str, node_ids: Sequence[str]) -> tuple[bytes, bytes]:
+    """Return `state.bin` and `meta.json` of a Raft snapshot, from which the nodes start without any log entries."""
+    content = snapshot.ByteSize().to_bytes(SNAPSHOT_SIZE_BYTES, "little") + snapshot.SerializeToString()
+    servers = [{"Suffrage": VOTER, "ID": node, "Address": f"{cluster_id}.{node}.{cluster_id}"} for node in node_ids]
+    meta = {
+        "Version": 1,
+        "ID": SNAPSHOT_ID,
+        "Index": 1,
+        "Term": 1,
+        "Configuration": {"Servers": servers},
+        "ConfigurationIndex": 1,
+        "Size": len(content),
+        "CRC": b64encode(crc_by_table(_CRC64_ECMA, 64)(content).to_bytes(8)).decode(),
+    }
+    return content, json.dumps(meta).encode()

@@ -1,0 +1,101 @@
+"""The way back to the original: an export that is imported again serves the same data."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from store.migrate.stored import read_snapshot
+from tests.conformance.steps import settle
+from tests.integration.test_import import import_folder
+from tests.integration.test_jetstream_source import Application
+from tests.support.nats_process import NatsProcess
+from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
+from tests.support.three_nodes import ThreeNodes
+from tests.support.warm_python import run
+
+
+def export(*words):
+    return run("server", ["export", "stan-file", *map(str, words)])
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_round_trip(tmp_path, is_encrypted):
+    """O806: messages, a connected client, and the pending messages of each kind of subscription."""
+    (tmp_path / "key").write_text("secret")
+    key = ("--key-file", str(tmp_path / "key")) * is_encrypted
+    options = ("-allow_data_requests", *("-encryption_key", "secret") * is_encrypted)
+    kinds = [
+        {"durable_name": "d"},
+        {"durable_name": "d", "queue_group": "a:b"},
+        {"durable_name": "e", "queue_group": "q"},
+    ]
+    with NatsProcess() as nats, ServerProcess(nats_url=nats.url, options=options) as first:
+        client = await RawClient.connect(nats.url, "me")
+        for channel in ["é.x"] * 6 + ["purged"] * 2:
+            await client.publish(channel, b"\1 plaintext", reply="r")
+        assert (
+            await asyncio.to_thread(Application(nats.url).admin, "channels", "purge", "purged", "--yes")
+        ).status == 0
+        subscriptions = [await client.subscribe("é.x", start=pb.First, auto_ack=False, **kind) for kind in kinds]
+        for subscription in subscriptions:
+            await subscription.wait_count(6)
+            for seq in (1, 3, 6):
+                subscription.ack(seq)
+        expected = [(one.sequence, one.timestamp, one.data, one.reply) for one in subscriptions[0].received]
+        for subscription in subscriptions[:2]:
+            await client.close_subscription(subscription)
+        assert "in use" in export(first.directory, "--dir", tmp_path / "old", *key).stderr
+        first.stop()
+        done = export(first.directory, "--dir", tmp_path / "old", *key)
+        assert 'channel "purged": the removed message 2 is stored empty' in done.stdout, done.stderr
+        assert (b"plaintext" in (tmp_path / "old/é.x/msgs.1.dat").read_bytes()) != is_encrypted
+        assert "exists already" in export(first.directory, "--dir", tmp_path / "old", *key).stderr
+        import_folder(tmp_path / "old", tmp_path / "new", *key)
+        with ServerProcess(directory=tmp_path / "new", nats_url=nats.url):
+            async with client:
+                assert (await client.close_subscription(subscriptions[2])).error == ""
+                for kind in kinds:
+                    resumed = await client.subscribe("é.x", **kind)
+                    await resumed.wait_count(3)
+                    await settle(client)
+                    found = [(one.sequence, one.timestamp, one.data, one.reply) for one in resumed.received]
+                    assert found == [expected[seq - 1] for seq in (2, 4, 5)]
+                following = await client.subscribe("purged")
+                await client.publish("purged", b"x")
+                assert (await following.next()).sequence == 3
+
+
+def test_a_killed_cluster(tmp_path):
+    """O806: the newest log of a quorum is used, with the entries that are only in its journal."""
+    with ThreeNodes(cluster_id="test-cluster", is_patient=True) as cluster:
+        leader = cluster.wait_leader()
+        behind, ahead = (node for node in cluster.running if node is not leader)
+        Application(leader.url).publish("a", "1")
+        behind.stop()
+        Application(leader.url).publish("a", "2", "3")
+        for node in (ahead, leader):
+            node.kill()
+        assert "may have newer messages" in export(ahead.directory, "--dir", tmp_path / "old").stderr
+        done = export(behind.directory, ahead.directory, "--dir", tmp_path / "old", "--nodes", "x,y,z", "--json")
+    assert done.returncode == 0, done.stderr
+    report = json.loads(done.stdout)
+    assert (Path(report["source"]), report["messages"]) == (ahead.directory, 3)
+    snapshots = [read_snapshot(path.read_bytes(), "")[1] for path in tmp_path.glob("old/*/log/*/snapshots/*/state.bin")]
+    assert [(channels["a"].first_seq, channels["a"].last_seq) for channels in snapshots] == [(1, 3)] * 3
+
+
+def test_damage_is_never_dropped_silently(tmp_path):
+    """O806."""
+    with ServerProcess() as server:
+        Application(server.url).publish("a", "first", "vulnerable", "last")
+        server.stop()
+        store = server.directory / "store/data.mdb"
+        store.write_bytes(store.read_bytes().replace(b"vulnerable", b"VULNERABLE"))
+        refused = export(server.directory, "--dir", tmp_path / "old")
+        assert (refused.returncode, "--drop-damaged" in refused.stderr, list(tmp_path.iterdir())) == (1, True, [])
+        assert "\nlost: " in export(server.directory, "--dir", tmp_path / "old", "--drop-damaged").stdout
