@@ -27,4 +27,4 @@ async def test_pages_metrics_and_health_are_on_one_port() -> None:
         }
     finally:
         await monitoring.stop()
-    assert statuses == {"/streaming/serverz": 200, "/metrics": 200, "/healthz": 200, "/varz": 404, "/streaming/x": 404}
+    assert statuses == {"/streaming/serverz": 200, "/metrics": 200, "/healthz": 200, "/varz": 200, "/streaming/x": 404}
