@@ -142,19 +142,17 @@ class Reloader:
         except (ConfigError, MonitorCertificateError) as error:
             logger.error("Reload: %s", error)  # noqa: TRY400  a configuration error needs no traceback
             return
-        if old.nats_urls:
-            logger.warning("%s", EXTERNAL_NATS_WARNING)
-        for warning in new.warnings:
-            logger.warning("%s", warning)
-        if changes.ignored:
-            logger.warning("Reload: changes that need a restart are ignored: %s", ", ".join(changes.ignored))
+        _log_warnings(old, new, changes)
         # A file can change under the same name, as when a certificate is renewed. Windows has no reload signal.
         has_files = child is not None and sys.platform != "win32" and names_files(old.nats_settings)
         if child is not None and (changes.changes_child or has_files):
             reason = await child.reload(child_config(changes.options, self.stream_storage))
-            if reason:
+            if reason and changes.changes_child:
                 logger.error("Reload: %s", reason)
                 return
+            if reason:
+                logger.warning("Reload: the NATS server keeps its certificates and keys: %s", reason)
+                has_files = False
         if self.monitoring is not None:
             self.monitoring.ssl_context = https
         if changes.changes_levels:
@@ -174,6 +172,15 @@ class Reloader:
             if is_changed
         ]
         logger.info("Reloaded: %s", ", ".join(changed) or "nothing has changed")
+
+
+def _log_warnings(old: Options, new: Evaluation, changes: ReloadPlan) -> None:
+    if old.nats_urls:
+        logger.warning("%s", EXTERNAL_NATS_WARNING)
+    for warning in new.warnings:
+        logger.warning("%s", warning)
+    if changes.ignored:
+        logger.warning("Reload: changes that need a restart are ignored: %s", ", ".join(changes.ignored))
 
 
 def names_files(settings: object) -> bool:

@@ -383,3 +383,14 @@ def test_a_renewed_certificate(tmp_path: Path) -> None:
             for port in (server.port, https, websocket, leaf):
                 assert presented(port, has_greeting=port in (server.port, leaf)) == renewed, port
             Path(files.key).write_text("")
+
+
+def test_limits_change_although_nats_cannot_read_its_key(tmp_path: Path) -> None:
+    """O227: a reload that changes none of the NATS server's settings does not depend on its files."""
+    files, made = write_certificate(trustme.CA(), tmp_path, "server", HOST), Configured(tmp_path / "stan.conf")
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}\n'
+    made.write(tls)
+    with made.server as server:
+        Path(files.key).unlink()
+        assert made.reload(tls + "streaming { limits { max_msgs: 5 } }").endswith("Reloaded: limits")
+        assert "the NATS server keeps its certificates and keys" in server.log
