@@ -84,7 +84,7 @@ class SnapshotStore(Protocol):
         """
 
     def copy_key(self) -> bytes:
-        """Return the key that another node needs to read an existing encrypted copy. Callable from any thread."""
+        """Return the keys with which another node can decrypt the snapshots written so far. Thread-safe."""
 
     def prepare(self, directory: Path, key: bytes = b"") -> PreparedSnapshot:
         """Verify and load another node's copy, using `key`, and durably give it this node's identity.

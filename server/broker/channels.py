@@ -41,7 +41,7 @@ class Copier:
         return Uncopied()
 
     def is_behind(self, _channel: Channel, /) -> bool:
-        """Return whether the channel's copy is not known to be complete, which counts as activity (O727)."""
+        """Return whether messages may still have to be copied, so that `max_inactivity` must wait (O727)."""
         return False
 
     def drain(self, _channel: Channel, _last_seq: int, done: Callable[[], None], /) -> None:

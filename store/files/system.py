@@ -76,7 +76,7 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
         return range(offset, os.fstat(descriptor).st_size)
 
     def sync_file_system(path: Path) -> None:
-        """Do nothing: Windows has no holes whose space could be freed late."""
+        """Do nothing. Only btrfs needs this sync before it reports the space that has been freed."""
 
     def is_only_user(descriptor: int) -> bool:  # noqa: ARG001
         """Return whether the file is unlinked and has no other descriptor. Always False on Windows."""

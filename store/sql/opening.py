@@ -74,7 +74,7 @@ class StoredInfo:
     info: pb.ServerInfo
     info_bytes: bytes
     blind_spot: str = ""
-    """Why the original could be using the database undetected, or empty if it cannot be."""
+    """Why this server cannot check whether the original is still using the database, or empty if it can."""
 
     @property
     def identity(self) -> StoreIdentity | None:

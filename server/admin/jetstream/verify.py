@@ -83,7 +83,7 @@ class Summary:
     trouble: str = ""
     """The error that the mirror still had after a comparison that found no differences.
 
-    The verification then fails, because the stream may belong to another channel.
+    The verification then fails, because the error can be that the stream belongs to another channel or cluster.
     """
 
     @property

@@ -32,7 +32,7 @@ REPEATS_PER_TICK: Final = 200
 """The most unanswered probes that are repeated per TICK_NS. Beyond 1000 unreachable clients, probes become rarer."""
 
 ANSWER_COST: Final = 2
-"""The work budget that one reply to a probe uses. At a request's cost, 10,000 would delay publishes by seconds."""
+"""The work budget that one reply to a probe uses. It is small, so that 10,000 replies do not delay publishes."""
 
 CHECKS_PER_STEP: Final = 128
 """The most subscriptions of a client that one call of `Probes.reserve` checks for messages in flight."""

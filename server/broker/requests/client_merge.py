@@ -90,7 +90,7 @@ class ClientMerge:
     def settle(self, theirs: Client, done: Done, loser: Client | None = None) -> None:
         """Register a connection that another cluster group has registered, unless it is closed or has been replaced.
 
-        `loser` is a connection with the same client ID that is known not to be the current one.
+        `loser` is a connection with the same client ID that is known to be outdated, so that it needs no further probe.
         """
         clients, client_id = self._clients, theirs.client_id
         ours = clients.unapplied.client(client_id)

@@ -35,6 +35,7 @@ class CommitGate:
         return index
 
     def report_durable(self) -> None:
+        """Report the results of the entries that the store has now written. `RaftRole.durable` calls this."""
         try:
             while self._held and self._held[0][0] <= self._store.durable_index():
                 _, outcome, done = self._held.popleft()
