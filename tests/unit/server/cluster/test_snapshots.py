@@ -9,6 +9,7 @@ from typing import TypeVar
 
 import pytest
 
+from raft.snapshot.files import REMOVAL_THREAD
 from raft.state_machine import PreparedSnapshot
 from server.cluster.snapshots import Snapshots
 from server.config.cluster import ClusterOptions
@@ -72,6 +73,9 @@ async def test_copy_of_one_store_becomes_another_ones(tmp_path: Path) -> None:
         snapshots.close()
     for data in (ours, theirs):
         data.close()
+    for thread in threading.enumerate():
+        if thread.name == REMOVAL_THREAD:
+            thread.join()
     for name in ("a", "b"):
         assert [path for path in (tmp_path / name / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
 
