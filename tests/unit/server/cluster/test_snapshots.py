@@ -9,7 +9,6 @@ from typing import TypeVar
 
 import pytest
 
-from raft.snapshot.files import REMOVAL_THREAD
 from raft.state_machine import PreparedSnapshot
 from server.cluster.snapshots import Snapshots
 from server.config.cluster import ClusterOptions
@@ -18,6 +17,7 @@ from server.storage.opening import Data, open_data
 from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume, read_volume
+from tests.unit.raft.snapshot.test_files import await_removals
 
 T = TypeVar("T")
 
@@ -73,9 +73,7 @@ async def test_copy_of_one_store_becomes_another_ones(tmp_path: Path) -> None:
         snapshots.close()
     for data in (ours, theirs):
         data.close()
-    for thread in threading.enumerate():
-        if thread.name == REMOVAL_THREAD:
-            thread.join()
+    await_removals()
     for name in ("a", "b"):
         assert [path for path in (tmp_path / name / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
 
