@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from server.errors import DataError
 from server.protocol import stan_pb2 as pb
+from server.storage.migrate import exporting
 from store.migrate.stored import read_snapshot
 from tests.conformance.steps import settle
 from tests.integration.test_import import import_folder
@@ -55,6 +57,7 @@ async def test_round_trip(tmp_path, is_encrypted):
         assert 'channel "purged": the removed message 2 is stored empty' in done.stdout, done.stderr
         assert (b"plaintext" in (tmp_path / "old/é.x/msgs.1.dat").read_bytes()) != is_encrypted
         assert "exists already" in export(first.directory, "--dir", tmp_path / "old", *key).stderr
+        assert "redelivered flag" not in done.stdout
         import_folder(tmp_path / "old", tmp_path / "new", *key)
         with ServerProcess(directory=tmp_path / "new", nats_url=nats.url):
             async with client:
@@ -99,3 +102,24 @@ def test_damage_is_never_dropped_silently(tmp_path):
         refused = export(server.directory, "--dir", tmp_path / "old")
         assert (refused.returncode, "--drop-damaged" in refused.stderr, list(tmp_path.iterdir())) == (1, True, [])
         assert "\nlost: " in export(server.directory, "--dir", tmp_path / "old", "--drop-damaged").stdout
+
+
+@pytest.mark.asyncio
+async def test_unrecorded_deliveries_and_stale_copies_are_reported(tmp_path, monkeypatch):
+    """O806."""
+    open_copy = exporting.open_copy
+
+    def with_a_stale_copy(*arguments):
+        opened = open_copy(*arguments)
+        opened.thing.state.stale["a"] = True
+        return opened
+
+    with ServerProcess() as server:
+        client = await RawClient.connect(server.url, "me")
+        await client.subscribe("a")
+        await client.nats.close()
+        server.kill()
+        assert "without the redelivered flag" in export(server.directory, "--dir", tmp_path / "old").stdout
+        monkeypatch.setattr(exporting, "open_copy", with_a_stale_copy)
+        with pytest.raises(DataError, match='stale copy of channel "a"'):
+            exporting.export_data([(server.directory, None)], tmp_path / "other", exporting.ExportOptions())

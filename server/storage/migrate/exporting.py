@@ -82,7 +82,7 @@ def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options
             ]
         newest = max(copies, key=attrgetter("log_end"))
         store = stack.enter_context(open_copy(newest.directory, newest.identity, options.operator_key))
-        losses += _missing_nodes(store, copies)
+        losses += (*_missing_nodes(store, copies), *_stale_copies(store.state))
         if losses and not options.is_salvaging:
             raise DataError(f"{losses[0]}; to export anyway, pass --drop-damaged")
         report = ExportReport(
@@ -125,6 +125,12 @@ def _missing_nodes(store: Store, copies: Sequence[RecoveredCopy]) -> Iterator[st
         yield f"the nodes {', '.join(missing)} may have newer messages: list their directories too"
 
 
+def _stale_copies(state: State) -> Iterator[str]:
+    for name, may_be_newer in state.stale.items():
+        if may_be_newer:
+            yield f"the stale copy of channel {quote(name)} may have messages that its owner lacks, and is not exported"
+
+
 def _write(store: Store, temporary: Path, options: ExportOptions, report: ExportReport) -> Path:
     """Write the export into a new directory in `temporary`, and return that."""
     state, files, cipher = store.state, temporary / "store", None
@@ -165,8 +171,14 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
         yield "its messages will not be forwarded to the other cluster group"
     if any(key.startswith("jetstream.") for key in channel.extension_state):
         yield "left out: the position of its JetStream mirror or source"
-    subscriptions = map(state.subscriptions.__getitem__, channel.subscription_ids)
-    groups = map(state.groups.__getitem__, channel.group_ids)
+    subscriptions = [state.subscriptions[key] for key in channel.subscription_ids]
+    groups = [state.groups[key] for key in channel.group_ids]
+    if (
+        (not state.progress_is_exact and any(subscription.is_online for subscription in subscriptions))
+        or any(plain.suspect_to > plain.last_sent for plain in subscriptions if not plain.group_id)
+        or any(group.suspect_to > group.holders.last for group in groups)
+    ):
+        yield "its last deliveries may be unrecorded, and the original would repeat them without the redelivered flag"
     if any(plain.tallies or plain.lost for plain in subscriptions) or any(
         group.tallies or group.lost for group in groups
     ):
