@@ -1,4 +1,4 @@
-"""A minimal reader that lists a bucket in BoltDB, in which the original stores its Raft log. Pure.
+"""Reads BoltDB, the key-value file in which the original stores its Raft log. A *bucket* is one of its tables. Pure.
 
 Pages are little-endian. Each has the header `u64 ID | u16 flags | u16 count | u32 overflow pages`, followed by elements
 whose offsets are relative to the element itself. A branch element is `u32 offset | u32 key size | u64 page`, and a leaf
@@ -27,7 +27,6 @@ VERSION: Final = 2
 IS_BRANCH: Final = 0x01
 IS_LEAF: Final = 0x02
 IS_BUCKET: Final = 0x01
-"""Flag of a leaf element whose value is a bucket."""
 
 DEPTH_MAX: Final = 32
 """Maximum depth of a B-tree. No valid tree is deeper, and the limit stops cycles in a damaged one."""

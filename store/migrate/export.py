@@ -1,4 +1,4 @@
-"""Encodes the state in the original's file formats, which `record`, `stored` and `slice_index` describe. Pure."""
+"""Encodes this server's data in the original's file formats, so that the original can be started on it. Pure."""
 
 import json
 import zlib
@@ -18,7 +18,7 @@ from store.migrate.stored import CLIENT_ADDED, SNAPSHOT_SIZE_BYTES, SUB_NEW, SUB
 FILE_HEAD: Final = VERSION_FIELD.pack(VERSION)
 
 SNAPSHOT_ID: Final = "1-1-0"
-"""The name of an exported Raft snapshot: its term, its index and a time."""
+"""The ID of the exported Raft snapshot, in the original's form `<term>-<index>-<timestamp>`."""
 
 _CRC64_ECMA: Final = 0xC96C5795D7870F42
 
@@ -33,7 +33,7 @@ def index_entry(seq: int, offset: int, timestamp_ns: int, size: int) -> bytes:
 
 
 def record_file(records: Iterable[tuple[int, Message]]) -> bytes:
-    """Return the content of a file with these records, each given with its type."""
+    """Return the content of one of the original's `.dat` files. `records` are pairs of record type and payload."""
     return FILE_HEAD + b"".join(record(message.SerializeToString(), kind) for kind, message in records)
 
 
@@ -48,7 +48,10 @@ def subscription_records(channel: pb.ChannelSnapshot) -> Iterator[tuple[int, Mes
 
 
 def snapshot_of(state: State, channels: Iterable[Channel]) -> pb.RaftSnapshot:
-    """Return the clients, and the subscriptions of `channels`. The caller adds each channel's range of sequences."""
+    """Return a Raft snapshot in the original's format, with all clients and the subscriptions of `channels`.
+
+    The caller must fill in each channel's first and last sequence.
+    """
     fields = pb.ClientInfo.DESCRIPTOR.fields_by_name
     snapshot = pb.RaftSnapshot()
     for client in state.clients.values():
@@ -63,7 +66,7 @@ def snapshot_of(state: State, channels: Iterable[Channel]) -> pb.RaftSnapshot:
 
 
 def _subscriptions(state: State, channel: Channel) -> Iterator[tuple[pb.SubState, Iterable[int]]]:
-    """Yield each subscription with its pending sequences."""
+    """Yield each plain subscription and queue member of `channel` in the original's form, and its pending sequences."""
     for plain in map(state.subscriptions.__getitem__, channel.subscription_ids):
         if not plain.group_id:
             stored = _stored(plain, plain.last_sent, is_durable=bool(plain.durable_name))
@@ -95,7 +98,7 @@ def _stored(subscriber: Subscription | FormerMember, last_sent: int, *, is_durab
 
 
 def snapshot_files(snapshot: pb.RaftSnapshot, cluster_id: str, node_ids: Sequence[str]) -> tuple[bytes, bytes]:
-    """Return `state.bin` and `meta.json` of a Raft snapshot, from which the nodes start without any log entries."""
+    """Return the files `state.bin` and `meta.json`, with which the original starts from `snapshot` without a log."""
     content = snapshot.ByteSize().to_bytes(SNAPSHOT_SIZE_BYTES, "little") + snapshot.SerializeToString()
     servers = [{"Suffrage": VOTER, "ID": node, "Address": f"{cluster_id}.{node}.{cluster_id}"} for node in node_ids]
     meta = {

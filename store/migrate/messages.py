@@ -1,10 +1,11 @@
-"""Reads a channel's messages from the original's file slices (`msgs.<n>.dat`), and reports any losses. Pure.
+"""Reads a channel's messages from the original's message files (`msgs.<n>.dat`), and reports any losses. Pure.
 
-- A message is imported byte for byte if its encoding is canonical, which the original's always is.
+- A message is imported byte for byte if its encoding is *canonical* (as protobuf would serialize it), which the
+  original's always is.
 - This server allows no gaps in sequences. A missing message is replaced by a placeholder that is never delivered:
   subscriptions skip it (B204).
 - Damage raises CorruptionError, unless the reader is *salvaging*, in which case it resumes at the next intact record.
-- Bytes that the original's own index skips are treated as neither messages nor damage.
+- The *index* (`msgs.<n>.idx`) has each message's offset. Bytes that it skips are neither messages nor damage.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -26,16 +27,16 @@ from store.migrate.slice_index import SliceIndex
 from store.migrate.texts import readable
 
 TIMESTAMP_BYTES: Final = 10
-"""Size of the timestamp (protobuf field 5) with its tag. It ends every message dated from 1972 to 2262."""
+"""Size of a message's last protobuf field, the timestamp, with its tag. This holds for dates from 1972 to 2262."""
 
 CANONICAL_MIN_BYTES: Final = TIMESTAMP_BYTES + 5
-"""Size in bytes of the smallest encoded message that has a full-length timestamp."""
+"""Minimum size of a message that is imported without decoding: a sequence, a one-byte subject and a timestamp."""
 
 FILL_MAX: Final = 10_000_000
-"""Maximum number of placeholders that are inserted for one gap in the sequences."""
+"""Maximum number of consecutive missing messages that placeholders replace. A longer gap fails the import."""
 
 SEQ_SPAN: Final = 1 << 14
-"""Number of consecutive sequences whose varint encodings differ only in their first two bytes."""
+"""Size of the lookup tables of encoded sequences: the number of values that the first two bytes of a varint hold."""
 
 
 class Run(NamedTuple):
@@ -81,7 +82,7 @@ class MessageReader:
         return b"\x12" + varint(len(name)) + name
 
     def read(self, data: Buffer, name: str, index: SliceIndex | None = None) -> Iterator[Run]:
-        """Yield the messages of the file slice `name`, whose content is `data`. Raises CorruptionError."""
+        """Yield the messages of the file `name`, whose content is `data`. Raises CorruptionError."""
         if self.is_salvaging and len(data) < VERSION_FIELD.size:
             self.losses.extend(
                 [Loss(f"{name}, byte 0", f"{len(data)} bytes: the version field is truncated")] * bool(data)
@@ -112,10 +113,7 @@ class MessageReader:
                 yield run._replace(offset=offset)
 
     def _read_expected(self, data: Buffer, offset: int, index: SliceIndex | None) -> tuple[list[bytes], int]:
-        """Read the next messages that are intact, in sequence and need no re-encoding, possibly none.
-
-        This is the fast path. Return the messages and the offset after them.
-        """
+        """Return the messages from `offset` on that are intact, in sequence and canonical, and their end offset."""
         first_seq = self.next_seq
         if not first_seq or self.decrypt is not None:
             return [], offset
@@ -184,7 +182,7 @@ class MessageReader:
             yield Run(begin, [placeholder] * (self.next_seq - begin), 0)
 
     def _read_one(self, data: Buffer, offset: int, name: str) -> tuple[bytes, int] | None:
-        """Read one message on the slow path. Return its canonical encoding and end offset, or None at end of file."""
+        """Decode the record at `offset`. Return its canonical message and its end offset, or None at end of file."""
         record = read_record(data, offset, name, self.checksum, is_typed=False)
         if record is None:
             return None

@@ -48,15 +48,18 @@ class LogEnd:
     def possibly_ahead(self, compared: Collection[str]) -> list[str] | None:
         """Return the voting nodes that may have acknowledged entries which this log lacks, or None if none can.
 
-        This log must be the most recent among the nodes in `compared`. If those nodes form a quorum, it has every
-        acknowledged entry. Otherwise all other voters are returned.
+        `compared` are the IDs of the nodes whose logs were examined, and this log must be the most recent of those. If
+        they form a quorum, it has every acknowledged entry. Otherwise the voters outside `compared` are returned.
         """
         others = [voter for voter in self.voters if voter not in compared]
         return None if 2 * len(others) < len(self.voters) else others
 
 
 def read_end(data: Buffer, name: str, snapshot: LogEnd) -> LogEnd:
-    """Return the end of the log in `data`, or `snapshot` if no entry follows the snapshot. Raises CorruptionError."""
+    """Return the term, index and voters at the log's last entry, or `snapshot` if it has no entry after that point.
+
+    `data` is the content of the log file `name`. Raises CorruptionError.
+    """
     end = snapshot
     for index, value in _entries(data, name, snapshot.index):
         try:
@@ -156,5 +159,5 @@ def _command(entry: object) -> bytes | None:
 
 
 def _is_sealed(content: bytes) -> bool:
-    """Return whether an entry is encrypted. No unencrypted operation begins with a byte that is a cipher number."""
+    """Return whether an entry is encrypted, that is, begins with a cipher's ID byte, as no plain operation does."""
     return bool(content) and content[0] in CIPHERS

@@ -41,7 +41,7 @@ No real client can have this ID. The client is closed before the real clients ar
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A difference between the source and the imported store, with its location, for the import report."""
+    """Something that the import dropped or altered (`what`), and its location (`where`), for the import report."""
 
     where: str
     what: str
@@ -172,7 +172,7 @@ class Recovery:
         )
 
     def _pending(self, channel: Channel, stored: StoredSubscription) -> list[int]:
-        """Return the sorted pending sequences that are still in the channel, and note the rest for the report."""
+        """Return the sorted pending sequences of `stored` that `channel` still has. The import report counts others."""
         pending = sorted(seq for seq in stored.pending if channel.first_seq <= seq <= stored.state.last_sent)
         missing = len(stored.pending) - len(pending)
         if missing:

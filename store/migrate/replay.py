@@ -57,7 +57,7 @@ class Replay:
                 self.channels.pop(file_name(operation.channel), None)
 
     def published(self, channel: str, seq: int) -> None:
-        """Record that message `seq` was published to `channel`, which determines where new subscriptions start."""
+        """Raise the last sequence of `channel` to `seq`. Replayed subscriptions derive their start position from it."""
         known = self.channels.setdefault(channel, ChannelState())
         known.last_seq = max(known.last_seq, seq)
 
@@ -159,7 +159,7 @@ def _matching(channel: ChannelState, state: SubState) -> Iterator[StoredSubscrip
 def _find(channel: ChannelState, ack_inbox: str) -> StoredSubscription | None:
     """Return the online subscription whose ack inbox is `ack_inbox`, or None.
 
-    Clients may send the delivery inbox instead (B100), so that is tried second.
+    A close or unsubscribe request may name the subscription's delivery inbox instead (B100), so that is tried second.
     """
     online = [
         stored for stored in channel.subscriptions.values() if stored.state.client_id and not stored.state.is_closed

@@ -1,8 +1,8 @@
 """Reads the original's index file `msgs.<n>.idx`, which lists the valid records of one message file. Pure.
 
 The original trusts the index at startup. A crash or a full disk can leave partial records, zeros or complete records
-after the last indexed message. These bytes stay in the message file (the "slice") permanently: later messages are
-written after them, and reuse the sequences of any complete records among them.
+after the last indexed message. These bytes stay in the message file permanently: later messages are written after them,
+and reuse the sequences of any complete records among them.
 
 The file is `u32 version`, followed by `u64 sequence | i64 offset | i64 time | u32 size | u32 checksum` for each
 message.
@@ -27,7 +27,7 @@ class SliceIndex:
     def of(cls, entries: Buffer, messages: Buffer, checksum: Checksum) -> Self | None:
         """Parse the index file content `entries`. Return None if it is empty or does not match the file `messages`.
 
-        In that case the original also ignores the index and scans the whole message file.
+        The original also ignores such an index, and scans the whole message file.
         """
         count, rest = divmod(max(len(entries) - VERSION_FIELD.size, 0), ENTRY.size)
         index = cls(entries, 0 if rest else count, checksum)

@@ -65,7 +65,7 @@ def read_server(data: Buffer, name: str, checksum: Checksum) -> ServerInfo:
 def subjects(info: ServerInfo) -> ClientSubjects:
     """Return the NATS subjects on which the original received client requests.
 
-    Old stores have no subject for closing subscriptions, so a default is used.
+    Early versions of the original stored no subject for closing subscriptions, so that one has a default.
     """
     return ClientSubjects(
         connect=info.discovery,

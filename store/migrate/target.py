@@ -62,7 +62,7 @@ class TargetStore:
         self._wait()
 
     def commit(self) -> None:
-        """Wait for the previous transaction, then start writing the data imported since. Raises WriteError."""
+        """Wait for the previous transaction, then start writing all unwritten data in a thread. Raises WriteError."""
         self._wait()
         self.index += 1
         transaction = self._backend.collect(self.state, self.index, TERM)
@@ -121,10 +121,7 @@ def apply_all(
 
 
 class NoBlocks:
-    """A block reader that always raises, for a dry-run import or the takeover of the original's database.
-
-    Blocks are read only to remove messages, which neither of them does.
-    """
+    """A stub for applying operations that never read stored messages, as in a dry run. Every method raises."""
 
     def block_at(self, channel_id: int, seq: int) -> NoReturn:
         raise InvariantError(f"unexpected read of message {seq} of channel {channel_id} during an import")

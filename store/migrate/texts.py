@@ -10,7 +10,6 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 NOT_UTF8_REASON: Final = "its name is not valid UTF-8, which this server requires"
-"""The reason that is reported when a channel or subscription is skipped because of its name."""
 
 
 def is_text(message: Message) -> bool:
