@@ -125,10 +125,7 @@ class Server:
         monitoring.start(port, accepting)
 
     def _status_watch(self) -> "StatusWatch":
-        """Return the task that gathers the node's status and finds problems, and start it on first use.
-
-        A server needs it only if it has a monitoring port or is in a cluster.
-        """
+        """Return the task that gathers the node's status for monitoring and for other nodes. Start it on first use."""
         if self._watch is None:
             from server.monitoring.status.watch import StatusWatch  # noqa: PLC0415  often unused
 
@@ -138,10 +135,7 @@ class Server:
         return self._watch
 
     async def _serve(self, nats: NatsAccess, router: ClientRouter, lock: StoreLock | None = None) -> None:
-        """Recover the store, and then serve clients or take part in the cluster.
-
-        `lock` is the store lock, if this server has already acquired it.
-        """
+        """Recover the store, then serve clients or join the cluster. `lock` is the store lock, if already acquired."""
         data = await self._open_data(self._reloader.options, lock)
         options = self._reloader.options  # recovery may take long enough for a reload
         if self.shutdown.status.done():
@@ -180,7 +174,7 @@ class Server:
         return timer
 
     async def _connect(self, connection: NatsConnection) -> None:
-        """Connect to NATS. On failure, retry once without the lobby, which may hold the last free connection (O611)."""
+        """Connect to NATS. On failure, close the lobby and retry once: NATS may be at its connection limit (O611)."""
         try:
             await connection.connect()
         except NatsUnavailableError:
@@ -209,7 +203,7 @@ class Server:
         return data
 
     def _connect_jetstream(self, options: Options, nats: NatsAccess) -> "JetStreamConnection":
-        """Open a separate connection, because JetStream works at its own pace and may be on another NATS server."""
+        """Open a NATS connection for mirrors and sources, which must not slow clients and may use another server."""
         from server.extensions.jetstream.mirrors import JetStreamConnection  # noqa: PLC0415  see `import_extensions`
 
         dialling = nats.dialling()
@@ -227,7 +221,7 @@ class Server:
     async def _start_partitioning(
         self, options: Options, nats: NatsAccess, router: ClientRouter, data: Data
     ) -> Exchange:
-        """Check that no other server owns this server's channels. Raises PartitioningError (O467)."""
+        """Start exchanging channel lists with the other servers. Raises PartitioningError if they overlap (O467)."""
         server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
         if options.cluster is not None:
             server_id = CLUSTER_GROUP + options.cluster.group

@@ -47,11 +47,7 @@ def _inner_loop() -> str:
 
 
 def recovered_lines(options: Options, data: "Data") -> list[str]:
-    """Return the lines that are logged after recovery.
-
-    They show the number of recovered channels (O206), the node's cluster identity (O207, O418) and the store settings
-    (O208-O210, O417).
-    """
+    """Return the lines logged after recovery: channel count, cluster identity and store (O206-O210, O417, O418)."""
     count = data.recovered_channels
     return [
         "No recovered state" if count is None else f"Recovered {count} channel(s)",
@@ -118,8 +114,8 @@ def limits_lines(limits: StoreLimits) -> list[str]:
 def _channel_lines(rules: LimitRules) -> list[str]:
     """Return the lines for the per-channel limits (O213).
 
-    Each entry shows its name and the limits that differ from the inherited ones. It is indented by the number of wider
-    entries that it inherits from.
+    Each configured channel name or wildcard is shown with the limits that differ from those it inherits. It is indented
+    by one level for each broader wildcard that it inherits from.
     """
     above = {name: rules.inherited_by_entry(name) for name in rules.entries()}
     deepest = max((depth for depth, _ in above.values()), default=0)

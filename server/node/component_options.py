@@ -16,10 +16,7 @@ from server.node.stream_storage import StreamStorage
 from server.runtime.logs.output import LogOptions
 
 _ROUTE_SETTINGS: Final = frozenset(("cluster", "gateway", "leaf", "leafnodes"))
-"""Settings that link the embedded NATS server to other NATS servers.
-
-Over such a link, another streaming server may receive the same publishes (O613).
-"""
+"""NATS settings that link to other NATS servers, where another streaming server may get the same publishes (O613)."""
 
 _CONNECTION_LIMITS: Final = frozenset(("max_connections", "max_conn"))
 """NATS settings that limit the number of connections.
@@ -32,8 +29,8 @@ all connections before the streaming server connects.
 def child_config(options: Options, storage: StreamStorage | None = None) -> ChildConfig:
     """Return the configuration of the embedded NATS server.
 
-    Its monitoring port is internal, because this server listens on the public one (O303). `storage` is the result of
-    `stream_storage.prepare`. It may be omitted if the NATS server will not run JetStream.
+    Its monitoring port is internal, because this server listens on the public one (O303). `storage` has the directory
+    and key for JetStream, and may be omitted if the NATS server will not run JetStream.
     """
     nats = NatsJetStream.of(options)
     if storage is None or not nats.is_enabled:
@@ -79,9 +76,9 @@ def security(options: Options) -> Security:
 
 
 def queue_groups(options: Options) -> QueueGroupMode:
-    """Return when the client connection subscribes through NATS queue groups (O766).
+    """Return the effective `nats_queue_groups` mode: whether the leader subscribes through NATS queue groups (O766).
 
-    "auto" becomes "always" unless the server is standalone, because a server that takes over may use any NATS server.
+    With clustering, FT or partitioning, "auto" becomes "always", because the next leader may be on another NATS server.
     """
     is_standalone = options.cluster is None and not options.ft_group and not options.partitioning
     return "always" if options.nats_queue_groups == "auto" and not is_standalone else options.nats_queue_groups

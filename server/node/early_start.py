@@ -55,7 +55,8 @@ class EarlyStart:
     async def open(self, head_start: Listeners | None = None) -> None:
         """Install the signal handlers and open the ports, or take over the ports that `head_start` has opened.
 
-        Raises the error that prevents startup (O255).
+        `head_start` is given if the ports were opened before the options were fully parsed. Raises the error that
+        prevents startup (O255).
         """
         options = self.reloader.options
         signals.install(self._loop, self.shutdown.request, output.reopen, self.reloader.request)

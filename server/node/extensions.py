@@ -1,7 +1,7 @@
 """Chooses the extensions that a leader runs, according to the options.
 
-A server imports only the extensions that it runs, and their requests only if it has the data API. `import_extensions`
-does that during startup, so that the imports in the other functions never stall a new leader.
+Only the enabled extensions are imported, and their handlers for `stan-admin` requests only if the data API is enabled.
+`import_extensions` imports them during startup, so that a new leader never stalls on an import.
 """
 # ruff: noqa: PLC0415
 
@@ -38,7 +38,7 @@ def build_extensions(
     heard_groups: Collection[str] = (),
     meter: LoadMeter = IDLE,
 ) -> list[Extension]:
-    """Return the extensions for one leadership. The data API comes last, because it has requests for the others."""
+    """Return the extensions for one leadership. The data API comes last, because it routes requests to the others."""
     has_data_api = port.options.allow_data_requests
     extensions: list[Extension] = []
     handlers: Handlers = {}

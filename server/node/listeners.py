@@ -1,4 +1,4 @@
-"""Opens the client port and the monitoring port in an order that lets early clients wait (O611, O612).
+"""Opens the client port and the monitoring port so that clients are not refused during startup (O611, O612).
 
 The order is: bind the monitoring port, start the NATS server, open the lobby, listen on the monitoring port. The module
 takes plain values instead of `Options`, because it may run before pydantic is imported (O610).
@@ -31,8 +31,7 @@ If a step such as recovery takes longer, monitoring starts without waiting, to a
 class Listeners:
     """Starts and stops the embedded NATS server, the lobby and the monitoring socket.
 
-    Call `start_child` or `use_external`, and then `opened`, `report`, `started` and `stop`. `attach` must precede
-    `report`.
+    Call `start_child` or `use_external`, then `opened`, `report`, `started` and `stop`. Call `attach` before `report`.
     """
 
     def __init__(self, lobby: Lobby | None, monitoring: MonitoringPort | None) -> None:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
 
 SNAPSHOT_SPACE_INTERVAL_S: Final = 5.0
-"""The minimum interval between two estimates of a snapshot's size, in seconds. With SQL, each visits all channels."""
+"""Minimum seconds between two estimates of a snapshot's size, because with SQL an estimate scans all channels."""
 
 
 @dataclass(slots=True)

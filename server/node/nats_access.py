@@ -36,9 +36,9 @@ class NatsAccess:
         return next((connection.refusal for connection in self.connections if connection.refusal), "")
 
     def apply_reload(self, options: Options, identity: Security | None) -> None:
-        """Use `options` for new connections, and give the existing ones the credentials `identity`, if there are any.
+        """Use `options` for new connections, and `identity`, unless it is None, when the existing ones reconnect.
 
-        After a reload, the embedded NATS server closes connections that are no longer authorized, including these.
+        A reload that changes the credentials makes the embedded NATS server close this node's connections too.
         """
         self._options = options
         if identity is not None:

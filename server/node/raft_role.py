@@ -42,10 +42,7 @@ STOP_MAX_S: Final = 10.0
 """The timeout for stopping a leadership cleanly, in seconds. A hung NATS server or disk must not block the exit."""
 
 STOP_CLUSTERED_MAX_S: Final = 3.0
-"""The timeout for stopping a leadership cleanly in a cluster, in seconds.
-
-It is shorter than `STOP_MAX_S` because the other nodes may be stopping too, and then nothing can be committed.
-"""
+"""The timeout for stopping a cluster's leader cleanly. It is short because the other nodes may be stopping too."""
 
 
 class RaftRole:
@@ -158,7 +155,7 @@ class RaftRole:
             leadership.adopt_trace()
 
     def _apply_limits(self) -> None:
-        """Pass the configured channel limits to the cluster and archiving components, which followers also run."""
+        """Pass the configured channel limits to the cluster node and the archiver, which need them on followers too."""
         if self._cluster is not None:
             self._cluster.adopt_limits(self._reloader.options.limits)
         if self._data.archiving is not None:

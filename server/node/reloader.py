@@ -85,7 +85,7 @@ def plan(old: Options, new: Options) -> ReloadPlan:
 
 
 class Reloadable(Protocol):
-    """The components that run on the recovered store. `RaftRole` implements this, and is imported much later."""
+    """The receiver of reloaded limits and log levels. It stands for `RaftRole`, whose import would delay startup."""
 
     def apply_reload(self, plan: ReloadPlan) -> None: ...
 
@@ -191,7 +191,7 @@ def names_files(settings: object) -> bool:
 
 
 def _refuse_empty(path: str, changes: ReloadPlan) -> None:
-    """Raise ConfigError if a reload would change settings while the configuration file `path`, if any, is empty.
+    """Raise ConfigError if an empty configuration file would change settings. `path` is "" unless the file is empty.
 
     An editor may be about to write the file, and replacing its limits with the defaults could delete messages.
     """

@@ -40,7 +40,7 @@ class ClientRouter:
         self.shortage = ""
         """The description, for operators, of the lack of storage space that is affecting this node. Otherwise empty."""
         self.stream_sizes: list[StreamSize] = []
-        """The embedded JetStream's streams, largest first, if they fill a notable part of this node's volume."""
+        """The sizes of the embedded JetStream's streams, largest first. Empty if they use little of the node's disk."""
         self.connects = 0
         self._earlier_traffic = Traffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
@@ -99,9 +99,10 @@ class ClientRouter:
         )
 
     def on_data(self, data: bytes) -> bool:
-        """Process the bytes of one socket read, or those left over from the last call. Return True if work remains.
+        """Parse bytes from NATS, adding publishes to the open batch. Return True to be called again for remaining work.
 
-        A ProtocolError propagates to the connection, which then reconnects.
+        On the leader, `finish_iteration` then proposes the batch as a log entry, unless one is in flight, and flushes
+        the output. A ProtocolError propagates to the connection, which then reconnects.
         """
         parser = self.parser
         parser.feed(data, self._wall_ns())

@@ -42,15 +42,12 @@ STREAMS_INTERVAL_S: Final = 60.0
 """The interval in seconds between measurements of JetStream's streams while there is enough disk space."""
 
 UNAPPLIED_COUNTED_MAX: Final = 4096
-"""The maximum number of unapplied log entries whose sizes are summed to estimate the disk space still needed.
-
-This bounds the cost of a free-space check while the node is catching up.
-"""
+"""The most unapplied log entries whose sizes a free-space check adds up, so that it stays fast during a catch-up."""
 
 QUORUM_RESERVE_BYTES: Final = 16 * 1024 * 1024
 """The disk reserve that the leader assumes for its followers, which do not report theirs.
 
-It only determines the hysteresis of the leader's check of their space, and the frequency of that check.
+It affects only how often the leader checks their space, and how much they must free before publishes resume.
 """
 
 
@@ -85,7 +82,7 @@ class SpaceGuard:
         self._archive_watch: asyncio.Task[None] | None = None
         self._stream_watch: asyncio.Task[None] | None = None
         self._stream_advice = ""
-        """The description of the streams that fill a volume that is low on space. Otherwise empty."""
+        """Advice for operators that names the JetStream streams that fill a nearly full volume, or "" if none."""
 
     def start(self) -> None:
         """Measure free disk space now, and then periodically. Call this before the Raft node starts."""
@@ -106,7 +103,7 @@ class SpaceGuard:
             await asyncio.sleep(ARCHIVE_RESTART_S)
 
     async def _watch_streams(self) -> None:
-        """Measure JetStream's streams in a thread, and report them if they fill a volume that is low (O614)."""
+        """Periodically measure JetStream's streams, and warn if they are filling a nearly full volume (O614)."""
         reloader = self._reloader
         space, due_s = self._storage_space, 0.0
         while True:
@@ -172,10 +169,7 @@ class SpaceGuard:
         return not self._is_paused and self._storage_space.claim(size)
 
     def _shortage(self, *, is_leader: bool) -> str:
-        """Describe where disk space is low and with what effect, or return "" if there is enough.
-
-        The description appears in `/healthz`, `stan-admin status` and the web console.
-        """
+        """Describe for operators where disk space is low and with what effect, or return "" if there is enough."""
         own = self._storage_space.shortage
         if self._blocking:
             return f"publishes are refused: no quorum has free space, disk space is low on {_quoted(self._blocking)}"
@@ -223,7 +217,7 @@ class SpaceGuard:
         }
 
     def _headrooms(self) -> dict[Member, int]:
-        """Return each reachable member's headroom in MiB, or 0 for plenty. This node, which is checked apart, has 0."""
+        """Return each reachable member's headroom in MiB. This node is checked separately, and counts as 0 (plenty)."""
         return {member: info.headroom_mib for member, info in self._infos().items()} | {self._raft.member: 0}
 
     def _quorum_space(self) -> Space:

@@ -1,4 +1,4 @@
-"""Chooses the directory and the key of the embedded JetStream before nats-server starts (O757-O760)."""
+"""Chooses the directory and the encryption key of the embedded JetStream before nats-server starts (O757-O760)."""
 
 import logging
 import os
@@ -39,8 +39,8 @@ class StreamStorage:
 def prepare(options: Options) -> StreamStorage:
     """Choose the directory of the streams, and encrypt them if necessary. Blocks.
 
-    Raises DataError if nats-server might delete them, because it could not decrypt them or has another identity. Also
-    raises StoreError and OSError.
+    Raises DataError if nats-server might delete them, because it could not decrypt them or its server name or cluster
+    has changed. Also raises StoreError and OSError.
     """
     nats = NatsJetStream.of(options)
     operator_key = options.encryption.operator_key()
@@ -67,7 +67,7 @@ def prepare(options: Options) -> StreamStorage:
 
 
 def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
-    """Raise OptionError if a reload would run JetStream with a directory or a key that `prepare` has not checked."""
+    """Raise OptionError if reloaded JetStream settings need a restart due to encryption, or endanger the streams."""
     nats = NatsJetStream.of(new)
     if not nats.is_enabled or nats == NatsJetStream.of(old):
         return
@@ -112,7 +112,7 @@ def _shared_directory() -> Path:
 
 
 def _own_directory(options: Options) -> Path | None:
-    """Return the place for streams next to the node's other files, or None if it has no files."""
+    """Return the JetStream directory inside the node's data directory or Raft log path, or None if it has neither."""
     if options.dir:
         return Path(options.dir, SUBDIRECTORY)
     if options.cluster is not None and options.cluster.node_id:
@@ -121,10 +121,10 @@ def _own_directory(options: Options) -> Path | None:
 
 
 def _choose_directory(options: Options) -> StreamStorage:
-    """Choose the directory of a JetStream whose settings name none.
+    """Choose the directory for the streams if the NATS settings have no `store_dir`.
 
-    nats-server's own choice is a temporary directory that all its processes share. Releases up to 0.3.0 accepted that,
-    except with --dir and no `jetstream` in the NATS settings, so their streams may still be there.
+    nats-server defaults to a temporary directory that all its processes share. It stays in use if it may hold this
+    node's streams: releases up to 0.3.0 used it, unless --dir was set and the NATS settings had no `jetstream`.
     """
     own, shared = _own_directory(options), _shared_directory()
     is_configured, is_used = "jetstream" in options.nats_settings, options.jetstream.is_used
@@ -164,7 +164,7 @@ def _lasting_temporary_directory(options: Options) -> Path:
 def _open(
     options: Options, nats: NatsJetStream, version: str, directory: Path, operator_key: OperatorKey | None
 ) -> str:
-    """Return the key of the streams in `directory`, or an empty string if this server does not encrypt them."""
+    """Encrypt the streams in `directory` if needed. Return their key, or "" if this server does not encrypt them."""
     if not has_key(directory) and (operator_key is None or nats.has_own_key):
         return ""
     from server.storage.opening import check_stored_key  # noqa: PLC0415  these would delay opening the client port
@@ -186,7 +186,7 @@ def _check_stopped(options: Options, directory: Path) -> None:
 
 
 def _follow_rotation(directory: Path | None, operator_key: OperatorKey | None) -> None:
-    """Protect the key of a disabled JetStream's streams with the operator's new key, so that they stay readable."""
+    """Wrap the streams' data key with the operator's new key while JetStream is disabled, to keep them readable."""
     if directory is not None and operator_key is not None and has_key(directory):
         from server.storage.streams.encryption import rotate_key  # noqa: PLC0415  as above
 

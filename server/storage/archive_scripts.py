@@ -39,16 +39,13 @@ SLOW_WARNING_S: Final = 600.0
 STOP_MAX_S: Final = 5.0
 
 STOP_SIGNALS: Final = (signal.SIGTERM, getattr(signal, "SIGKILL", signal.SIGTERM))
-"""The signals that are sent, in this order, to scripts that still run after STOP_MAX_S."""
+"""The signals that are sent, in this order, to scripts that are still running when the shutdown times out."""
 
 SIGNAL_WAIT_S: Final = 1.0
 
 
 class ArchiveScripts:
-    """A queue of archive slices, and the threads that run the script on them, without a shell and in `environment`.
-
-    The queue initially holds the slices that the previous run of the server left `unfinished`.
-    """
+    """Runs the script on queued archive slices, starting with those that the server's last run left `unfinished`."""
 
     def __init__(self, script: str, environment: Mapping[str, str], unfinished: Iterable[ArchivedSlice]) -> None:
         self._script = script
@@ -56,7 +53,7 @@ class ArchiveScripts:
         self._queue: SimpleQueue[ArchivedSlice | None] = SimpleQueue()
         self._processes: set[Popen[bytes]] = set()
         self._is_aborted = False
-        """Whether shutdown has timed out. A script that exits after that counts as interrupted, not as finished."""
+        """Whether shutdown has timed out. A script that exits after that is run again at the next start."""
         if shutil.which(script, path=self._environment.get("PATH")) is None:
             logger.warning("archive script %s is not an executable program", quote(script))
         for archived in unfinished:
@@ -69,7 +66,6 @@ class ArchiveScripts:
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
-        """Start the worker threads, which also process the archive slices that are already queued."""
         for _ in range(SCRIPTS_MAX):
             thread = threading.Thread(target=self._run_worker, name="archive-script", daemon=True)
             thread.start()

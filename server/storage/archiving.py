@@ -1,4 +1,4 @@
-"""Sets up the archiving of messages that limits remove, connecting the store's archiver to the script (O551)."""
+"""Sets up archiving: messages that limits remove are collected in files for the operator's archive script (O551)."""
 
 import asyncio
 import logging
@@ -21,13 +21,13 @@ logger = logging.getLogger(__name__)
 CHECK_S: Final = 1.0
 
 SPLITTING_CHECK_S: Final = 0.05
-"""The interval at which archiving is resumed while an archive file is being written in several parts, in seconds.
+"""The polling interval while the archiver splits an archive slice into smaller files, in seconds.
 
-It is short because each part waits for the archive script to process an earlier one.
+It is short because the archiver can write the next file only after the script has processed an earlier one.
 """
 
 DRAIN_INTERVAL_S: Final = 10.0
-"""Minimum seconds between two attempts to free a nearly full disk by archiving removed messages early.
+"""Minimum seconds between two attempts to free a nearly full disk by archiving slices before they are full.
 
 Each attempt calls the operator's archive script for every channel. The minimum does not apply once publishes are
 refused.
@@ -47,10 +47,7 @@ class Archiving:
 
     @classmethod
     def of(cls, options: Options, directory: Path, *, is_encrypted: bool) -> Self | None:
-        """Set up archiving for the data in `directory`, or return None if it is not configured. Raises OSError.
-
-        If `is_encrypted` is true, the archived payloads are encrypted (O553).
-        """
+        """Set up archiving (O553) for the data in `directory`. Return None if it is not configured. Raises OSError."""
         script = options.file.slice_archive_script
         if options.store != "FILE" or not script:
             return None
@@ -62,7 +59,7 @@ class Archiving:
         self.archiver.bounds_of = _bounds_of(options)
 
     async def watch(self, store: Store, storage_space: StorageSpace) -> None:
-        """Until cancelled, archive removed messages early whenever the disk is nearly full (O606, O607)."""
+        """Until cancelled, pass even incomplete slices to the script whenever the disk is nearly full (O606, O607)."""
         loop = asyncio.get_running_loop()
         drain_s, has_warned = 0.0, False
         while True:

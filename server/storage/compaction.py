@@ -31,9 +31,9 @@ def is_due(
 ) -> bool:
     """Return whether to compact now, `since_last_s` seconds after the previous compaction finished. Pure.
 
-    `needs_free_pages` means that the disk space held by the store's unused pages is needed. The fragmentation threshold
-    is then ignored, because compaction returns those pages to the file system even if the compacted copy does not fit.
-    It is also ignored after a failure while disk space is low: the pages may have been returned without freeing space.
+    The fragmentation threshold is ignored if the disk needs the store's unused pages back (`needs_free_pages`):
+    compaction returns them to the file system even if the compacted file does not fit. The threshold is also ignored if
+    the last compaction failed and `is_disk_low`, because that attempt may not have freed any space.
     """
     interval_s = min(options.compact_interval_s, LOW_DISK_INTERVAL_S) if is_disk_low else options.compact_interval_s
     if since_last_s < interval_s or space.file_bytes < options.compact_min_size:

@@ -159,7 +159,7 @@ def read_keys(options: SqlOptions) -> bytes | None:
 def open_locked(
     options: SqlOptions, on_lost: Callable[[BaseException], None]
 ) -> tuple[LockedDatabase, StoredInfo | None]:
-    """Connect to the database and lock it. Return it with the record of the server that last wrote it."""
+    """Connect to the database and lock it. Also return its stored server information, or None if it has none."""
     database = connect(options)
     locked = LockedDatabase(database, LockKeeper(database, on_lost))
     try:
@@ -175,7 +175,7 @@ def _reject_clustered_original(found: StoredInfo | None, place: str) -> None:
     """Raise DataError if a clustered node of the original server wrote the database.
 
     The database then holds only part of that node's data. Also log a warning if it is impossible to check whether the
-    Go server is still using the database.
+    original is still using the database.
     """
     if found is not None and found.blind_spot:
         logger.warning("%s: cannot check whether the original server is still using it: %s", place, found.blind_spot)
@@ -205,7 +205,7 @@ def _log_after(index: int, term: int) -> Log:
 
 
 class DatabaseLock:
-    """The `StoreLock` of a database (O566). It connects in `acquire`, so a standby can wait out an outage (O453)."""
+    """The store lock of a database (O566). Only `acquire` connects, so a standby can start while it is down (O453)."""
 
     expires = True
 
@@ -237,4 +237,4 @@ class DatabaseLock:
         self.held = None
 
     def store_id(self) -> None:
-        """Return None. The lock is in the same database as the data, so servers that share it also share the store."""
+        """Return None: servers that share this lock also share its database, so they need no ID to compare stores."""

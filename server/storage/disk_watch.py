@@ -50,7 +50,7 @@ class Space:
     reserve_bytes: int
 
     def level(self, before: SpaceLevel) -> SpaceLevel:
-        """Return the level that follows `before`. To avoid flapping, improving takes an extra quarter reserve."""
+        """Return the level, given the previous one. Against flapping, a better level needs 1/4 of the reserve extra."""
         quarter = self.reserve_bytes // 4
         if self.available_bytes < (3 if before is SpaceLevel.FULL else 2) * quarter:
             return SpaceLevel.FULL
@@ -73,7 +73,7 @@ def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, messag
 
 
 class SpaceUser(Protocol):
-    """The node that is about to write to the measured volumes. `SpaceGuard` implements this."""
+    """The node as the space monitor sees it: it reports its pending writes, and is notified when free space changes."""
 
     def waiting_bytes(self) -> int:
         """Return the size of the accepted publishes that are not yet in the journal."""
@@ -112,7 +112,7 @@ class DiskWatch:
         self.timer = RepeatingTimer(self.loop, MEASURE_INTERVAL_S, self._check)
 
     def _check(self) -> None:
-        """Measure the free space, and bring the next measurement forward if little is left."""
+        """Measure the free space, report any change, and schedule the next measurement sooner if little is left."""
         space, before = self.measure(), self.level
         self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
         now = (space.level(before), headroom_mib(space.available_bytes - space.reserve_bytes))
@@ -135,7 +135,7 @@ class StorageSpace:
         user: SpaceUser,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Set up the measurements. A directory is None if that component is not on disk."""
+        """Set up the measurements. The store's or the journal's directory is None if it keeps no local files."""
         self._store = store
         self._user = user
         self._store_directory = store_directory
@@ -187,10 +187,7 @@ class StorageSpace:
         return [directory for directory, watch in self._watches.items() if directory and watch.level >= level_min]
 
     def claim(self, size: int) -> bool:
-        """Return whether a follower has the disk space to append `size` bytes of log entries, and if so set it aside.
-
-        A follower with a full disk must not accept a backlog that it cannot write.
-        """
+        """Return whether a follower has the disk space to append `size` bytes of log entries, and if so reserve it."""
         needed = CLAIM_FACTOR * size
         full = [watch for watch in self._watches.values() if watch.level is SpaceLevel.FULL]
         if size > SMALL_APPEND_BYTES and any(watch.unclaimed_bytes < needed for watch in full):

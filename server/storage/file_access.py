@@ -22,7 +22,7 @@ from store.files.volume import mount_of
 logger = logging.getLogger(__name__)
 
 WORKDIR_VARIABLE: Final = "NATS_STREAMING_SERVER_WORKDIR"
-"""The default image sets this to its working directory, which differs from that of the original's image."""
+"""The environment variable with the working directory of the default container image. The original's image uses `/`."""
 
 _DATA_FILES: Final = (FOREIGN_FILE, f"{STORE_DIRECTORY}/data.mdb", "*/raft.log")
 _ACCESS_ERRNOS: Final = (errno.EACCES, errno.EPERM)
@@ -101,9 +101,10 @@ def check_shared_storage(options: Options) -> None:
 
 
 def check_relative_paths(options: Options, root: Path = Path("/")) -> None:
-    """Raise DataError instead of creating data at a relative path that was meant for the original's image (O260).
+    """Raise DataError if a relative data path would miss a volume that was mounted for the original's image (O260).
 
-    That image resolves paths in `root`. Here the data would miss its volume, and be lost with the container.
+    That container image resolves relative paths in `root`, but this server's default image does not, so new data would
+    be lost with the container. If this server already has data at the path, only a warning is logged.
     """
     if not (workdir := os.environ.get(WORKDIR_VARIABLE)) or Path(workdir) != Path.cwd():
         return

@@ -60,7 +60,7 @@ class ClusterRecord:
 
     @property
     def journal_directory(self) -> Path:
-        """The directory that holds the journal's files (O416)."""
+        """The journal's directory: the subdirectory of the log path that is named after the cluster ID (O416)."""
         return self.log_path / self.cluster_id
 
 

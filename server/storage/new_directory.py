@@ -113,7 +113,7 @@ class NewDirectory:
         return node.journal.with_name(f".{node.journal.name}{self.suffix}")
 
     def finish(self, node: NewNode, remove_on_failure: Callable[[Path], None]) -> None:
-        """Move the completed store and journal to their final locations."""
+        """Move the store and journal into place. An external journal's new path is passed to `remove_on_failure`."""
         journal = self.staged_journal(node)
         if node.log_path is not None:
             record = ClusterRecord(cluster_id=node.cluster_id, node_id=node.member.node_id, log_path=node.log_path)

@@ -256,7 +256,7 @@ def _open_files(
 
 
 def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
-    """Log that the data directory was empty, since a volume that is not mounted looks like a new one."""
+    """Log that the data directory was empty, if it was, because the operator may have failed to mount its volume."""
     if is_new:
         logger.info(
             "%s contained no data, starting as a new node: if you expected data, stop the server and check that the"
@@ -272,9 +272,9 @@ def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
 
 
 def check_stored_key(options: Options, operator_key: OperatorKey | None) -> None:
-    """Check the encryption key against the node's data without locking or opening it, as `_check_key` does.
+    """Raise EncryptionKeyError if the key is wrong or missing for the node's data, which is not locked or modified.
 
-    Raises EncryptionKeyError, and any error from reading the files or the database.
+    If `operator_key.must_encrypt` is None, this sets it to whether the data is encrypted. Read errors propagate.
     """
     wrapped = None
     if options.store == "SQL":

@@ -67,7 +67,7 @@ class NodeServices:
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
     missed: MissedConnects | None = None
-    """With partitioning, the record of connect requests that only another cluster group may have answered."""
+    """With partitioning, recent connect requests, from which this leader registers the clients that it missed."""
     lobby: Lobby | None = None
     """The temporary NATS connection that holds the client requests that arrived while the server was starting."""
     limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
@@ -88,7 +88,7 @@ class Components:
         self.subjects = Subjects(services.options.cluster_id, services.options.discover_prefix)
         former = services.store.state.former_subjects
         self.served: list[Subjects | ClientSubjects] = [self.subjects] if former is None else [self.subjects, former]
-        """The sets of subjects for client requests: this server's and, after an import, the previous server's (B12)."""
+        """The sets of subjects for client requests: this server's and, after an import, the original's (B12)."""
         self._build_ingest(services)
         self._build_delivery(services)
         self._build_request_handlers(services)

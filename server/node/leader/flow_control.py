@@ -26,7 +26,7 @@ class FlowControl:
     _policy: BackpressurePolicy = field(default_factory=BackpressurePolicy)
     _is_paused: bool = False
     _timer: asyncio.TimerHandle | None = None
-    """The timer for the next recheck. It is set only while reading is paused, even during a graceful shutdown."""
+    """While reads are paused, the timer that checks whether they can resume. A graceful shutdown does not cancel it."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self._resume)

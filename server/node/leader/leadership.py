@@ -65,7 +65,7 @@ class Leadership:
         self._is_preamble_applied = False
         """True once the log entries that a new leader writes first are applied, so that it may propose others."""
         self._new_limits: StoreLimits | None = None
-        """Channel limits that were reloaded before this leader's first entries were applied, and wait for that."""
+        """Reloaded channel limits that are deferred until this leader's initial log entries are applied, or None."""
         self._connected = asyncio.Event()
         publish_check = self.components.partition or self.components.publish_gate
         services.parser.begin_leadership(publish_check, self.listener, self.components.refusal_log)
@@ -197,11 +197,11 @@ class Leadership:
     # ---- notifications from the node
 
     def finish_iteration(self) -> None:
-        """Do the work that is batched until one read of the NATS socket, or one write of the store, is processed."""
+        """Process the received acks, propose the next batch and flush the output, unless the lease has lapsed."""
         self.shell.finish_iteration()
 
     def on_finish(self) -> None:
-        """Queue the parser's replies, resume delivery to subscribers that sent acks, and propose the open batch."""
+        """After an event, queue the publish parser's replies, process the received acks, and propose a batch."""
         parser, components = self._services.parser, self.components
         if parser.replies:
             self.shell.output.parts += parser.take_replies()

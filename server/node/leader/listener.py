@@ -34,11 +34,10 @@ class Listener:
     shell: LeaderShell
     queue_group_check: QueueGroupCheck
     connect_sid: int = 0
-    """The ID of the NATS subscription for connect requests. It is set by `open`."""
     _sids: dict[int, None] = field(default_factory=dict)
     _handlers: dict[int, Callable[[Message], None]] = field(default_factory=dict)
     _checked: dict[int, bool] = field(default_factory=dict)
-    """The NATS subscriptions that receive each connect or ping twice (O767), and whether each is in a queue group."""
+    """Maps each NATS subscription ID that the queue group check watches to whether it uses a queue group (O767)."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self.stop)
@@ -61,10 +60,7 @@ class Listener:
             parser.add_publish_sids(components.partition.open(subscribe))
 
     def open(self, components: Components) -> None:
-        """Subscribe to the NATS subjects on which clients send acks and requests.
-
-        Acks come first and connect requests last (B80, B134). Each subject is served from one NATS subscription.
-        """
+        """Subscribe to acks first, then to client requests, and to connect requests last (B80, B134)."""
         subjects, subscriptions, clients = components.subjects, components.subscriptions, components.clients
         parser, partition = components.parser, components.partition
         prefix = f"{subscriptions.ack_inbox_prefix}."
@@ -109,8 +105,8 @@ class Listener:
     def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe to `subject` for as long as this node is the leader, and return the NATS subscription ID.
 
-        No handler is registered. This suits publishes and acks, which the NATS protocol parser handles itself. An
-        invalid subject, such as an ack inbox from damaged data, is logged and gets an ID that receives nothing.
+        No handler is registered, which suits publishes and acks: the parser handles those. `only_new` asks NATS to omit
+        messages that were sent before the subscription. An invalid subject is logged, and the result is then -1.
         """
         try:
             sid = self.shell.connection.subscribe(subject, only_new=only_new)

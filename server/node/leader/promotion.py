@@ -53,7 +53,7 @@ async def write_preamble(
 
 
 def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operation]]) -> Iterator[None]:
-    """Append the limit `changes` to `entries`, one channel per step, so that no entry is slow to apply."""
+    """Append operations for the limit `changes` to `entries`, starting a new entry before one gets slow to apply."""
     for channel, limits in changes:
         *earlier, last = (SetLimits(channel.channel_id, step) for step in removal_steps.steps(channel, limits))
         entries += [[operation] for operation in earlier]

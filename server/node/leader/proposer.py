@@ -37,7 +37,7 @@ from store.store import Store
 logger = logging.getLogger(__name__)
 
 LARGE_ENTRY_CHANNELS: Final = 250
-"""The number of channels at which an entry is so slow to apply that the next waits for the next loop iteration."""
+"""After an entry with messages for this many channels, the next proposal waits a loop iteration, to let I/O run."""
 
 PROGRESS_MAX: Final = 250
 """The maximum number of dispatchers whose progress goes into one entry."""
@@ -54,7 +54,7 @@ BEHIND_MAX: Final = 4
 """The most applied entries that may await delivery before proposals pause. They hold their messages in memory."""
 
 CHANNELS_PER_STEP: Final = 64
-"""The number of an entry's channels that one step handles if they have no subscriptions to deliver to."""
+"""When delivering an applied entry, the number of channels without subscriptions handled between two yields."""
 
 STORE_PENDING_MAX_BYTES: Final = 64 * 1024 * 1024
 """Maximum size of applied data not yet written to the database before the leader pauses proposals."""
@@ -143,7 +143,7 @@ class AppliedEntries:
     def _note_appended(self, channel_id: int) -> None:
         """Report a channel's new messages to retention and to extensions, and warn if its limits begin to drop some.
 
-        The copy of another cluster group's channel starts at that channel's first sequence, which is not a loss.
+        A channel that is still moving here is reported only to retention: its older messages were not dropped here.
         """
         state, sweeper = self.store.state, self.sweeper
         channel = state.channels_by_id.get(channel_id)
@@ -172,7 +172,7 @@ class _Sealed:
 
     operations: list[Operation]
     blocks: list[bytes]
-    """Byte strings that concatenate to the encoded blocks."""
+    """The batch's encoded message blocks, in pieces that are concatenated into the log entry."""
     waiters: list[tuple[int, Done]]
     batch: AppliedBatch
 
@@ -329,7 +329,7 @@ class Proposer:
         self.applied_entries.add(sealed.batch)
 
     def _fail(self, error: InvariantError) -> None:
-        """Stop the node without further replies, because only a bug can explain an entry or its result."""
+        """Stop proposing and stop the node, without answering the waiting requests, because `error` reveals a bug."""
         self.batches.stop(is_failed=True)
         self._report_idle()
         self.shell.on_fatal(error)
@@ -344,10 +344,9 @@ class Proposer:
 
 
 def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
-    """Describe the first message block or ack position that the state machine refused in an entry, or return None.
+    """Describe the first block or progress operation that the state machine refused in an entry, or return None.
 
-    Only a bug in this server can cause such a refusal, and it would lose messages or acks. The exception is the
-    position of a subscription that has since been removed, whose refusal is harmless.
+    Only a bug can cause such a refusal, and it would lose messages or acks. Removed subscriptions are ignored.
     """
     for operation, result in zip(sealed.operations, results, strict=True):
         if not isinstance(result, Refusal) or result == refusals.INVALID_SUBSCRIPTION:

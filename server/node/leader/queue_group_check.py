@@ -14,13 +14,13 @@ COPY_WAIT_NS: Final = 1_000_000_000
 """The time after which the second copy of a request counts as missing. NATS sends both at once."""
 
 PERSISTENCE_NS: Final = 3_000_000_000
-"""How long copies must keep missing before that is reported.
+"""How long requests must keep arriving without their queue group copy before the check fails.
 
-A late request (B457) lacks its copy too, but late requests arrive only for a moment after the leader has subscribed.
+Requests sent before the leader subscribed (B457) lack that copy too, but they arrive only for a moment.
 """
 
 MEMORY_NS: Final = 60_000_000_000
-"""The time after the last missing copy at which the report ends."""
+"""The time without a missing queue group copy after which the check stops failing."""
 
 logger = logging.getLogger(__name__)
 
@@ -31,9 +31,9 @@ class QueueGroupCheck:
 
     _monotonic_ns: Callable[[], int]
     _unpaired: OrderedDict[bytes, tuple[int, bool]] = field(default_factory=OrderedDict)
-    """The arrival time of each request with one copy so far, and whether that came through the queue group."""
+    """For each request that has arrived only once, by reply subject: when, and whether through the queue group."""
     _missed_ns: tuple[int, int] | None = None
-    """The arrival times of the first and the last request of the current series with missing copies."""
+    """When the first and the latest request without a queue group copy arrived, or None if there was none recently."""
 
     def received(self, reply: bytes, *, is_queued: bool) -> None:
         """Record a copy of a request. `is_queued` says that it came through the queue group."""
@@ -43,7 +43,7 @@ class QueueGroupCheck:
         self._expire(now_ns)
 
     def is_failing(self) -> bool:
-        """Return whether the requests of some clients keep missing the queue groups."""
+        """Return whether requests have persistently failed to arrive through the queue group."""
         self._expire(self._monotonic_ns())
         return self._is_persistent()
 

@@ -1,8 +1,9 @@
 """Runs the work of one leadership on the event loop, and is the only place that checks the leader's lease (B401).
 
-`server/broker/shell.py` states the guarantees. The Raft node reports when the lease lapses and when it is renewed.
-After the process was paused, however, a callback can run before the Raft node has noticed the lapse. The shell
-therefore checks the lease itself before it runs any work and before it writes to NATS.
+While the lease has lapsed, work is *held*: it is queued, and runs in order after the renewal. After a pause of the
+process, Raft may report a lapse too late, so the shell checks the lease before it runs work or writes to NATS. Each
+callback is followed by the *end-of-iteration work*, which processes the received acks, proposes the next batch and
+flushes the output. `server/broker/shell.py` states all guarantees.
 """
 
 import asyncio
@@ -39,18 +40,18 @@ CANCELLED_AT_ONCE_MAX: Final = 1000
 
 
 class ShellOwner(Protocol):
-    """What the shell calls in the broker. `Leadership` implements it."""
+    """The callbacks through which the shell notifies the broker. `Leadership` implements them."""
 
     def on_finish(self) -> None:
-        """Do the end-of-iteration work, apart from the flush. This is called only while the lease is valid."""
+        """Process the received acks and propose the next batch. This is called only while the lease is valid."""
 
     def on_lease_changed(self) -> None:
-        """React to the start or the end of a suspension."""
+        """React to the lapse or the renewal of the lease."""
 
 
 @dataclass(frozen=True, slots=True)
 class FtLease:
-    """The lease of an FT group's active server, which must also be sure that no standby has taken over."""
+    """The lease of an FT group's active server: valid while Raft's lease is, and no standby can have taken over."""
 
     raft: RaftNode
     ft_group: FtGroup
@@ -72,7 +73,7 @@ class _Timer:
 
 @dataclass(slots=True, kw_only=True)
 class LeaderShell:
-    """The implementation of `Shell`, whose methods are documented there."""
+    """Runs the broker's callbacks, timers and tasks, and writes its output to NATS, only while the lease is valid."""
 
     loop: asyncio.AbstractEventLoop
     connection: NatsConnection
@@ -89,9 +90,9 @@ class LeaderShell:
     is_stopping: bool = False
     is_ended: bool = False
     _held: deque[Callable[[], object]] = field(default_factory=deque)
-    """The work that became due during a suspension or behind other held work, in order."""
+    """The callbacks that wait for the lease to be renewed or for earlier held callbacks to run, oldest first."""
     _unsent: list[bytes] = field(default_factory=list)
-    """The output that failed the lease check. It is sent after the renewal, or never."""
+    """The output that was withheld because the lease had lapsed. It is sent on renewal, unless the leadership ends."""
     _timers: dict[_Timer, asyncio.TimerHandle] = field(default_factory=dict)
     _tasks: dict[asyncio.Task[Any], None] = field(default_factory=dict)
     _at_end: list[Callable[[], object]] = field(default_factory=list)
@@ -159,14 +160,14 @@ class LeaderShell:
     # ---- running work
 
     def run_or_hold(self, callback: Callable[[], object]) -> None:
-        """Call `callback` now, or hold it. The caller is responsible for the end-of-iteration work."""
+        """Call `callback` without the end-of-iteration work. Hold it if the lease has lapsed or other work is held."""
         if not self._held and self.confirm():
             self._call(callback)
         elif not self.is_ended:
             self._held.append(callback)
 
     def run(self, callback: Callable[[], object]) -> None:
-        """Call `callback` now and do the end-of-iteration work, or hold it."""
+        """Call `callback`, then do the end-of-iteration work. Hold it if the lease has lapsed or other work is held."""
         try:
             if not self._held and self.confirm():
                 callback()
@@ -186,7 +187,7 @@ class LeaderShell:
         self.loop.call_exception_handler({"message": "unexpected error in the broker", "exception": error})
 
     def finish_iteration(self) -> None:
-        """Do the end-of-iteration work, unless the lease has lapsed."""
+        """Process the received acks, propose the next batch and flush the output, unless the lease has lapsed."""
         if self.confirm():
             self._finish()
 
@@ -268,7 +269,7 @@ class LeaderShell:
         return self.loop.create_task(self.guard(supervised))
 
     async def guard(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Await `work()` with the shell's guarantees. The calling task is cancelled if the leadership stops first."""
+        """Await `work()`, pausing it while the lease has lapsed. Cancel the calling task if the leadership stops."""
         task = asyncio.current_task()
         if task is None or self.is_stopping:
             raise asyncio.CancelledError
@@ -281,7 +282,7 @@ class LeaderShell:
 
     @types.coroutine
     def _step_through(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
-        """Do what `await coroutine` does, but check the lease before each step. A cancellation is never held."""
+        """Await `coroutine`, but resume it only while the lease is valid, or to deliver a cancellation."""
         step: Callable[[], object] = partial(coroutine.send, None)
         error: BaseException | None = None
         while True:
@@ -306,7 +307,7 @@ class LeaderShell:
                 step, error = partial(coroutine.send, None), None
 
     def _await_turn(self) -> Generator[Any, None, None]:
-        """Wait behind the work that is already held, and until the lease is valid."""
+        """Wait until the work that is already held has run and the lease is valid."""
         is_behind = bool(self._held)
         while self.is_stopping or is_behind or not self.confirm():
             if self.is_stopping:  # the task has caught its cancellation, or has not received it yet
@@ -334,7 +335,7 @@ class LeaderShell:
         return await future
 
     async def _notice_end(self) -> None:
-        """Let a task whose own step has ended the leadership receive its cancellation before it does anything else."""
+        """Yield to the event loop if the leadership has ended, so that the calling task is cancelled at this point."""
         if self.is_ended:
             await asyncio.sleep(0)
 
@@ -352,7 +353,7 @@ class LeaderShell:
             self.connection.write(self.output.take())
 
     def answer(self, frames: Sequence[bytes] = ()) -> None:
-        """Write the output buffer and `frames` without a lease check. They must only report results of operations."""
+        """Send the buffered output and `frames` without a lease check, which is safe only for operations' results."""
         self.output.parts += frames
         if self.output.parts:
             self.connection.write(self.output.take())

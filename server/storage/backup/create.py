@@ -43,20 +43,20 @@ DIRECTORY_PREFIX: Final = ".stan-backup-"
 POLL_S: Final = 0.05
 
 JOURNAL_INTERVAL_S: Final = 1.0
-"""The interval between checks of whether the journal was truncated, in seconds. Each reads up to two files."""
+"""Seconds between checks for a truncated journal while waiting for the store. Each reads up to two segments."""
 
 REPLICATION_WAIT_S: Final = 1.0
 """Seconds that a backup of a follower waits for log entries that are still on their way from the leader.
 
-It is longer than a leader keeps serving without responses from its followers.
+It exceeds the leader's lease, the time for which a leader keeps serving without responses from its followers.
 """
 
 
 LEADER_TIMEOUT_S: Final = 5.0
-"""The time that a node has to respond as the leader when the backup queries the cluster's commit index."""
+"""The timeout for finding the leader among the monitoring URLs and reading its commit index, in seconds."""
 
 LEADER_POLLS: Final = 20
-"""The number of times that a node that is not the leader is queried within LEADER_TIMEOUT_S."""
+"""The maximum number of times that each node is queried while the backup looks for the leader."""
 
 _SAMPLE: Final = re.compile(r"^(stan_serving|stan_raft_commit_index) ([0-9.e+]+)$", re.MULTILINE)
 
@@ -84,8 +84,8 @@ def current_timestamp() -> str:
 def write_backup(store: Path, file: Path, created: str, store_dir: Path) -> Report:
     """Copy the LMDB environment in `store`, verify the copy, and turn it into the backup `file`.
 
-    `store_dir` is the directory of the embedded JetStream, whose streams are only counted. Raises the same exceptions
-    as `make_backup`.
+    `store_dir` is the directory of the embedded JetStream. The backup records the number of its streams, but not their
+    data. Raises DataError, StoreError, OSError.
     """
     stream_count = len(streams(store_dir)) or None
     with TemporaryDirectory(DIRECTORY_PREFIX, file.parent) as temporary:  # on the file system of `file`, for the rename
@@ -111,7 +111,7 @@ def write_backup(store: Path, file: Path, created: str, store_dir: Path) -> Repo
 
 
 def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
-    """Wait until the store has every entry that was acknowledged before the call."""
+    """Wait up to `wait_s` until the store has the journal's last entry and the leader's commit index, `wanted`."""
     if paths.is_clustered and not wanted and is_in_use(paths.path):
         time.sleep(REPLICATION_WAIT_S)
     last_index = read_last_index(paths.journal)

@@ -32,7 +32,7 @@ SIZES: Final = struct.Struct("<II")
 CHECKSUM: Final = struct.Struct("<I")
 TRAILER_BYTES: Final = SIZES.size + CHECKSUM.size + len(MAGIC)
 MANIFEST_MAX_BYTES: Final = 64 * 1024
-"""The maximum length of a manifest, in bytes. The length is read before the checksum has been verified."""
+"""The maximum length of a manifest, in bytes. It keeps a damaged length field from causing a huge read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +101,7 @@ def seal(path: Path, manifest: Manifest) -> None:
 def read_backup(path: Path, copy: BinaryIO | None = None) -> Manifest:
     """Verify the checksum of the backup `path`, write its LMDB data to `copy` if given, and return its manifest.
 
-    Raises BackupError, OSError. The caller must then discard `copy`.
+    Raises BackupError, OSError. After an error, the caller must discard `copy`.
     """
     name = str(path)
     with path.open("rb") as file:

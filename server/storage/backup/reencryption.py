@@ -54,7 +54,7 @@ class Reencrypted:
     store_bytes: int | None = None
     """The size of the LMDB data file afterwards, in bytes. None for a database or a dry run."""
     jetstream_directory: str | None = None
-    """The directory of the embedded JetStream, if its streams are included."""
+    """The directory of the embedded JetStream if its streams are encrypted or decrypted too, otherwise None."""
 
 
 def reencrypt(
@@ -68,7 +68,7 @@ def reencrypt(
     """Encrypt all data in `directory` with a new data key, or decrypt it if `operator_key.must_encrypt` is false.
 
     `on_progress` is called with the bytes processed and the total. `store_dir` is the directory of the embedded
-    JetStream, if it is not in `directory`. A dry run stops after the checks. Blocks.
+    JetStream, if it is not in `directory`. A dry run only checks that the data exists and the key fits. Blocks.
 
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
@@ -110,7 +110,10 @@ def reencrypt_database(
     store_dir: Path | None = None,
     dry_run: bool = False,
 ) -> Reencrypted:
-    """Encrypt or decrypt all messages in an SQL database, as `reencrypt` does for files. Also raises OptionError."""
+    """Encrypt all messages in an SQL database, or decrypt them if `operator_key.must_encrypt` is false.
+
+    The JetStream streams in `store_dir` are converted too. Raises DataError, StoreError, OptionError, OSError.
+    """
     locked, found = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
     database = locked.database
     try:
@@ -135,7 +138,7 @@ def reencrypt_database(
 
 
 def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None) -> Reencrypted:
-    """Check that the key opens the streams in `store_dir`, and return the result to expect. Raises DataError."""
+    """Return the report for re-encrypting `path`. Raises DataError if JetStream's `store_dir` cannot be converted."""
     if store_dir is not None:
         check_streams(store_dir, operator_key)
     cipher = None if operator_key.must_encrypt is False else operator_key.cipher.name

@@ -21,7 +21,7 @@ STAGING_SUFFIX: Final = ".restoring"
 """The suffix of a restore's staging directories. If a restore is killed, the next one removes them."""
 
 MIRROR_KEY: Final = "jetstream.mirror"
-"""The key in `Channel.extension_state` that marks a mirrored channel. This layer cannot import its definition."""
+"""The extension state key that marks a mirrored channel. It is duplicated, as storage cannot import extensions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

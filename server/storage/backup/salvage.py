@@ -74,7 +74,7 @@ def back_up_survivor(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveredCopy:
-    """A temporary copy of a node's store, to which the `entries` of its journal have added `messages`."""
+    """A temporary copy of a store, with the `entries` of its journal applied. `messages` is their message count."""
 
     source: Path
     directory: Path
@@ -83,12 +83,15 @@ class RecoveredCopy:
     entries: Sequence[LogEntry]
     messages: int
     log_end: tuple[int, int]
-    """The term and index of the last entry."""
+    """The term and index of the last log entry that the copy includes."""
 
 
 @contextmanager
 def recovered_copy(paths: DataPaths, parent: Path, operator_key: OperatorKey | None) -> Iterator[RecoveredCopy]:
-    """Copy a stopped node into a temporary directory in `parent`. Raises DataError, StoreError, RaftError, OSError."""
+    """Yield a temporary copy, in `parent`, of a stopped node's store with the rest of its journal applied.
+
+    Raises DataError, StoreError, RaftError, OSError.
+    """
     with _lock_stopped_node(paths), TemporaryDirectory(DIRECTORY_PREFIX, parent) as temporary:
         copy = temporary / STORE_DIRECTORY
         copy.mkdir()
@@ -137,10 +140,7 @@ def _lock_stopped_node(paths: DataPaths) -> Iterator[None]:
 
 
 def _check_journal(directory: Path, store: StoreIdentity) -> None:
-    """Raise DataError if the journal in `directory` was not created together with the store.
-
-    It then belongs to another node, or to an earlier installation of this node.
-    """
+    """Raise DataError if the journal in `directory` belongs to another node or incarnation than the store does."""
     found = journal_identity.read_identity(directory)
     if found is not None and found.incarnation != store.incarnation:
         raise DataError(
@@ -152,7 +152,7 @@ def _check_journal(directory: Path, store: StoreIdentity) -> None:
 def _journal_keyring(store: Path, journal: Path, operator_key: OperatorKey | None) -> Keyring | None:
     """Return the keyring that decrypts the journal, or None if it is not encrypted. Raises EncryptionKeyError.
 
-    If the store or the journal is encrypted, the data that is added to the store will be encrypted too.
+    If `operator_key.must_encrypt` is None, this sets it to whether the store or the journal is encrypted.
     """
     keyring = stored_keyring(read_key_file(journal), operator_key)
     if operator_key is not None and operator_key.must_encrypt is None:
@@ -161,12 +161,10 @@ def _journal_keyring(store: Path, journal: Path, operator_key: OperatorKey | Non
 
 
 def consistent_prefix(entries: Iterable[LogEntry], term: int) -> Iterator[LogEntry]:
-    """Yield the log `entries` up to the first one that cannot follow its predecessor in a valid Raft log.
+    """Yield the log `entries` that precede the first leftover of an overwritten part of the Raft log.
 
-    `term` is the term of the entry before the first.
-
-    Every term starts with its leader's no-op. If the no-op is missing or the term decreases, the previous entry has
-    overwritten a conflicting one, and the remaining entries are stale.
+    In a valid log, terms never decrease, and each term starts with its leader's no-op. An entry that breaks this rule
+    is a leftover, as are all later ones. `term` is the term of the entry that precedes `entries`.
     """
     for entry in entries:
         if entry.term < term or (entry.term > term and entry.command[:1] != NO_OP):

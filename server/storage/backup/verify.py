@@ -46,7 +46,6 @@ class Report:
 
 
 def report(path: str, checked: CheckedFile, manifest: Manifest | None, journal_last_index: int | None = None) -> Report:
-    """Summarise a backup, which has a `manifest`, or a data directory, which has a journal."""
     state = checked.state
     return Report(
         path=path,

@@ -44,12 +44,12 @@ SLICE_BYTES: Final = 64 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportOptions:
-    """How to read this server's data, and for which servers to write it."""
+    """The options of an export: how to read this server's data, and the setup of the original that will use it."""
 
     operator_key: OperatorKey | None = None
     is_salvaging: bool = False
     node_ids: Sequence[str] = ()
-    """The nodes of the original's cluster, or none for a standalone server or an FT group."""
+    """The IDs of the original's cluster nodes to export for. Empty for a standalone server or FT group."""
     discover_prefix: str = DEFAULT_DISCOVER_PREFIX
 
 
@@ -68,8 +68,9 @@ class ExportReport:
 
 
 def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options: ExportOptions) -> ExportReport:
-    """Export the most up-to-date of `nodes`, each a data directory and its Raft log's path if that has moved.
+    """Export the node with the most recent Raft log to the new directory `target`.
 
+    Each of `nodes` is a data directory, paired with the path of its Raft log or with None to use the recorded path.
     Raises DataError, StoreError, RaftError, OSError.
     """
     if os.path.lexists(target):
@@ -103,7 +104,7 @@ def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options
 
 @contextmanager
 def _logged_errors() -> Iterator[list[str]]:
-    """Collect the errors that are logged during the block, which is how the recovery reports unreadable data."""
+    """Collect the errors logged in the `with` block. Copying a node's store reports unreadable data only in the log."""
     handler, errors = BufferingHandler(maxsize), list[str]()
     handler.setLevel(logging.ERROR)
     logging.getLogger().addHandler(handler)
@@ -115,7 +116,7 @@ def _logged_errors() -> Iterator[list[str]]:
 
 
 def _missing_nodes(store: Store, copies: Sequence[RecoveredCopy]) -> Iterator[str]:
-    """Yield a loss unless `copies` include a member of every quorum, and so every acknowledged message."""
+    """Yield a warning if the cluster members that are not in `copies` form a quorum, and so may have newer messages."""
     members = {member.incarnation: member.node_id for member in decode_configuration(store.configuration()).members}
     given = {copy.identity.incarnation for copy in copies}
     if len(copies) > 1 and not given <= members.keys():
@@ -132,7 +133,7 @@ def _stale_copies(state: State) -> Iterator[str]:
 
 
 def _write(store: Store, temporary: Path, options: ExportOptions, report: ExportReport) -> Path:
-    """Write the export into a new directory in `temporary`, and return that."""
+    """Write the exported files into a new subdirectory of `temporary`, and return its path."""
     state, files, cipher = store.state, temporary / "store", None
     if report.is_encrypted and options.operator_key is not None:
         cipher = PayloadCipher(options.operator_key.payload_keys()[0], is_text=False)
@@ -160,7 +161,7 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
 
 
 def _differences(state: State, channel: Channel) -> Iterator[str]:
-    """Describe what the original cannot store of a channel."""
+    """Yield a note for the export's report on each part of the channel's state that the original cannot store."""
     name = channel.name
     if name in state.arriving or name in state.stale:
         yield "left out: it is a stale copy, or has not finished moving to this cluster group"
@@ -186,7 +187,7 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
 
 
 def _messages(store: Store, channel: Channel, report: ExportReport) -> Iterator[tuple[int, bytes]]:
-    """Yield each message with its sequence."""
+    """Yield each sequence and encoded message. A removed last message is yielded empty, to keep its sequence in use."""
     last = 0
     while True:
         first, messages = store.read_messages(channel, last + 1, 4096, 1024 * 1024)
@@ -252,7 +253,7 @@ def _write_server(directory: Path, subjects: Subjects, node_id: str) -> None:
 def _write_nodes(
     target: Path, files: Path, snapshot: RaftSnapshot, subjects: Subjects, node_ids: Sequence[str]
 ) -> None:
-    """Give each node of a cluster a copy of `files`, and the snapshot from which it restores the subscriptions."""
+    """Create a directory in `target` for each node, with the file store `files` and the subscriptions' `snapshot`."""
     content, meta = export.snapshot_files(snapshot, subjects.cluster_id, node_ids)
     target.mkdir(mode=0o700)
     for node_id in node_ids:

@@ -29,7 +29,7 @@ from store.migrate.target import TERM, Survey, TargetStore
 STAGING_SUFFIX: Final = ".importing"
 
 PROGRESS_FILE: Final = "import.json"
-"""The file in the staging directory that records the source's fingerprint and the new node's identity."""
+"""The file in the staging directory that lets an import resume: it has a hash of the source and the new node's IDs."""
 
 
 def examine(found: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:

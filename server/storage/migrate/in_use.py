@@ -1,9 +1,9 @@
 """Detects whether the original server is still using the directory to be imported.
 
-That server always locks its Raft log, but locks its data directory only in an FT group (O459). Any other server is
-detected by the files that it holds open and by the changes that it makes during the import. On Linux, a file's owner
-and root can find out whether any process has the file open for writing, even one of another user or container.
-Otherwise only visible processes are detected.
+That server always locks its Raft log, but locks its data directory only in an FT group (O459). Outside a cluster or FT
+group, it is detected by the files that it holds open and by the changes that it makes during the import. On Linux, a
+file's owner and root can find out whether any process has the file open for writing, even one of another user or
+container. Otherwise only visible processes are detected.
 """
 
 import os

@@ -98,9 +98,9 @@ def _report(state: State, channel: Channel) -> ChannelReport:
 def check_limits(channels: Sequence[ChannelReport], byte_limits: Mapping[str, int]) -> tuple[list[str], list[str]]:
     """Return warnings about the channels that limits would trim at the first start, and the options that prevent it.
 
-    `byte_limits` maps each channel to its max_bytes in the source, if the source records it. The original's file store
-    does not, so the default limits are assumed. Its files also retain messages for a while after limits have removed
-    them. Its SQL store does record the limits, but a file store counts more bytes per message than an SQL store (O511).
+    `byte_limits` has each channel's max_bytes if the source is an SQL store. Otherwise the default limits are assumed.
+    A channel can exceed even unchanged limits: the original's files retain removed messages for a while, and a file
+    store counts more bytes per message than an SQL store (O511).
     """
     warnings: list[str] = []
     options: dict[str, None] = {}

@@ -133,10 +133,7 @@ class OriginalData:
     log_end: LogEnd | None = None
     """The last term and index of the original server's Raft log. None if it was not clustered or is unreadable."""
     compared: dict[str, str] = field(default_factory=dict)
-    """The directory or database of each cluster node that was considered for the import, by node ID.
-
-    The imported node is among them, and none has a more recent Raft log than it.
-    """
+    """The directory or database of each node whose Raft log was compared to choose the one to import, by node ID."""
     deletions: dict[str, int] = field(default_factory=dict)
     """The channels that the original server's Raft log deletes, each with the log position of its last deletion."""
 
@@ -280,10 +277,7 @@ def log_end(raft_files: RaftFiles) -> LogEnd:
 
 @contextmanager
 def _salvaging(source: OriginalData) -> Iterator[None]:
-    """With --drop-damaged, suppress a CorruptionError in the block and report the unread data as lost.
-
-    The records that were read before the error are kept.
-    """
+    """With --drop-damaged, suppress a CorruptionError in the `with` block, and report the data after it as lost."""
     try:
         yield
     except CorruptionError as error:

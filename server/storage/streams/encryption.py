@@ -1,6 +1,6 @@
 """Keeps the key with which the embedded JetStream encrypts its streams, and converts all streams to that key.
 
-The key is derived from a data key in the JetStream directory, which the operator's key protects like that of a journal.
+This *stream key* is derived from a data key that is stored in the JetStream directory, wrapped with the operator's key.
 Rotating the operator's key therefore leaves the streams unchanged, and a wrong key is detected before nats-server runs.
 A data key is stored before any stream uses it, and is deleted only when none does.
 
@@ -42,11 +42,11 @@ def open_streams(
     version: str,
     check_stopped: Callable[[], None],
 ) -> str:
-    """Convert the streams to the key that nats-server will use. Return it, or "" if it is not this server's. Blocks.
+    """Convert the streams to the key that nats-server will use, and return the stream key to pass to it. Blocks.
 
-    A key in the operator's NATS settings takes precedence, and then only the streams that have this server's key are
-    changed. `version` is that of nats-server. `check_stopped` must raise an error if another server may be using the
-    streams.
+    The result is "" without encryption, or if the operator's NATS settings have their own key. In the latter case, only
+    streams that this server has encrypted are converted to that key. `version` is nats-server's version.
+    `check_stopped` must raise an error if another server may be using the streams.
 
     Raises DataError if nats-server would be unable to decrypt a stream. Also raises StoreError and OSError.
     """
@@ -78,7 +78,7 @@ def open_streams(
 
 
 def check_streams(directory: Path, operator_key: OperatorKey) -> None:
-    """Raise DataError unless `directory` exists, its format is known, and `operator_key` opens its key, if any."""
+    """Raise DataError if `directory` is missing, has an unknown format, or needs another key than `operator_key`."""
     if not directory.is_dir():
         raise DataError(f"JetStream directory {quote(str(directory))} does not exist")
     check_version(directory)
@@ -107,17 +107,14 @@ def reencrypt_streams(directory: Path, operator_key: OperatorKey) -> None:
 
 
 def rotate_key(directory: Path, operator_key: OperatorKey) -> None:
-    """Protect the streams' key with the operator's current key, if an older one still protects it. Raises DataError."""
+    """Wrap the streams' data key with the operator's current key, if an older one still wraps it. Raises DataError."""
     if has_key(directory):
         with _locked(directory):
             open_key_file(directory / KEY_DIRECTORY, operator_key)
 
 
 def read_key(directory: Path, operator_key: OperatorKey | None) -> str:
-    """Return the value of nats-server's `key` for the streams in `directory`, without modifying anything.
-
-    Raises DataError, StoreError and OSError.
-    """
+    """Return the stream key of `directory`, for nats-server's `key` setting. Raises DataError, StoreError, OSError."""
     if not has_key(directory):
         raise DataError(
             f"{quote(str(directory))} has no streams that this server has encrypted: expected a JetStream directory,"
@@ -131,14 +128,14 @@ def read_key(directory: Path, operator_key: OperatorKey | None) -> str:
 
 
 def _nats_keys(keyring: Keyring | None) -> list[str]:
-    """Derive a JetStream key from each data key, newest first. Each starts with letters, so it is never a number."""
+    """Derive a stream key from each data key, newest first. A prefix keeps nats-server from parsing it as a number."""
     data_keys = () if keyring is None else keyring.data_keys().values()
     return [f"stan{hmac.digest(key, b'JetStream', 'sha256').hex()}" for key in data_keys]
 
 
 @contextmanager
 def _locked(directory: Path) -> Iterator[None]:
-    """Wait until no other process is changing the keys or the streams, and undo an interrupted conversion."""
+    """Lock the JetStream directory's keys, waiting for any other holder, and undo an interrupted conversion."""
     create_directory(directory / KEY_DIRECTORY)
     lock = None
     while lock is None:
@@ -170,7 +167,7 @@ def current_keys(directory: Path, keys: Sequence[str]) -> dict[Path, str | None]
 
 
 def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
-    """Change the key of one file store in `directory`. The empty key means unencrypted. Raises DataError, OSError."""
+    """Re-encrypt the stream or JetStream Raft log in `store`. The key "" is plaintext. Raises DataError, OSError."""
     work = directory / CONVERSION_DIRECTORY
     old, new = work / "old" / store.relative_to(directory), work / "new"
     try:
@@ -190,7 +187,7 @@ def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
 
 
 def _modification_times(store: Path) -> dict[Path, tuple[int, int]]:
-    """Return the modification time of each file, with its size, because the clock may be coarse."""
+    """Return each file's modification time and size, to detect writes. The time alone may be too coarse for that."""
     return {file: ((stat := file.stat()).st_mtime_ns, stat.st_size) for file in store.rglob("*")}
 
 

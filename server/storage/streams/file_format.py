@@ -64,7 +64,7 @@ def copy_store(store: Path, target: Path, old_key: str, new_key: str) -> None:
 
 
 def _account(store: Path) -> str:
-    """Return the name from which a file store's keys are derived: its NATS account, or else its Raft group."""
+    """Return the account name for key derivation: a stream's NATS account, or the group name of a Raft log."""
     return store.name if store.parent.name == RAFT_DIRECTORY else store.parent.parent.name
 
 
@@ -142,7 +142,7 @@ class _Copy:
         sync_directory(target)
 
     def _old_seed(self, file: Path, context: str) -> _Seed | None:
-        """Return the seed in a key file, or None if there is no such file. Raises DataError if it has another key."""
+        """Decrypt the seed in a key file with the old key, or raise DataError. Return None if the file is missing."""
         seed = self.old.read_seed(file, context)
         if seed is None and file.exists():
             raise DataError(
@@ -202,7 +202,7 @@ def _seal(key: bytes, plain: bytes) -> bytes:
 
 
 def _open(key: bytes, sealed: bytes) -> bytes | None:
-    """Decrypt the result of `_seal`. Return None if the key is wrong or the data is damaged."""
+    """Decrypt a nonce followed by XChaCha20-Poly1305 ciphertext. Return None for a wrong key or damaged data."""
     nonce, rest = sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:]
     try:
         return ChaCha20Poly1305(_subkey(key, nonce)).decrypt(bytes(4) + nonce[16:], rest, None) if rest else None

@@ -1,4 +1,4 @@
-"""HighwayHash with 64-bit results, the checksum of JetStream's metadata files. Pure, and only fast enough for those."""
+"""64-bit HighwayHash, the checksum of JetStream's metadata files. Pure. It is too slow for large inputs."""
 
 import struct
 from collections.abc import Sequence
@@ -46,7 +46,7 @@ def highway_hash(key: bytes, data: bytes) -> bytes:
 
 
 def _padded(rest: bytes) -> bytes:
-    """Return the last, incomplete packet, extended to its full size as the algorithm prescribes."""
+    """Pad the last bytes of the input to a full 32-byte packet, as HighwayHash prescribes."""
     odd = len(rest) % 4
     words = len(rest) - odd
     packet = bytearray(rest[:words].ljust(_PACKET.size, b"\0"))

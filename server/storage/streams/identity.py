@@ -1,8 +1,8 @@
 """Keeps nats-server from starting on a JetStream directory under an identity that would make it delete the streams.
 
-A clustered nats-server deletes every stream and consumer that its meta group does not assign to it, and the meta group
-knows a server only by a hash of its name. The identity of the last start is recorded in a configuration file, with
-which operators can also run their own NATS server on the directory.
+The *identity* is the NATS server name and cluster name. JetStream's cluster metadata assigns streams and consumers to a
+hash of the server name, and a server deletes those that are not assigned to it. The identity of the last start is
+recorded in a configuration file, with which operators can also run their own NATS server on the directory.
 """
 
 import json
@@ -97,7 +97,7 @@ def _recorded(directory: Path) -> Identity | None:
 
 
 def record_identity(directory: Path, identity: Identity, domain: str, *, is_encrypted: bool) -> None:
-    """Write the settings that a NATS server needs for the streams in `directory`. They contain no secret."""
+    """Write a NATS configuration file to `directory` with `identity` and the streams' settings, but not their key."""
     section: dict[str, Renderable] = {"store_dir": str(directory.absolute())}
     if domain:
         section["domain"] = domain

@@ -34,11 +34,11 @@ META_FILE: Final = "meta.inf"
 
 
 NEWEST_TESTED: Final = (2, 15)
-"""The newest minor version whose files can be converted. Decision record 8 describes how to raise it."""
+"""The newest nats-server version whose streams this server can re-encrypt. Decision record 8 says how to raise it."""
 
 
 def streams(directory: Path) -> list[Path]:
-    """Return the directory of each stream, except those that nats-server has marked for deletion with a dot."""
+    """Return the directory of each stream. Names that start with a dot are skipped: nats-server is deleting those."""
     return sorted(file.parent for file in directory.glob(f"{SUBDIRECTORY}/*/streams/[!.]*/{META_FILE}"))
 
 
@@ -75,16 +75,16 @@ def location_of(data_directory: Path) -> Path:
 
 
 def record_version(directory: Path, version: str) -> None:
-    """Note which nats-server uses the streams. The operator can run any, and `stan-admin` cannot know which."""
+    """Record the version of the nats-server that uses the streams, so that `stan-admin` can tell their file format."""
     with suppress(OSError):  # a server must be able to start on a full disk
         if version and _recorded_version(directory) != version:
             (directory / VERSION_FILE).write_text(version, "utf-8")
 
 
 def check_version(directory: Path, starting: str = "") -> None:
-    """Raise DataError if there are streams, and an untested nats-server used them last or is `starting` on them.
+    """Raise DataError if there are streams, and nats-server is too new for this server to re-encrypt them (O757).
 
-    The file format is private to nats-server, so streams are converted only for the tested versions (O757).
+    Their file format is private and may change. Both the last version used and the one that is `starting` are checked.
     """
     for version in (_recorded_version(directory), starting):
         if tuple(map(int, re.findall(r"\d+", version)[:2])) > NEWEST_TESTED and file_stores(directory):

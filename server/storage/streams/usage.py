@@ -28,7 +28,10 @@ class StreamSize(NamedTuple):
 
 
 def measure_streams(directory: Path, volumes: Iterable[Path]) -> list[StreamSize]:
-    """Return the streams, largest first, if they fill a notable part of one of `volumes`. Blocks. Raises OSError."""
+    """Return the sizes of the streams in `directory`, largest first. Blocks. Raises OSError.
+
+    The list is empty unless they are on one of `volumes`, and together take at least SHARE_MIN of its used space.
+    """
     if not directory.is_dir() or directory.stat().st_dev not in {path.stat().st_dev for path in volumes}:
         return []
     volume = read_volume(directory)
@@ -47,7 +50,7 @@ def _measure(stream: Path) -> StreamSize:
 
 
 def describe_streams(found: Sequence[StreamSize]) -> str:
-    """Name the largest streams and what frees their space, or return "" if there are none."""
+    """Return a message for operators that names the largest streams and how to shrink them, or "" if there are none."""
     if not found:
         return ""
     named = ", ".join(f"{quote(name)} ({friendly_bytes(size)})" for name, size in found[:NAMED_MAX])
