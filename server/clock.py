@@ -52,14 +52,14 @@ def monotonic_ns() -> int:
 
 
 def clock_functions() -> tuple[Callable[[], int], Callable[[], int]]:
-    """Return `now_ns` and `monotonic_ns` as built-in functions, which are cheaper to call on the hot path."""
+    """Return the wall clock and the monotonic clock in nanoseconds, as built-ins that are cheap on the hot path."""
     return time.time_ns, time.monotonic_ns
 
 
 def local_to_unix_times(reading_s: int) -> list[int]:
-    """Return the Unix times at which the local clock showed `reading_s`, given in seconds as if it were UTC.
+    """Return the Unix times of a local date and time, given as seconds since 1970-01-01 00:00 on the local calendar.
 
-    Daylight saving time skips some readings and repeats others, so there may be none or two.
+    Daylight saving time skips some local times and repeats others, so there may be no result, or two.
     """
     try:
         reading = datetime.fromtimestamp(reading_s, UTC).replace(tzinfo=None)

@@ -66,7 +66,7 @@ class RequestError(ServerError):
 
 
 class SubjectError(RequestError):
-    """A subject cannot be sent to NATS. `max_bytes` is the room that the protocol line has for it."""
+    """A subject cannot be sent to NATS. `max_bytes` is the longest subject that fits in the protocol line."""
 
     def __init__(self, subject: bytes, max_bytes: int) -> None:
         shown = repr(subject[:LINE_SHOWN_MAX].decode(errors="replace"))

@@ -59,7 +59,7 @@ def _dropping_overlaps(limits: StoreLimits, rules: LimitRules, dropping: set[str
     """Return patterns for the channels that drop messages because two wildcard limits overlap.
 
     One entry of `store_limits.channels` sets `max_deliveries` for these channels, and another sets an empty
-    `dead_letters`.
+    `dead_letters`. The patterns in `dropping`, which are already known to drop messages, are omitted.
     """
     wild = {name: entry for name, entry in limits.channels.items() if not is_literal(name) and name not in dropping}
     clearing = [name for name, entry in wild.items() if entry.dead_letters == ""]
@@ -120,10 +120,7 @@ def _unused_dead_letters(limits: StoreLimits, entries: dict[str, EffectiveLimits
 
 
 def _with_others(names: list[str], *, has_exceptions: bool) -> str:
-    """Return the list of channels for a warning about the global limits.
-
-    It is "all channels". With `has_exceptions`, it is the channels without limits of their own, plus `names`.
-    """
+    """Return "all channels" or, with `has_exceptions`, a phrase for `names` and all unconfigured channels."""
     if not has_exceptions:
         return "all channels"
     return _format_list(["all channels that match no entry of store_limits.channels", *map(quote, names)])

@@ -128,10 +128,7 @@ def _limits(limits: EffectiveLimits) -> Document:
 
 
 def _is_dropping(name: str, limits: Document) -> bool:
-    """Return whether the table column `name` is `dead_letters` and these limits drop undeliverable messages.
-
-    They do so if they set `max_deliveries` but no dead-letter channel.
-    """
+    """Return whether the table column `name` is `dead_letters`, and `limits` sets `max_deliveries` without it."""
     return name == "dead_letters" and bool(limits["max_deliveries"]) and not limits[name]
 
 

@@ -17,7 +17,7 @@ from server.config.spelling import nearest
 from server.config.units import DURATION_ALLOWED, OUT_OF_RANGE, parse_duration, parse_integer, quote
 
 FlagValue = bool | int | str | tuple[str, ...] | tuple[int, ...]
-"""The parsed value of a flag. Durations are in nanoseconds, and sizes are unparsed strings (see `FlagKind.SIZE`)."""
+"""The parsed value of a flag. Durations are in nanoseconds. Sizes remain strings, and are parsed later."""
 
 _TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
@@ -33,9 +33,8 @@ DURATIONS_ALLOWED = "expected comma-separated durations such as 30s,5m,1h"
 class Flag:
     """The definition of one command line option: its names, value type, target and help text.
 
-    `target` identifies where the value is stored (see `Option.target`), and is empty if the option has no effect.
-    `meaning` is the description in the help text. `default` is the default value as shown there, or empty if there is
-    none.
+    `target` names the setting that receives the value, and is empty if the option has no effect. `meaning` is the
+    description in the help text. `default` is the default value as shown there, or empty if there is none.
     """
 
     names: tuple[str, ...]

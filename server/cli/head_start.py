@@ -1,6 +1,6 @@
 """Opens the ports before the options are validated, if the command line is simple enough to be known valid (O610).
 
-Importing pydantic and building the models takes about half of the time within which the client port must be open. The
+Importing pydantic and building the models is slow, and clients that connect right after launch would be refused. The
 options that test suites and scripts typically pass are simple enough to configure the NATS server without pydantic.
 With any other option, such as a configuration file or credentials, the ports open after validation.
 """
@@ -39,9 +39,9 @@ _NUMBERS: Final = (
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 _HOST: Final = re.compile(r"[A-Za-z0-9.:-]+")
 _LOCAL_URL: Final = re.compile(r"nats://(localhost|127\.0\.0\.1):[0-9]+")
-"""Matches a loopback NATS URL without credentials.
+"""Matches the external NATS URLs to which the server may connect before validation: loopback, without credentials.
 
-Credentials must not be sent before INFO shows whether TLS is required.
+This early connection does not wait to learn whether NATS requires TLS, so it must not send credentials.
 """
 
 _PRIVATE_VARIABLES: Final = ("NATS_STREAMING_ENCRYPTION_", *systemd.VARIABLES)
@@ -120,7 +120,7 @@ def plan(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Plan | N
 
 
 def _is_simple(target: str, value: FlagValue) -> bool:
-    """Return whether `value` is certain to be valid for `target`, and `plan` knows its effect on the NATS server."""
+    """Return whether the ports can open before this setting is validated: `value` is valid and its effect is known."""
     if target in _NUMBERS:
         return isinstance(value, int) and value in (BY_TARGET[target].valid or ())
     if target in ("cluster_id", "host"):

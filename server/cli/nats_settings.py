@@ -79,8 +79,8 @@ def _put(settings: dict[str, PlainValue], path: str, value: "PlainValue | FlagVa
 def _listen(settings: dict[str, PlainValue], url: str) -> None:
     """Apply `--cluster`: listen for routes only at `url`, or remove the `cluster` section if `url` is empty.
 
-    Incoming routes must present the credentials in `url`, or those in the file if `url` has none. The original Go
-    server discards the file's credentials in that case and accepts any route.
+    Incoming routes must present the credentials in `url`, or those in the file if `url` has none. The original discards
+    the file's credentials in that case and accepts any route.
     """
     cluster = _section(settings, "cluster")
     settings.pop("cluster", None)

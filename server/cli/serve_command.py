@@ -1,7 +1,4 @@
-"""Evaluates the options, sets up the log and the PID file, and runs the server.
-
-The caller has blocked signals. `main` does not import this module for help, version or a syntax error.
-"""
+"""Evaluates the options, sets up the log and the PID file, and runs the server. The caller must block signals."""
 
 import logging
 import os

@@ -37,7 +37,7 @@ if sys.platform != "win32":
 """The signals that `--signal` accepts, by name (O229). Empty on Windows."""
 
 MODULE: Final = "-m server"
-"""The interpreter arguments that run the server from a checkout, in the form that `program_of` returns."""
+"""The Python arguments by which a server that runs from a checkout is recognised in the process list."""
 
 PID_FILE_MAX_BYTES: Final = 64
 """Maximum number of bytes to read from a PID file. Any valid PID is shorter."""

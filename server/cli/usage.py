@@ -83,7 +83,7 @@ def _names_column(flag: Flag) -> str:
 
 
 def _type(flag: Flag) -> str:
-    """Return the placeholder shown after a flag in the help, such as ` <int>`. A boolean's follows `=` (O2)."""
+    """Return the placeholder after a flag in the help, such as ` <int>`. For a boolean it is joined with `=` (O2)."""
     if not flag.placeholder:
         return ""
     return f"=<{flag.placeholder}>" if flag.kind is FlagKind.BOOL else f" <{flag.placeholder}>"

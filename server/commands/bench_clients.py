@@ -152,7 +152,7 @@ class BenchPublisher:
 
 
 class BenchSubscriber:
-    """Receives messages until `goal` is reached, and records their latencies."""
+    """Records the latencies of messages until it, or its queue group, has received the number that `goal` sets."""
 
     def __init__(self, client: StanClient, goal: "Goal", payloads: "Payloads", latencies: Latencies) -> None:
         self.count = 0
@@ -192,7 +192,7 @@ class BenchSubscriber:
 
 
 class Goal:
-    """The number of messages that one subscriber or queue group must receive. `reached` completes when it has."""
+    """The number of messages that one subscriber or queue group must receive, and a future for their arrival."""
 
     def __init__(self, count: int) -> None:
         self.reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()

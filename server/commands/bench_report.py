@@ -145,5 +145,5 @@ def _spread(rates: Sequence[int]) -> str:
 
 
 def _format_bytes(size: float) -> str:
-    """Format a size like `friendly_bytes`, but with decimals below 1024 bytes too."""
+    """Format a byte count with two decimals and a 1024-based unit, such as `512.00 B` or `1.50 KB`."""
     return f"{size:.2f} B" if size < 1024 else friendly_bytes(int(size))

@@ -48,7 +48,7 @@ _ESCAPES: Final = {
     ord('"'): '\\"',
     ord("\\"): "\\\\",
 }
-"""The escape sequence for each byte that needs one. All other bytes are printable ASCII."""
+"""The escape sequences for printing payload bytes in protobuf text format. Other bytes are printed as they are."""
 
 
 async def subscribe(values: Values, arguments: tuple[str, ...]) -> int:
@@ -146,7 +146,7 @@ class _Signals:
 
 
 def _options(values: Values) -> "SubscriptionOptions":
-    """Raises UsageError. Several start positions have the same precedence as in the Go `stan-sub`."""
+    """Return the subscription options, or raise UsageError. Precedence is as in Go: -seq, -last, -all, -since."""
     from server.commands.client.subscription import SubscriptionOptions  # noqa: PLC0415  keeps --help fast
 
     start, sequence, ago_ns = NewOnly, values.number("sequence"), 0

@@ -26,10 +26,10 @@ PATTERN_ALLOWED: Final = (
     "1 to 255 bytes without spaces, slashes or empty tokens between dots; "
     "wildcards only as whole tokens, and > only as the last token"
 )
-"""The rules that `is_pattern` enforces, worded for error messages (O176, O471, B61, B62)."""
+"""The description of a valid channel name or wildcard pattern, for error messages (O176, O471, B61, B62)."""
 
 CHANNEL_MARK: Final = "{channel}"
-"""The placeholder in a `dead_letters` value that is replaced with the name of the source channel."""
+"""The placeholder in a `dead_letters` value that stands for the channel that the dead letter comes from."""
 
 _WIDTHS: Final = {TAIL_WILDCARD: 0, SINGLE_WILDCARD: 1}
 _LITERAL_WIDTH: Final = 2
@@ -79,7 +79,7 @@ class EffectiveLimits:
     max_deliveries: int = 0
     """Number of unacknowledged deliveries after which a message becomes a dead letter."""
     dead_letters: str = ""
-    """Name of the dead-letter channel, which may contain `CHANNEL_MARK`. If empty, dead letters are dropped."""
+    """The dead-letter channel, or "" to drop dead letters. `{channel}` stands for the channel they come from."""
     redelivery_backoff_ns: tuple[int, ...] = ()
     """Ack wait times from the second redelivery on, in nanoseconds.
 
@@ -94,7 +94,7 @@ class EffectiveLimits:
 def check_dead_letters(value: str) -> str:
     """Return `value` if it is a valid `dead_letters` setting, and otherwise raise OptionError.
 
-    It must expand to a valid channel name, and must not consist of `CHANNEL_MARK` alone.
+    It must expand to a valid channel name, and must not consist of `{channel}` alone.
     """
     example = value.replace(CHANNEL_MARK, "x")
     if value == CHANNEL_MARK or not names.is_channel(example) or {"{", "}"} & set(example):  # misspelled placeholder
@@ -133,8 +133,7 @@ class LimitRules:
     def limits_of(self, channel_name: str) -> EffectiveLimits:
         """Return the effective limits of a channel.
 
-        The cost grows with the number of matching entries, not of all entries. Callers should still cache the result
-        per channel.
+        The lookup time grows with the number of matching entries. Callers should cache the result per channel.
         """
         _, limits = self._inherited(self._matching(channel_name))
         is_listed = channel_name in self._entries and is_literal(channel_name)
@@ -160,11 +159,11 @@ class LimitRules:
         return sorted(self._entries, key=_rank)
 
     def _matching(self, name: str) -> set[str]:
-        """Return the patterns that match `name`, treating each wildcard in `name` as a single token."""
+        """Return the configured patterns that match `name`. A wildcard in `name` is treated as an ordinary token."""
         return set(self._patterns.entries_of(name.replace(TAIL_WILDCARD, SINGLE_WILDCARD)))
 
     def _inherited(self, patterns: set[str]) -> tuple[int, EffectiveLimits]:
-        """Apply `patterns` and those they inherit from to the global limits. Return their number and the result."""
+        """Return how many entries apply (`patterns` and those they inherit from), and the limits that result."""
         # One level of inheritance is enough: any wider ancestor matches the channel itself or is also a direct parent.
         applicable = patterns.union(*[self._parents[pattern] for pattern in patterns])
         limits = self.global_limits

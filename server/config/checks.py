@@ -11,7 +11,7 @@ from server.protocol.names import SUBJECT_MAX_BYTES
 from .units import quote
 
 SUBJECT_ALLOWED: Final = "a name without spaces, wildcards or empty tokens between dots"
-"""The rules that `check_subject` enforces, worded for error messages (B67)."""
+"""The description of a name that is valid as part of a NATS subject, for error messages (B67)."""
 
 _SUBJECT = re.compile(r"[^\s*>.\x00-\x20\x7f]+(?:\.[^\s*>.\x00-\x20\x7f]+)*")
 

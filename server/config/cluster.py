@@ -23,7 +23,7 @@ NAME_MAX_BYTES: Final = 255
 """Maximum length of a clustered server's cluster ID or node ID in UTF-8 bytes. Both are directory names (O416)."""
 
 RESERVED_NODE_IDS: Final = ("join", "bootstrap", "node.add", "node.remove", "node.peers", "node.transfer")
-"""Names that cannot be node IDs, since their subjects under `_STAN.raft.<cluster ID>` are taken (O403, O408, O430)."""
+"""Names that cannot be node IDs, because the node's NATS subject would be that of a request (O403, O408, O430)."""
 
 SECRET_MAX_BYTES: Final = 1024
 """Maximum length of the cluster secret, in UTF-8 bytes."""
@@ -57,9 +57,9 @@ class ClusterOptions(Frozen):
     """The node ID to use if none is stored yet, or empty to generate a random one (O405)."""
     bootstrap: bool = default("cluster.bootstrap")
     peers: tuple[str, ...] = default("cluster.peers")
-    """The configured node IDs, without duplicates. They may include this node's own ID (see `peers_of`)."""
+    """The configured IDs of the cluster's nodes, without duplicates. They may include this node's own ID."""
     log_path: str = default("cluster.log_path")
-    """Directory of the Raft log, or empty for the default (see `log_path_of`)."""
+    """Directory of the Raft log, or empty for the default, `<cluster ID>/<node ID>`."""
     log_cache_size: int = default("cluster.log_cache_size")
     log_snapshots: int = default("cluster.log_snapshots")
     trailing_logs: int = default("cluster.trailing_logs")
@@ -84,7 +84,7 @@ class ClusterOptions(Frozen):
     def _default_timeouts(cls, fields: object) -> object:
         """If any Raft timeout is set, fill in the others with the defaults of the original.
 
-        A value taken from a configuration for that server was chosen to fit those defaults.
+        The timeout was probably chosen for the original, and might conflict with this server's own defaults.
         """
         if isinstance(fields, dict) and ORIGINAL_TIMEOUTS_NS.keys() & fields.keys():
             return ORIGINAL_TIMEOUTS_NS | fields
@@ -197,7 +197,7 @@ class ClusterOptions(Frozen):
 
 
 _COMMA_WARNING: Final = "Peer name contains ',' make sure you provided an array of peer names, not a string with commas"
-"""The original's warning for a peer name that contains a comma, which must stay unchanged (O407)."""
+"""The warning for a peer name that contains a comma. Its wording must remain that of the original (O407)."""
 
 _CACHE_REASON: Final = "--cluster_trailing_logs determines how many log entries are kept in memory"
 _SNAPSHOTS_REASON: Final = "snapshots are created on demand and are not retained"
@@ -205,10 +205,7 @@ _PROCEED_REASON: Final = "an incomplete channel is never served"
 
 
 def check_cluster_id(cluster_id: str) -> None:
-    """Raise OptionError unless `cluster_id` is a valid directory name, as a clustered server requires (O416).
-
-    The caller has already checked that it is valid in a subject.
-    """
+    """Raise OptionError unless `cluster_id` is a valid directory name, as a clustered server requires (O416)."""
     _check_directory_name(cluster_id, "cluster ID", "--cluster_id")
 
 

@@ -31,7 +31,7 @@ _INTEL: Final = ("x86_64", "amd64", "i386", "i686", "x86")
 def take_keys(environ: MutableMapping[str, str]) -> dict[str, str]:
     """Remove the encryption keys from `environ`, so that child processes do not inherit them (O572).
 
-    Return placeholder values for the removed variables, to be used when the options are evaluated again on reload.
+    Return the removed variables with dummy values, so that a configuration reload still sees that they were set.
     """
     return {name: "forgotten" for name in (KEY_VARIABLE, OLD_KEYS_VARIABLE) if environ.pop(name, "")}
 
@@ -39,7 +39,7 @@ def take_keys(environ: MutableMapping[str, str]) -> dict[str, str]:
 class KeyText:
     """Encryption keys, newest first, in buffers that `forget` can overwrite.
 
-    All instances compare equal, because one side of a comparison may already have been erased.
+    All instances compare equal, so that a configuration reload does not mistake an erased key for a changed one.
     """
 
     __slots__ = ("texts",)
@@ -74,7 +74,7 @@ class EncryptionOptions(Frozen):
     encrypt: bool | None = None
     """The value of `--encrypt`, or None if it was not given.
 
-    If None, a key option enables encryption (O38). An explicit false disables it even with a key (O578).
+    If None, a key in a flag or configuration file enables encryption (O38). False disables it even with a key (O578).
     """
     cipher: str = default("encryption.cipher")
     key: KeyText = KeyText()
@@ -114,7 +114,7 @@ class EncryptionOptions(Frozen):
         return ()
 
     def operator_key(self) -> OperatorKey | None:
-        """Return the configured master key, which protects the keys that encrypt the stored data, or None if unset.
+        """Return the operator's key, which wraps the data keys, or None if no key is configured.
 
         After use, the caller must erase the key from memory by calling `forget` on both the result and `self.key`.
         """

@@ -26,11 +26,11 @@ class KeyType(StrEnum):
     DURATIONS = "slice of durations"
     """A list of durations, written as an array of strings in the file."""
     STORE = "store type"
-    """One of `STORE_TYPES`, written as a string in the file."""
+    """The string `MEMORY`, `FILE` or `SQL`, in any case."""
 
     @property
     def expected(self) -> str:
-        """The Go name of the type that the parsed value must have before it is converted."""
+        """The Go name of the type in which the value is written in the file, such as `string` for a duration."""
         if self in (KeyType.DURATIONS, KeyType.URLS):
             return KeyType.STRINGS
         return KeyType.STRING if self in (KeyType.DURATION, KeyType.STORE) else str(self)
@@ -74,7 +74,7 @@ _TYPES: Final = {
     FlagKind.LIST: KeyType.STRINGS,
 }
 _TYPES_BY_TARGET: Final = {"store": KeyType.STORE, "nats_urls": KeyType.STRING, "jetstream.url": KeyType.URLS}
-"""The keys whose type does not follow from the kind of their option."""
+"""The settings whose type in a configuration file differs from their type on the command line, by target."""
 
 _LISTED_FIRST: Final = {
     "": (
@@ -92,7 +92,7 @@ _LISTED_FIRST: Final = {
         "ports_file_dir http_port https_port http_base_path host port"
     ),
 }
-"""The keys with which the reference page begins each block. All others follow in the order of the help text."""
+"""For each configuration block, the keys that the reference manual lists first. The rest follow in `--help` order."""
 
 
 def keys_of(block: str) -> tuple[Key, ...]:

@@ -1,7 +1,6 @@
 """The options of the FILE store, and their validation (O51-O67).
 
-Options of the original that have no effect here cause a warning (O540-O555). The error messages are the same
-as that server's.
+Options of the original that have no effect here cause a warning (O540-O555). Error messages match the original's.
 """
 
 from collections.abc import Collection
@@ -50,7 +49,7 @@ class FileOptions(Frozen):
     def unit_bounds(self, limits: EffectiveLimits) -> SliceBounds:
         """Return the maximum count, size and age of the messages in one archive file (a slice) of a channel (O550).
 
-        If all three slice options are 0, a slice is a quarter of the channel's `limits`.
+        If the `--file_slice_max_*` options are all 0, a slice is a quarter of the channel's `limits`.
         """
         if self.slice_max_msgs or self.slice_max_bytes or self.slice_max_age_ns:
             return SliceBounds(self.slice_max_msgs, self.slice_max_bytes, self.slice_max_age_ns)
@@ -85,7 +84,7 @@ def _quarter(limit: int, minimum: int) -> int:
 
 
 def _option(field: str) -> str:
-    """Return the option name for `field`, without the `file_` prefix, by removing the field's unit suffix."""
+    """Return a field's flag name without the `file_` prefix: `auto_sync_ns` gives `auto_sync`."""
     return field.removesuffix("_ns").removesuffix("_s")
 
 

@@ -36,7 +36,7 @@ class FileSettings:
     streaming: Settings = field(default_factory=Settings)
     nats: NatsSettings = field(default_factory=NatsSettings)
     warnings: list[str] = field(default_factory=list)
-    """Warnings about encoding, syntax and whole files. `streaming` and `nats` hold their own warnings."""
+    """Warnings about the files' encoding or syntax, or about a file as a whole, rather than about one setting."""
     misplaced: str = ""
     """The error message if a key of `streaming.jetstream` is in NATS's own `jetstream` section, or else empty."""
     empty_file: str = ""

@@ -185,10 +185,7 @@ class _Document:
         return node
 
     def _close_brace(self, open_braces: list[Position], *, is_after_entry: bool) -> None:
-        """Consume a top-level `}`.
-
-        An unmatched one is an error, except in positions where nats-server accepts it. There it causes only a warning.
-        """
+        """Consume a top-level `}`. An unmatched one causes a warning where nats-server accepts it, else an error."""
         scanner = self.scanner
         start = scanner.offset
         scanner.offset += 1
@@ -386,7 +383,7 @@ class _Document:
     def _count_reference(self, target: ConfigValue, position: Position) -> None:
         """Count the values that a `$name` reference to `target` expands to, and check the total and the nesting depth.
 
-        Raises GrammarError as soon as a limit is exceeded, so the work is bounded by the remaining budget.
+        Raises GrammarError as soon as a limit is exceeded, so that a huge expansion is never fully traversed.
         """
         session = self.session
         rest = [(target, self.depth)]

@@ -26,7 +26,7 @@ class JetStreamOptions(Frozen):
     streams: tuple[str, ...] = default("jetstream.streams")
     """The names that the user has chosen for the streams of mirrored channels, each written as `channel=STREAM`.
 
-    They are not part of `mirror`, because `channel=STREAM` is itself a valid channel name.
+    This is a separate option because in the list of channels to mirror, `channel=STREAM` would be a channel name.
     """
     source: tuple[str, ...] = default("jetstream.source")
     """The streams to copy into channels, each written as `channel=STREAM`."""

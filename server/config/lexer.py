@@ -54,7 +54,7 @@ BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": 
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 _FACTORS: Final = {"": 1000, "b": 1024, "i": 1024, "ib": 1024}
 _INTEGER_LENGTH_MAX: Final = 4000
-"""An integer with this many digits is reported as out of range without calling `int`, which rejects longer ones."""
+"""The number of digits at which an integer is rejected unparsed, because Python's `int` fails on very long input."""
 
 _HIDDEN: Final = "[hidden]"
 _EXCERPT_MAX: Final = 80
@@ -308,7 +308,7 @@ class Scanner:
         return BOOLEANS.get(text.lower(), text)
 
     def _bare(self, start: int) -> tuple[str, bool]:
-        """Return the unquoted string that begins at `start`, and whether it has neither escapes nor apostrophes."""
+        """Read the unquoted string at `start`. Also return whether it has no escapes and no apostrophe ends it."""
         parts: list[str] = []
         self.offset = self._end(_WORD)
         while self.char == "\\":

@@ -143,7 +143,7 @@ class Options(Frozen):
     """Path of the credentials file with which this server authenticates to NATS (O160)."""
     nkey_seed_file: str = default("nkey_seed_file")
     nats_queue_groups: QueueGroupMode = default("nats_queue_groups")
-    """Whether the leader subscribes through NATS queue groups, which exclude late copies of requests (O766)."""
+    """Whether the leader subscribes through NATS queue groups, to avoid requests sent before it took over (O766)."""
     demands_login: bool = True
     """Whether the embedded NATS server is set to require `user` and `password`, or `token`, from all clients.
 

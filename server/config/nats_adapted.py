@@ -1,8 +1,8 @@
 """Adapts NATS settings that were written for the original to the current nats-server. Pure.
 
-The original embedded NATS Server 2.9. A setting that 2.9 accepted, but that the current version rejects or
-interprets differently, is rewritten to keep its meaning. The differences were found by starting both versions with the
-same files. A short `write_deadline` is also raised, because this server is itself a client of the NATS server.
+The original embedded NATS Server 2.9. A setting that 2.9 accepted, but that the current version rejects or interprets
+differently, is rewritten to keep its meaning. The differences were found by starting both versions with the same files.
+A short `write_deadline` is also raised, so that NATS does not disconnect this server when it pauses reading.
 """
 
 import re
@@ -106,7 +106,7 @@ def _is_short(deadline: int | str) -> bool:
 
 
 def _weak_ciphers(section: dict[str, PlainValue]) -> Iterator[tuple[str, PlainValue]]:
-    """Yield the setting that allows insecure cipher suites, if `section` lists one and does not have that setting."""
+    """Yield the key and value that permit insecure cipher suites, if the TLS `section` needs them and lacks them."""
     keys = lower_keys(section)
     ciphers = keys.get(_CIPHERS)
     if isinstance(ciphers, list) and any(_WEAK.match(str(name)) for name in ciphers) and _ALLOW_WEAK not in keys:

@@ -19,7 +19,7 @@ This server would exceed the NATS default of 64 MiB when it pauses reading for b
 """
 
 _NATS_DEFAULTS: Final = {"max_payload": 1024 * 1024, "max_pending": 64 * 1024 * 1024}
-"""The defaults that nats-server uses when these settings are 0, in bytes."""
+"""The values that nats-server uses if `max_payload` or `max_pending` is 0, in bytes."""
 
 UNLIMITED: Final = -1
 PAYLOAD_MIN_BYTES: Final = 100

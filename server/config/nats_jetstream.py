@@ -56,17 +56,14 @@ class NatsJetStream:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The names under which the embedded NATS server is a peer of a JetStream cluster. Both are empty if it is not."""
+    """The embedded NATS server's server name and cluster name. Both are empty if it is not in a NATS cluster."""
 
     server_name: str = ""
     cluster_name: str = ""
 
     @classmethod
     def of(cls, options: Options) -> Self | None:
-        """Return the names that `options` give to the embedded NATS server, or None if they cannot be known.
-
-        They are unknown for a leaf node that may join its hub's JetStream cluster.
-        """
+        """Return the server and cluster names, or None for a leaf node that may join its hub's JetStream cluster."""
         settings = lower_keys(options.nats_settings)
         cluster, gateway = lower_keys(settings.get("cluster")), lower_keys(settings.get("gateway"))
         if not any(_value(section, ("listen", "port")) for section in (cluster, gateway)):
@@ -79,7 +76,7 @@ class Identity:
 
 
 def default_server_name(options: Options) -> str:
-    """Return the name of an embedded NATS server that has none in its settings. JetStream needs one in a cluster."""
+    """Return the default NATS `server_name`: the node ID if a cluster uses the embedded JetStream, otherwise ""."""
     is_needed = options.jetstream.is_used and not options.jetstream.url
     return options.cluster.node_id if is_needed and options.cluster is not None else ""
 

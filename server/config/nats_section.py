@@ -94,7 +94,7 @@ def unknown_keys(root: ConfigBlock) -> list[str]:
 
 
 def misplaced_jetstream_key(root: ConfigBlock) -> str:
-    """Return a message if the top-level `jetstream` section, which configures NATS, has a key of this server's."""
+    """Return an error message if a key of `streaming.jetstream` is in NATS's own `jetstream` section, or else ""."""
     ours = by_name(JETSTREAM.keys).keys() - {"domain"}
     for section, node in root.entries.items():
         if section.lower() in JETSTREAM.names and isinstance(block := node.value, ConfigBlock):

@@ -1,4 +1,4 @@
-"""The form in which `option_table` declares an option. Pure, and free of pydantic so that startup can read it early."""
+"""The types that describe an option. Pure. It avoids pydantic, whose import would delay command line parsing."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -49,15 +49,17 @@ class Option:
     flag: str = ""
     """The names of the option's flag, separated by spaces."""
     key: str = ""
-    """The names in a configuration file, separated by spaces. A prefix such as `cluster.` selects a block inside
-    `streaming`, and `nats.` selects the top level of the file."""
+    """The key and its aliases in a configuration file, separated by spaces.
+
+    A prefix such as `cluster.` selects a block inside `streaming`, and `nats.` selects the top level of the file.
+    """
     default: str = ""
     """The default value, written as on the command line."""
     valid: Range | None = None
     key_meaning: str = ""
     """The description of the configuration key in the reference, if it differs from the flag's help text."""
     placeholder: str | None = None
-    """The name of the value in the help text, if it differs from `kind`."""
+    """The word that stands for the flag's value in the help text, or None to show the name of its type."""
 
     @property
     def default_value(self) -> object:
@@ -76,7 +78,6 @@ class Option:
                 return ()
 
     def check(self, value: int) -> None:
-        """Raise OptionError if `value` is out of range."""
         if self.valid is not None and value not in self.valid:
             name = f"--{self.flag.split()[-1]}" if self.flag else self.key.split()[0].rpartition(".")[2]
             shown = format_duration(value) if self.kind is FlagKind.DURATION else value

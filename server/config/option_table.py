@@ -1,7 +1,7 @@
 """Declares every option: those of the original (O20-O108, O154-O180) and a few additional ones.
 
 The command line flags, the configuration keys, the help text, the reference pages, and the defaults and range checks of
-the models all derive from this table. It must not import pydantic, because the command line is parsed before that.
+the models all derive from this table. It must not import pydantic, which would delay command line parsing.
 """
 
 from typing import Any, Final
@@ -409,7 +409,7 @@ def default(target: str) -> Any:
 
 
 def check_ranges(model: object, group: str = "") -> None:
-    """Raise OptionError for the first field of `model` that is out of range. `group` is the prefix of its targets."""
+    """Raise OptionError if a field of `model` is out of range. `group` names a nested model, such as `cluster`."""
     for option in OPTIONS:
         prefix, _, name = option.target.rpartition(".")
         if option.valid is not None and prefix == group:

@@ -3,7 +3,8 @@
 Such text looks correct but is parsed differently. No-break spaces, zero-width characters, ANSI colour codes and
 Markdown fences become spaces. Curly quotes, long dashes before a number and full-width colons become their ASCII
 equivalents. Positions in the file do not change. Characters inside straight quotes, comments or words are left
-unchanged. One that remains in an option value and is probably such a mistake is called an *odd character*.
+unchanged. An *odd character* is an invisible or typographic character in an option value that was probably pasted by
+mistake.
 """
 
 import re

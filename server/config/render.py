@@ -3,8 +3,8 @@
 nats-server and `grammar` both parse the output into the same tree. Strings are always double-quoted, so they cannot be
 mistaken for variables or numbers. Errors never show values, which may be secrets.
 
-The tree holds the values of references, not the references themselves. nats-server rejects a key that is neither a
-setting nor referenced, so the output includes a dummy reference to each `Variable`.
+In the tree, `$name` references are already resolved, but the keys that defined them remain, as `Variable`s. nats-server
+rejects an unknown key unless it is referenced, so the output includes a dummy reference to each.
 """
 
 import math
@@ -31,7 +31,7 @@ _ESCAPES: Final = {"\t": "\\t", "\n": "\\n", "\r": "\\r", '"': '\\"', "\\": "\\\
 
 
 class Reference(str):
-    """The name of an environment variable, from which nats-server takes a value that must not be in the file."""
+    """An environment variable's name, which is rendered as `$NAME` so that its secret value stays out of the file."""
 
     __slots__ = ()
 

@@ -21,7 +21,7 @@ BULK_INSERT_LIMIT_MIN: Final = 5
 
 
 class SqlOptions(Frozen):
-    """The options of the SQL store. They are validated by `data_source`, only if the store type is SQL."""
+    """The options of the SQL store. They are validated only if the store type is SQL."""
 
     driver: str = default("sql.driver")
     source: SecretStr = SecretStr("")
@@ -30,7 +30,7 @@ class SqlOptions(Frozen):
     max_open_conns: int = default("sql.max_open_conns")
     """Maximum number of database connections. Operations wait when all are in use. 0 or less means unlimited."""
     bulk_insert_limit: int = default("sql.bulk_insert_limit")
-    """The configured maximum number of rows per INSERT. `insert_rows_max` is the effective value."""
+    """The configured maximum number of rows per INSERT. A value below 5 means no limit."""
 
     @field_validator("driver", mode="after")
     @classmethod

@@ -54,7 +54,7 @@ _NUMBER_HINT: Final = ": expected a number such as 500, 10k or 10MB"
 _SCALARS: Final = ("int64", "float64", "bool")
 
 _AMBIGUOUS: Final = (CLUSTER, TLS, JETSTREAM)
-"""The sections whose names NATS also uses, so that they are ambiguous in a file without `streaming` (O151)."""
+"""The `streaming` subsections that share a name with a NATS section, and so are ambiguous at the top level (O151)."""
 
 
 @dataclass(slots=True)

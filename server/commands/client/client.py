@@ -229,7 +229,7 @@ class StanClient:
     async def _ping(self) -> None:
         """Send pings until a server replies with an error or too many go unanswered, then mark the session lost.
 
-        Every reply counts, because with partitioning only one of the servers may have dropped this client.
+        All replies to a ping are checked: with partitioning several servers reply, and any may have dropped the client.
         """
         payload = Ping(connID=self._connection_id).SerializeToString()
         inbox, missed = new_inbox(), 0

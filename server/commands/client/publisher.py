@@ -64,11 +64,11 @@ class Publisher:
         self._unacked: dict[bytes, tuple[int, bytes]] = {}
         """The send time and frame of each unacknowledged message, keyed by GUID, oldest first."""
         self._refusals = 0
-        """Number of unacknowledged publishes that NATS rejected with "no responders". It does not report which ones."""
+        """Number of unacknowledged publishes that got "no responders". NATS does not say which ones they were."""
         self._is_refused = False
         """Whether NATS rejected the most recent publishes with "no responders", because no server was listening."""
         self._unsent: list[bytes] = []
-        """The encoded publishes that wait for a reconnection or a retry. They are the newest ones in `_unacked`."""
+        """The encoded publishes that wait for a reconnect or a retry. They are the newest unacknowledged ones."""
         self._error: ClientError | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -80,7 +80,7 @@ class Publisher:
         return self._max_in_flight - len(self._unacked)
 
     def send(self, payloads: Sequence[bytes]) -> list[str]:
-        """Publish at most `capacity` payloads in one write, and return their GUIDs.
+        """Publish `payloads` in one write, and return their GUIDs. The caller must stay within `max_in_flight`.
 
         Raises ClientError, and sends nothing, if a message exceeds the NATS server's maximum payload.
         """
@@ -111,7 +111,7 @@ class Publisher:
         await self._wait_in_flight(0)
 
     def fail(self, error: ClientError) -> None:
-        """Make current and future calls of `wait_capacity` and `wait_acked` raise `error`, or an earlier error."""
+        """Make all current and future waits for PubAcks or capacity raise `error`. Only the first error is kept."""
         self._error = self._error or error
         self._wake()
 
@@ -176,7 +176,7 @@ class Publisher:
         self._wake()
 
     def _refused(self, payload: bytes) -> None:
-        """Handle a PubAck that is not a plain success: fail if it carries an error, and ignore a duplicate."""
+        """Fail the publisher with the error in the PubAck `payload`, unless its message was already acknowledged."""
         try:
             answer = PubAck.FromString(payload)
         except DecodeError:
