@@ -16,7 +16,7 @@ With fewer channels, `/streaming/serverz` is generated as one chunk and sent at 
 """
 
 SLICE_US: Final = 1000
-"""Measured cost of summing `SLICE_SIZE` channels, in microseconds."""
+"""Measured CPU time of summing `SLICE_SIZE` channels, in microseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +50,11 @@ def totals(state: State) -> Generator[Fragment, None, Totals]:
 
 
 def lost_count(record: Subscription | Group, channel: Channel | None, dispatchers: Dispatchers) -> int:
-    """Return the number of messages that a plain subscription or a queue group will never receive.
+    """Return how many messages the channel's limits removed before a plain subscription or queue group received them.
 
-    These are the messages that limits have removed. Only the leader knows the current position of an online
-    subscription. The replicated position lags, so by that measure every busy subscription would seem to lose messages.
-    Followers therefore report only the total that the leader has replicated.
-
-    `channel` is None if the channel was deleted after the record was looked up.
+    For an online one, the leader asks its dispatcher, and a follower returns the count that the leader has replicated.
+    A follower cannot derive the count from the replicated position: that lags, so busy subscriptions would seem to lose
+    messages. `channel` is None if it was deleted after `record` was looked up.
     """
     if isinstance(record, Group):
         key, is_online, last_sent = record.group_id, bool(record.members), record.holders.last

@@ -17,7 +17,7 @@ from .response import Fragment, Fragments
 INDENT: Final = "  "
 
 FIELD_US: Final = 0.5
-"""Cost of writing a field whose value is already encoded, in microseconds."""
+"""The CPU time of writing a field whose value is already encoded, in microseconds."""
 
 Field = tuple[str, str]
 """A key and its JSON-encoded value."""

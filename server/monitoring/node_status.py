@@ -66,11 +66,11 @@ class NodeStatus:
     """Number of log entries that this node knows to be committed but has not applied."""
     is_nats_connected: bool
     nats_refusal: str = ""
-    """The error with which the NATS server denies traffic to or from clients or other nodes; empty if none."""
+    """The error with which NATS denies this node a publish or subscription that it requires; empty if none."""
     is_nats_unresponsive: bool = False
     """True if the NATS server is late in answering a ping, although the connection is still open."""
     are_queue_groups_blocked: bool = False
-    """True if the requests of some clients do not reach the leader's NATS queue groups (O767)."""
+    """True if NATS withholds some clients' requests from the leader because it subscribes with a NATS queue (O767)."""
     is_standby: bool = False
     """True if this server is a standby in an FT group, and so is not expected to serve clients."""
     is_member: bool = True
@@ -106,7 +106,10 @@ def live(node: NodeStatus) -> str:
 
 
 def ready(node: NodeStatus, *, needs_leader: bool) -> str:
-    """Return the reason why clients should not be routed to this node, or an empty string if it is ready."""
+    """Return the reason why clients should not be routed to this node, or an empty string if it is ready.
+
+    With `needs_leader`, a node that is not in contact with a leader is not ready, even during a brief election.
+    """
     if reason := live(node):
         return reason
     if not (node.is_recovered or node.is_standby):
@@ -130,7 +133,7 @@ def _dependency_error(node: NodeStatus) -> str:
 
 
 def _replication_error(node: NodeStatus) -> str:
-    """Return the reason why the cluster cannot rely on this node for a quorum, with its cause, or an empty string."""
+    """Return why this node is not a caught-up member of its cluster, or an empty string if it is one."""
     if not node.is_member:
         reason = NOT_A_MEMBER
     elif node.lag_entries > LAG_MAX_ENTRIES:

@@ -26,7 +26,7 @@ class Periodic:
         self._task = asyncio.create_task(self._repeat(delay_s), name=self._name)
 
     def wake(self) -> None:
-        """End the current pause, or skip the next one if the job is running."""
+        """Run the job now. If it is already running, run it again as soon as it finishes."""
         self._woken.set()
 
     async def stop(self) -> None:
@@ -48,7 +48,7 @@ class Periodic:
 
 
 async def run_in_slices(steps: Fragments) -> float:
-    """Generate one fragment of `steps` per loop iteration, and return their total estimated cost in seconds."""
+    """Run the generator `steps` to its end, one step per loop iteration. Return its estimated CPU time in seconds."""
     cost_us = 0.0
     for step in steps:
         cost_us += step.cost_us

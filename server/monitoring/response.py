@@ -1,7 +1,7 @@
 """The response that an endpoint returns, and the pieces in which its body is generated (O311). Pure.
 
 Monitoring must not delay message delivery, so its long tasks are generators of *fragments*. A fragment is a piece of
-text, often empty, with the estimated CPU time that it took. Fragments are joined into a *chunk* until their cost
+text, often empty, with the estimated CPU time that it took. Fragments are joined into a *chunk* until their CPU time
 reaches `CHUNK_US`, and the event loop may run other work between two chunks.
 """
 
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 CHUNK_US: Final = 400
-"""The estimated CPU time of one chunk. In measurements, estimates were within a factor of two."""
+"""The estimated CPU time at which a chunk is complete, in microseconds. Real times were within a factor of two."""
 
 
 @dataclass(frozen=True, slots=True)

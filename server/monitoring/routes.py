@@ -1,8 +1,8 @@
 """Maps a request target to the component that handles it (O303-O305). Pure.
 
-`http_base_path` moves the embedded NATS server's endpoints, but not this server's (O305). This server's endpoints are
-matched against the decoded path, as in the original. Requests for the embedded NATS server (the child
-process) keep the path as the client sent it.
+`http_base_path` is a prefix for the embedded NATS server's endpoints only (O305). This server's endpoints are matched
+against the decoded path, as in the original. Requests for the embedded NATS server (the child process) keep the path as
+the client sent it.
 """
 
 import re
@@ -17,7 +17,7 @@ EVENTS: Final = "/streaming/events"
 METRICS: Final = "/metrics"
 HEALTH: Final = "/healthz"
 KIND: Final = "kind"
-"""Query parameter that selects this server's `/healthz`. The NATS server's `/healthz` has no such parameter."""
+"""The query parameter whose presence routes `/healthz` to this server instead of the embedded NATS server."""
 
 _TARGET: Final = re.compile(r"(?:https?://[^/?#]*)?(/[^?]*)(?:\?(.*))?", re.DOTALL | re.IGNORECASE)
 """Captures the path and query of a request target: `/path?query`, or `http://host/path?query` as proxies send it."""

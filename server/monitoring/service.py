@@ -34,7 +34,7 @@ class Monitoring:
     def __init__(
         self, options: Options, source: MonitoringSource, child: Supervisor | None, status: StatusView | None = None
     ) -> None:
-        """If `status` is omitted, problems are searched for only on request, and without the other nodes' reports."""
+        """`status` supplies the cluster's problems. The default checks only this node, and only on request."""
         status = status or StatusView(source, monotonic_ns)
         self._options = options
         self._source = source

@@ -47,7 +47,7 @@ class Traffic:
     out_bytes: int = 0
     redelivered_msgs: int = 0
     lost_msgs: int = 0
-    """Messages that limits removed before a subscription acknowledged them, counted when delivery reaches the gap."""
+    """Messages that limits removed before a subscription acked them. They are counted when delivery skips them."""
     dead_letters: int = 0
     """Messages that reached `max_deliveries` and were copied to a dead-letter channel."""
     dropped_msgs: int = 0
@@ -100,7 +100,7 @@ class Internals:
     """Fraction of the last minute in which the event loop was busy, from 0 to 1."""
     level: FeatureLevel | None = None
     is_caught_up: bool = True
-    """True once this node has had a leader, or been the leader, and has applied all entries committed by then.
+    """True once this node has applied all entries that were committed when it first found or became the leader.
 
     Until then, channel counts can be lower than those that the node reported before it restarted.
     """
@@ -129,7 +129,7 @@ class MonitoringSource(Protocol):
         """Return the replicated state, or None until it is loaded. Installing a snapshot replaces the object."""
 
     def snapshot_space(self) -> SnapshotSpace | None:
-        """Return a snapshot's estimated size and the disk space for it, or None if that is unknown or irrelevant."""
+        """Return a snapshot's estimated size and the free disk space, or None if unknown or nothing is kept on disk."""
 
     # The remaining results are empty unless this node is the leader. The mappings are not copies.
 

@@ -29,7 +29,7 @@ Samples are taken only while a browser is connected, so an older one is left ove
 """
 
 EVENT_US: Final = 100
-"""Measured cost of building an event, excluding the channel totals, in microseconds."""
+"""The measured CPU time of building one event, without summing the channels' counts, in microseconds."""
 
 HISTORY_INTERVAL_S: Final = 10
 SAMPLES_MAX: Final = 3600 // HISTORY_INTERVAL_S
@@ -39,10 +39,10 @@ SERIES: Final = ("stored_per_s", "out_msgs_per_s", "journal_write_ms")
 
 @dataclass(frozen=True, slots=True)
 class Counters:
-    """Counter values at one instant.
+    """The node's cumulative counters at one instant. Rates are computed from two such readings.
 
-    `stored` is None until the node has caught up, because recovery would inflate the rate. `traffic` is None on a node
-    that does not serve clients.
+    `stored` counts the messages ever stored. It is None during recovery, when replaying the log would inflate the rate.
+    `traffic` is None on a node that does not serve clients.
     """
 
     at_ns: int
@@ -99,7 +99,7 @@ class Overview:
 
 
 class History:
-    """The rates of this node in each interval between two calls of `sample`."""
+    """The last hour of this node's message rates and journal write times, which the console charts."""
 
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
         self._source = source
@@ -107,9 +107,9 @@ class History:
         self._last: Counters | None = None
         self._applied: int | None = None
         self._ever_stored = 0
-        """The number of messages ever stored, as of log index `_applied`. An idle node need not count again."""
+        """The cached number of messages ever stored. It is recomputed only after new log entries have been applied."""
         self._samples: deque[tuple[int, dict[str, float | None]]] = deque(maxlen=SAMPLES_MAX)
-        """The samples, each with its monotonic time. The wall clock is not used, because it can be set back."""
+        """The recorded rates by name, each set with its monotonic time, because the wall clock can be set back."""
 
     def sample(self) -> Fragments:
         """Add the rates since the previous call to the history, in time slices."""
@@ -136,7 +136,7 @@ class History:
 
 
 def _ever_stored(state: State) -> Generator[Fragment, None, int]:
-    """Return the number of messages ever stored in the existing channels. This is much cheaper than `totals`."""
+    """Return the number of messages ever stored in the existing channels, by summing only their last sequences."""
     channels, total = list(state.channels.values()), 0
     for start in range(0, len(channels), SLICE_SIZE):
         total += sum(map(attrgetter("last_seq"), channels[start : start + SLICE_SIZE]))
@@ -156,7 +156,7 @@ def read_counters(source: MonitoringSource, internals: Internals, ever_stored: i
 
 
 def rates(before: Counters | None, now: Counters) -> dict[str, float | None]:
-    """Return the rate fields of an event. A field is None if there are no two counter values to compare."""
+    """Return the rates between two counter readings, by JSON key. A rate is None if a reading lacks its counter."""
     span_s = 0 if before is None else (now.at_ns - before.at_ns) / SECOND_NS
     earlier, later = None if before is None else before.traffic, now.traffic
 

@@ -27,7 +27,7 @@ from .query import Query
 from .subscriptions import SubscriptionWriter
 
 CHANNEL_US: Final = 6
-"""Measured cost of formatting a channel without its subscriptions, in microseconds."""
+"""Measured CPU time of formatting a channel without its subscriptions, in microseconds."""
 
 
 def channel_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:

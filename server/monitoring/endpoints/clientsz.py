@@ -28,7 +28,7 @@ from .query import Query
 from .subscriptions import Entry, SubscriptionWriter
 
 CLIENT_US: Final = 4
-"""Measured cost of formatting a client without its subscriptions, in microseconds."""
+"""Measured CPU time of formatting a client without its subscriptions, in microseconds."""
 
 
 def client_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:

@@ -10,7 +10,7 @@ from server.monitoring.source import MonitoringSource
 from .query import Query
 
 SORT_US: Final = 0.2
-"""Cost of sorting, in microseconds per name (measured with 10,000 names)."""
+"""The CPU time of sorting channel names or client IDs, in microseconds per name (measured with 10,000 names)."""
 
 
 def cluster(options: Options) -> list[Field]:

@@ -1,7 +1,7 @@
 """The endpoint `/healthz`: liveness and readiness checks, by the rules in `node_status.py` (O304). Pure.
 
-Without `kind`, the endpoint checks readiness. With `leader=1`, a node is also not ready during an election. Only
-`kind=writable` fails for a node that is short of disk space (O602).
+The query parameter `kind` is `live`, `ready` (the default) or `writable`. With `leader=1`, a node is also not ready
+during an election. Only `kind=writable` fails for a node that is short of disk space (O602).
 """
 
 import json

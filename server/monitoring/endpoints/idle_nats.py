@@ -1,7 +1,7 @@
-"""The NATS endpoints of a server whose NATS server is external (O304). Pure.
+"""Placeholders for NATS monitoring endpoints such as `/varz`, used when the NATS server is external (O304). Pure.
 
-The original serves those of an embedded NATS server that it never starts. Probes and exporters request them, so they
-respond here too, and likewise show that this process has no NATS connections or traffic of its own.
+The original serves these endpoints even then, and health checks and exporters request them. As in the original, the
+responses show no NATS connections or traffic.
 """
 
 import json
@@ -27,7 +27,7 @@ _FIELDS: Final[Mapping[str, Mapping[str, object]]] = {
 
 
 def respond(path: str, server_id: str) -> EndpointResponse:
-    """Return the response for a path without `http_base_path`."""
+    """Return the placeholder response for `path`, or 404. The caller has removed the `http_base_path` prefix."""
     if path in ("", "/"):
         return text_response(200, f"The streaming server's endpoints are under /streaming; {NOTE}")
     if path not in _FIELDS:

@@ -22,7 +22,7 @@ LIMIT_DEFAULT: Final = 1024
 """Maximum number of entries returned if the request has no `limit`. Source: O327."""
 
 CALLBACK_ALLOWED: Final = "1 to 64 letters, digits or characters from _ . $ [ ]"
-"""The JSONP `callback` parameter is restricted, because its value becomes part of a script (O307)."""
+"""The rule for JSONP callback names, as worded in errors. It is strict because the name goes into a script (O307)."""
 
 _CALLBACK: Final = re.compile(r"[A-Za-z0-9_.$\[\]]{1,64}")
 _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")

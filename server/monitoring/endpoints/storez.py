@@ -24,10 +24,10 @@ from store.machine.state import State
 from .envelope import identity
 
 RULE_US: Final = 1
-"""Measured cost of reading the configured limits of one channel name or pattern."""
+"""Measured CPU time of reading the configured limits of one channel name or pattern, in microseconds."""
 
 ENTRY_US: Final = 12
-"""Measured cost of computing and formatting the effective limits of one channel name or pattern."""
+"""Measured CPU time of computing and formatting the limits of one channel name or pattern, in microseconds."""
 
 
 def store_fragments(source: MonitoringSource, state: State, zone: tzinfo | None) -> Fragments:

@@ -29,7 +29,7 @@ NOT_FOUND: Final = "404 page not found"
 """The exact response body for an unknown path. Source: O305."""
 
 NAME_SHOWN_MAX: Final = 256
-"""Maximum number of characters of a requested name that an error message repeats. The name is untrusted input."""
+"""The length at which a "not found" error truncates the requested client ID or channel name, which is untrusted."""
 
 ROOT_PAGE: Final = """<!DOCTYPE html>
 <html lang="en">

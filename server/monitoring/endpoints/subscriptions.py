@@ -20,16 +20,16 @@ SLICE_SIZE: Final = 1000
 """The number of subscriptions that are looked up in one time slice."""
 
 LOOK_UP_US: Final = 0.3
-"""Measured cost of looking up one subscription, in microseconds."""
+"""Measured CPU time of looking up one subscription, in microseconds."""
 
 FORMAT_US: Final = 6
-"""Measured cost of formatting one subscription, in microseconds."""
+"""Measured CPU time of formatting one subscription, in microseconds."""
 
 RANGE_US: Final = 0.03
-"""Measured cost of counting one range of acknowledged sequences, in microseconds."""
+"""Measured CPU time of counting a subscription's pending messages, in microseconds per range of acked sequences."""
 
 SEQUENCE_US: Final = 0.04
-"""Measured cost of counting one sequence in a queue group's table of pending messages, in microseconds."""
+"""Measured CPU time of counting a queue group's pending messages, in microseconds per sequence that it tracks."""
 
 
 Entry = Subscription | Group
@@ -40,9 +40,9 @@ offline subscription, which stands for the last member that left (O334)."""
 class SubscriptionWriter:
     """Formats subscriptions as JSON objects (O340), indented by `pad`.
 
-    `look_up` determines which subscriptions are listed. One that is removed afterwards is still written, so that the
-    length of the list matches the count that precedes it. The pending messages of a queue group are counted only once
-    for all its members.
+    Call `look_up` to collect the subscriptions, then `fragment` for each. One that is removed in between is still
+    written, so that the length of the list matches the count that precedes it. The pending messages of a queue group
+    are counted only once for all its members.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class SubscriptionWriter:
         self._open = f"{{\n{pad}{INDENT}"
         self._close = f"\n{pad}}}"
         self._groups: dict[int, Group] = {}
-        """The queue groups of the subscriptions that were looked up, by group ID."""
+        """The queue groups to which the listed subscriptions belong, by ID. They stay here even if they are deleted."""
         self._pending: dict[int, Mapping[int, int]] = {}
         self._dispatchers = dispatchers
         self._given_up = given_up
@@ -122,7 +122,7 @@ class SubscriptionWriter:
         return Fragment(text, len(entry.acked) * RANGE_US + FORMAT_US)
 
     def _loss_fields(self, owner: Entry) -> str:
-        """Return the field `lost_count`, and the counts of dead-lettered and dropped messages that are not 0."""
+        """Return JSON fields that count `owner`'s lost messages and, unless 0, its dead letters and dropped ones."""
         text = f'{self._next}"lost_count": {lost_count(owner, self._channels.get(owner.channel_id), self._dispatchers)}'
         if counts := self._given_up.get(owner.group_id if isinstance(owner, Group) else owner.subscription_id):
             totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
@@ -130,7 +130,7 @@ class SubscriptionWriter:
         return text
 
     def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:
-        """Return each queue member's number of pending messages by slot, and the cost of counting in microseconds."""
+        """Return each queue member's number of pending messages by slot, and the CPU time spent, in microseconds."""
         pending = self._pending.get(group.group_id)
         if pending is not None:
             return pending, 0

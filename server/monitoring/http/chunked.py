@@ -108,7 +108,7 @@ class ResponseSender:
 
 
 async def send(request: web.BaseRequest, result: EndpointResponse, text: str) -> web.StreamResponse:
-    """Send `result` with `text` as its body.
+    """Send a complete response with the status and headers of `result`, and `text` as its body.
 
     The connection is then closed if the request has a body, requests an upgrade or uses an unsupported HTTP version.
     """

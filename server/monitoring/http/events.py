@@ -44,7 +44,7 @@ class EventStream:
         self._limits = limits
         self._client_count = 0
         self._last = b""
-        """The latest event, which a new client receives immediately; empty while the producer is not running."""
+        """The latest event, which a new client receives immediately; empty while no events are being generated."""
         self._next: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         """The future that all clients await for the next event. An empty result ends their responses."""
         self._producer: asyncio.Task[None] | None = None

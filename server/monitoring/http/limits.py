@@ -43,7 +43,7 @@ class HttpLimits:
     child_connections_max: int = 16
     """Maximum number of concurrent connections to the embedded NATS server's monitoring port.
 
-    Further requests wait for up to `child_connect_s`.
+    Further requests wait for a free connection, for up to `child_connect_s` seconds.
     """
     child_connect_s: float = 2.0
     """Timeout for connecting to the embedded NATS server's monitoring port, which is on the same machine."""
@@ -54,7 +54,7 @@ class HttpLimits:
 
 
 CHUNK_BYTES: Final = 64 * 1024
-"""Amount of generated output at which it is written to the socket, in bytes (characters, for text)."""
+"""The amount of a response body that is collected for one socket write, in bytes (characters, for text)."""
 
 PRODUCE_NS: Final = 2_000_000
 """The time per loop iteration in which all responses may generate output, so as not to delay messages (O311)."""

@@ -83,7 +83,7 @@ class ChildProxy:
             return await send_text(request, 502, f"502 the NATS server did not respond: {_reason(error)}")
 
     async def close(self) -> None:
-        """Close the HTTP client session. This method is idempotent."""
+        """Close the connections to the child. This method is idempotent."""
         await self._session.close()
 
 

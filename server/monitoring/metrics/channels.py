@@ -3,9 +3,9 @@
 Channels and subscriptions are read from the replicated state, so that all nodes agree.
 
 Each record is read once, and the values are then written metric by metric, as the format requires. A record that is
-added during a scrape is omitted from it, and one that is removed is still included. The exporter's labels do not
-distinguish subscriptions of a client that share an inbox, so each one after the first also has the label `subscription`
-(O646).
+added during a scrape is omitted from it, and one that is removed is still included. The labels of
+prometheus-nats-exporter are equal for a client's subscriptions that share an inbox, so all but the first also have the
+label `subscription` (O646).
 """
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
@@ -26,16 +26,16 @@ SLICE_SIZE: Final = 250
 """The number of channels that are read, or of samples that are written, in one time slice."""
 
 CHANNEL_US: Final = 0.7
-"""Measured cost of reading one channel's values, in microseconds."""
+"""Measured CPU time of reading one channel's metric values, in microseconds."""
 
 SUBSCRIPTION_US: Final = 2.0
-"""Measured cost of reading one subscription's values, in microseconds."""
+"""Measured CPU time of reading one subscription's metric values, in microseconds."""
 
 SAMPLE_US: Final = 0.4
-"""Measured cost of formatting and sending one sample of about 250 bytes, in microseconds."""
+"""Measured CPU time of formatting and sending one sample of about 250 bytes, in microseconds."""
 
 Columns = tuple[Metric, ...]
-"""The metric that each column of a `Rows` table belongs to."""
+"""A list of metrics, in the order in which their values are collected for each channel or subscription."""
 
 _BOOLEANS: Final = ("false", "true")
 
@@ -182,7 +182,7 @@ _COPY_VALUES: Final[Sequence[tuple[Metric, Callable[[CopyStatus], int | None]]]]
 COPY_METRICS: Final = tuple(metric for metric, _ in _COPY_VALUES)
 
 COPY_SAMPLE_US: Final = 3
-"""Measured cost of formatting one sample of a mirror or source."""
+"""Measured CPU time of formatting one sample of a mirror or source, in microseconds."""
 
 
 def channel_metric_fragments(
@@ -269,7 +269,7 @@ class _Subscriptions:
         yield Fragment("", cost_us)
 
     def _steps(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Iterator[float]:
-        """Add the metric rows of one subscription or queue group at a time, and yield each CPU cost in microseconds."""
+        """Add the metric rows of one subscription or queue group at a time, and yield each CPU time in microseconds."""
         for subscription in subscriptions:
             if not subscription.queue_group:
                 self._add(subscription)
@@ -350,7 +350,10 @@ def _lag(channel: Channel, last_sent: int) -> int:
 
 
 def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_counters: bool = True) -> Fragments:
-    """Generate each metric's header and its samples for all rows. An empty table generates nothing."""
+    """Generate the Prometheus text of each metric in `columns`, with one sample per row; nothing if `rows` is empty.
+
+    Every sample's labels begin with `label_values`. Counter metrics are omitted unless `has_counters` is set.
+    """
     if not rows.labels:
         return
     for column, metric in enumerate(columns):

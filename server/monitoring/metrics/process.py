@@ -12,7 +12,7 @@ from server.runtime import descriptors
 if sys.platform == "win32":
 
     def _peak() -> int:
-        """Return 0, because peak memory use is not available on Windows."""
+        """Return 0 for the peak resident set size, which this module cannot read on Windows."""
         return 0
 
 else:

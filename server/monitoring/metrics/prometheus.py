@@ -37,7 +37,7 @@ SUBSCRIPTIONS: Final = "subs"
 
 
 _NODE_US: Final = 100
-"""Measured cost of formatting all node-level metrics."""
+"""Measured CPU time of formatting all node-level metrics, in microseconds."""
 
 
 def metrics(

@@ -1,1 +1,1 @@
-"""The list of current problems, and the facts that nodes gather and exchange for it."""
+"""Finds the cluster's current problems, such as lost messages or nodes that are down, for display to operators."""

@@ -16,7 +16,7 @@ from server.monitoring.node_status import SnapshotSpace
 from server.protocol.copy_status import CopyStatus
 
 _COPY_KEYS: Final = {name: name for name in ("channel", "stream", "direction", "lag", "lost")} | {"trouble": "error"}
-"""The fields of `CopyStatus` that a report carries, and the JSON key of each."""
+"""The fields of a mirror's or source's status that a report includes, mapped to their JSON keys."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,9 +31,9 @@ class NodeFacts:
     unready: str = ""
     """The reason why the node fails its readiness check."""
     shortage: str = ""
-    """The description of a lack of storage space, and of its effect."""
+    """A message that names the nearly full disk or store and the consequence; empty if there is enough space."""
     stream_advice: str = ""
-    """A text that names the streams that fill the disk, and says how to shrink them. `shortage` may repeat it."""
+    """A message that names the streams that fill the node's disk and says how to shrink them; empty if none do."""
     is_backlog_full: bool = False
     """Whether publishes are refused because the Raft log does not keep up with them."""
     is_nats_unresponsive: bool = False
@@ -43,12 +43,12 @@ class NodeFacts:
     is_member: bool = True
     """False if the node was removed from its cluster, or has not finished joining it."""
     snapshot_space: SnapshotSpace | None = None
-    """The disk space that a snapshot needs and has. None if it is unknown, or no other member could need a snapshot."""
+    """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
 
 
 @dataclass(frozen=True)
 class Member:
-    """One node's view of a cluster member. `role` is empty, and the other fields are None, if unknown."""
+    """A cluster member's Raft role, reachability and lag in log entries. An unknown value is empty or None."""
 
     id: str
     role: str = ""
@@ -61,7 +61,11 @@ class Loss:
     """A count of messages that a consumer, mirror or source recently missed, or that the leader refused to store."""
 
     kind: str
-    """A consumer's `lost`, `dead_letters` or `dropped`, a mirror's or source's `copy_lost`, or `RefusedWrite.kind`."""
+    """What happened to the messages.
+
+    It is `lost`, `dead_letters` or `dropped` for a consumer, `copy_lost` for a mirror or source, and
+    `publishes_refused` or `dead_letters_refused` if the leader refused to store them.
+    """
     channel: str
     consumer: str
     """Who missed the messages, such as `queue group "workers"`. Empty if the leader refused to store them."""
@@ -75,7 +79,7 @@ def copy_document(copy: CopyStatus) -> dict[str, object]:
 
 
 def _copy_fields(document: object) -> object:
-    """Convert a result of `copy_document` to the fields of `CopyStatus`, whose validation rejects anything else."""
+    """Rename the JSON keys of a mirror's or source's status to `CopyStatus` fields. A non-dict is returned as is."""
     if not isinstance(document, dict):
         return document
     return {name: document[key] for name, key in _COPY_KEYS.items() if key in document} | {"last_sequence": 0}
@@ -106,7 +110,7 @@ class LeaderFacts:
 
     members: Sequence[Member] = ()
     awaited: Sequence[str] = ()
-    """The IDs of the nodes that keep the next feature level from coming into effect."""
+    """The IDs of the nodes that must be upgraded before the next feature level can come into effect."""
     missing: Sequence[str] = ()
     """The IDs of the configured peers that are not members, if the cluster has fewer members than are configured."""
     unowned: Sequence[str] = ()
@@ -114,17 +118,17 @@ class LeaderFacts:
     future: Sequence[FutureTimestamp] = ()
     losses: Sequence[Loss] = ()
     copies: Sequence[Annotated[CopyStatus, BeforeValidator(_copy_fields)]] = ()
-    """The mirrors and sources. In a received report, only the fields in `_COPY_KEYS` are meaningful."""
+    """The status of each mirror and source. Reports transmit only channel, stream, direction, lag, lost and error."""
     moves: Sequence[Move] = ()
     copy_count: int = 0
     move_count: int = 0
     problem_count: int = 0
-    """The number of problems with channels, consumers, mirrors, sources and moves, before the lists were cut."""
+    """The total number of problems that the leader's survey found, including those omitted to keep the report short."""
 
 
 @dataclass(frozen=True)
 class Report:
-    """The message that a cluster node sends to the others. Only the leader's has `leader`."""
+    """The status message that a cluster node sends to the others. Its `leader` is None unless the sender leads."""
 
     node: NodeFacts
     leader: LeaderFacts | None = None
@@ -145,4 +149,4 @@ class Facts:
     """The facts that other nodes have recently sent, by node ID. This includes removed and joining nodes."""
     unreachable: Sequence[str] = ()
     is_partial: bool = False
-    """True if the facts were read from the metrics of a release before 0.5.0, which has no reports and no losses."""
+    """True if the server is older than 0.5.0, so the facts come from its metrics and lack losses and peers' reports."""

@@ -1,7 +1,7 @@
-"""Turns facts into the list of current problems, for the console and `stan-admin status` (O350). Pure.
+"""Turns the nodes' status into the list of current problems, for the console and `stan-admin status` (O350). Pure.
 
-A check that could not be made is an entry too, so an empty list means that every check has found nothing. Names are
-not escaped here, because each display does that in its own way.
+A check that could not be made is an entry too, so an empty list means that every check has found nothing. Names are not
+escaped here, because each display does that in its own way.
 """
 
 from collections import Counter
@@ -74,7 +74,7 @@ _REFUSALS: Final = {
 
 @dataclass(frozen=True)
 class Problem:
-    """One entry of the list. The field names are JSON keys, and docs/operate/monitor.md lists the kinds."""
+    """One problem to show to the operator. The field names are JSON keys; docs/operate/monitor.md lists the kinds."""
 
     kind: str
     severity: str
@@ -87,7 +87,7 @@ class Problem:
 
 
 def find_problems(facts: Facts) -> tuple[list[Problem], int]:
-    """Return the worst problems, and the number of further ones."""
+    """Return a limited list of the most severe problems, and the number of problems omitted from it."""
     found = list(_of_node(facts.own))
     omitted = 0
     if not facts.has_leader:
@@ -274,7 +274,8 @@ def _at_channel(name: str, part: str, kind: str, severity: str, text: str, advic
 def lost_donor_warnings(recipient: str, donors: Mapping[str, str], responding: Container[str]) -> Iterator[str]:
     """Yield a warning for each channel that is moving to `recipient` from a cluster group that is not `responding`.
 
-    `donors` holds the donor of each such channel. The caller may not have queried that cluster group at all.
+    `donors` maps each incoming channel to its donor. A donor may be absent from `responding` because it was not
+    queried.
     """
     for channel, donor in donors.items():
         if donor not in responding:

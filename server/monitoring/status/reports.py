@@ -17,10 +17,10 @@ from server.protocol.copy_status import CopyStatus
 from .facts import LeaderFacts, Report, copy_document
 
 CURRENT_NS: Final = 10_000_000_000
-"""The age at which a report no longer counts, in nanoseconds."""
+"""The age at which a received report is discarded as outdated, in nanoseconds."""
 
 SENDERS_MAX: Final = 64
-"""The maximum number of nodes whose reports are kept. Without a cluster secret, any NATS client can send some."""
+"""The maximum number of nodes whose reports are kept. Without a cluster secret, any NATS client could invent nodes."""
 
 _MAC_BYTES: Final = 32
 
@@ -71,11 +71,11 @@ def _document(facts: object) -> dict[str, object]:
 
 @cache
 def _adapter() -> TypeAdapter[Report]:
-    """Build the validator on first use, so that it does not delay the start."""
+    """Return the validator for received reports. It is built on first use, to keep server startup fast."""
     return TypeAdapter(Report)
 
 
 def _halved(facts: LeaderFacts) -> LeaderFacts:
-    """Shorten a report by halving its lists. The counts stay, so the receiver can tell that entries are missing."""
+    """Return `facts` with each list of findings cut in half. The totals are kept, so omissions can be detected."""
     lists = {name: getattr(facts, name) for name in ("unowned", "stale", "future", "losses", "copies", "moves")}
     return replace(facts, **{name: items[: len(items) // 2] for name, items in lists.items()})

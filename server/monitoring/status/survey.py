@@ -26,12 +26,12 @@ Item = TypeVar("Item")
 ROWS_MAX: Final = 50
 
 NAME_MAX: Final = 256
-"""The maximum number of characters of a consumer's name that a problem repeats. Clients choose these names."""
+"""The length at which a client ID, durable name or queue group name is truncated in the text of a problem."""
 
 CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
 COPY_US: Final = 6.0
-"""The approximate cost of examining one channel, one consumer, and one mirror or source, in microseconds."""
+"""The approximate CPU time of examining one mirror or source, in microseconds."""
 
 
 @dataclass(slots=True)
@@ -54,18 +54,18 @@ class _Worst(Generic[Item]):
 
 
 class Survey:
-    """The surveys of one leadership. Several runs may be in progress at once."""
+    """Runs the surveys of one leadership, and keeps the totals of lost messages between them. Surveys may overlap."""
 
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self._lost: dict[int | str, tuple[Loss, RecentCount]] = {}
-        """The counters of lost messages that are not 0, by consumer ID or by the channel of a mirror or source."""
+        """The loss counter of each consumer (by ID) and each mirror or source (by channel) that has lost messages."""
         self._applied: int | None = None
-        """The log index at which the consumers were last examined. They cannot lose messages until it changes."""
+        """The applied log index at the last survey. While it stays the same, no consumer needs to be examined again."""
         self._has_totals = False
         self.latest: LeaderFacts | None = None
-        """The result of the last run, without the facts about cluster members. None if that run has failed."""
+        """The findings of the last survey, or None if it failed or none has finished yet."""
 
     def run(self) -> Generator[Fragment, None, LeaderFacts]:
         try:
@@ -158,7 +158,10 @@ class Survey:
             counter.add(total - counter.total, self._monotonic_ns())
 
     def _recent_losses(self, state: State, *, is_first: bool) -> Generator[Fragment, None, list[_Worst[Loss]]]:
-        """Return the largest recent losses of each kind, and drop old counters of deleted consumers and channels."""
+        """Return the largest recent losses of each kind, and drop old counters of deleted consumers and channels.
+
+        `is_first` marks the first survey of a leadership, in which existing totals do not count as recent.
+        """
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
         existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
         kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_refused", "publishes_refused")

@@ -1,4 +1,4 @@
-"""Combines a node's own facts with the reports of the other nodes into `/streaming/statusz` (O350, O352). Pure."""
+"""Combines a node's own status with the reports of the other nodes into `/streaming/statusz` (O350, O352). Pure."""
 
 from collections.abc import Callable, Generator
 from dataclasses import replace
@@ -22,13 +22,13 @@ NON_MEMBER: Final = "Non-member"
 
 
 class StatusView:
-    """One node's knowledge of the problems of its cluster."""
+    """Builds this node's report for the other nodes, and the list of the cluster's problems for operators."""
 
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self._survey: tuple[int, Survey] | None = None
-        """The Raft term in which this node last served clients, and its survey."""
+        """The Raft term in which this node last served clients, and the object that runs that term's surveys."""
         self.reports: Reports | None = None
         """The reports of the other nodes; None until this node is connected to a cluster."""
 
@@ -45,7 +45,7 @@ class StatusView:
         return self._report(self._source.internals(), self._source.status())
 
     def document(self, *, is_fresh: bool = True) -> Generator[Fragment, None, dict[str, object]]:
-        """Return the fields of `/streaming/statusz`. Unless `is_fresh` is set, an earlier survey is good enough."""
+        """Return the fields of `/streaming/statusz`. A leader runs a survey first if `is_fresh`, or if it has none."""
         if is_fresh or not self.has_findings():
             yield from self.survey()
         internals = self._source.internals()
@@ -147,7 +147,7 @@ def members(raft: NodeStatistics, node_id: str) -> list[Member]:
 
 
 def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]:
-    """Return the list `nodes` of `/streaming/statusz`, with the leader's view of each member where it is known."""
+    """Return a JSON object per cluster member, preferring the role, reachability and lag that the leader reports."""
     if raft is None or not facts.own.id:
         return []
     seen = {member.id: member for member in (facts.leader or LeaderFacts()).members if member.id != facts.own.id}

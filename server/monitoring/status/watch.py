@@ -15,7 +15,7 @@ INTERVAL_S: Final = 2.0
 """The interval between two reports, and the minimum interval between two surveys, in seconds."""
 
 UNREADY_INTERVAL_S: Final = 0.25
-"""The interval between the reports of a node that is not ready, in seconds. Every node starts in that state."""
+"""The shorter interval between reports while a node is not ready, so that peers soon learn when it is, in seconds."""
 
 SURVEY_SHARE: Final = 0.005
 """The share of the event loop's time that surveys may take. With 100,000 consumers, they are 30 seconds apart."""
@@ -45,7 +45,7 @@ class StatusWatch:
         self._reports.start(0)
 
     def on_leadership_gained(self) -> None:
-        """Survey at once, because only losses after the first survey are noticed."""
+        """Run the first survey at once: it records the baseline, and messages lost before it are not reported."""
         self._surveys.wake()
 
     async def stop(self) -> None:
