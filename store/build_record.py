@@ -1,7 +1,7 @@
 """Records which C sources the compiled modules were built from, so that a stale or incomplete build is never loaded.
 
-The build (tools/c_modules.py) removes the record before it compiles, and writes it after the last module is in place.
-It runs this file outside the package, so only the standard library may be imported here.
+The *record* is a text file of checksums. tools/c_modules.py removes it before compiling, and writes it when all modules
+are in place. That script runs this file outside the package, so only the standard library may be imported here.
 """
 
 import zlib

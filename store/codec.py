@@ -29,8 +29,8 @@ def codec_of(value_class: type[V], message_class: type[Message], *manual: str, i
     """Build the codec for a dataclass and a protobuf message whose fields have the same names.
 
     A dataclass field that the message lacks must have a default. `manual` names the fields, of either class, that the
-    caller handles itself; `read` takes those of the dataclass as extra arguments. If `inside` is set, the codec's
-    functions take an outer message that contains this message in the field of that name.
+    caller handles itself; the codec's `read` takes the values of manual dataclass fields as extra arguments. If
+    `inside` is set, the codec's functions take an outer message that contains this message in the field of that name.
 
     Raises TypeError, naming the field that does not match.
     """

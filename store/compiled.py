@@ -1,7 +1,7 @@
 """Decides whether this process runs the compiled inner loops or their Python implementations.
 
 Each C file `_<name>.c` has a Python module `<name>.py` beside it with the same functions, which is its reference and
-its fallback. The build compiles either all C files or none, so one of them stands for all.
+its fallback. The build compiles either all C files or none, so it is enough to try importing one.
 """
 
 import os

@@ -20,8 +20,8 @@ SEALING_BYTES: Final = 64
 BLOCK_MAX_BYTES: Final = 16 * 4096 - 16 - SEALING_BYTES
 """The maximum size of a block, which is stored as one LMDB value.
 
-It is 16 LMDB pages, less the page header and the encryption overhead. Measurements showed that each larger block needs
-a memory mapping of its own. A block with a single message may be larger.
+It is 16 LMDB pages, less the page header and the encryption overhead. Above that size, each block was measured to need
+its own memory mapping. A block with a single message may be larger.
 """
 
 BLOCK_SMALL_BYTES: Final = 8 * 1024
@@ -31,10 +31,10 @@ TAIL_MAX_BYTES: Final = 48 * 1024 * 1024
 """The default size limit of the in-memory cache of the newest messages, for all channels together."""
 
 TAIL_MAX_BLOCKS: Final = 16 * 1024
-"""The most blocks in the cache of the newest messages. A small block's objects take more memory than its messages."""
+"""The maximum number of blocks in the cache of new messages. It bounds the object overhead of many small blocks."""
 
 SPLIT_MAX_BYTES: Final = 8 * 1024 * 1024
-"""The size limit of the newest blocks that are also cached as lists of messages, for fast delivery."""
+"""The total size of the newest blocks that are also cached as lists of messages, so delivery need not split them."""
 
 READ_CACHE_MAX_BYTES: Final = 8 * 1024 * 1024
 """The size limit of the cache of older messages that were read from the backend for slow subscribers."""
@@ -53,17 +53,17 @@ reacquire the GIL.
 """
 
 WRITE_DELAY_S: Final = 0.23
-"""The time added to WRITE_PAUSE_S between two LMDB transactions, unless a write is requested sooner.
+"""An extra pause that lets changes accumulate between two LMDB transactions. An urgent write skips it.
 
-A transaction rewrites the record and often the last block of each channel that it touches, so its cost depends more on
-the number of channels than on the number of messages. The journal holds the entries in the meantime.
+A transaction rewrites the record and often the last block of each channel that it touches, so its duration depends more
+on the number of channels than on the number of messages. The journal holds the entries in the meantime.
 """
 
 WRITE_DUE_BYTES: Final = 8 * 1024 * 1024
-"""The size of the unwritten messages at which a write is requested. It bounds memory use and replay after a crash."""
+"""The size of unwritten messages at which the store writes without delay, to bound memory use and crash recovery."""
 
 WRITE_DUE_BLOCKS: Final = 16 * 1024
-"""The number of unwritten blocks at which a write is requested, because small blocks cost more than their size."""
+"""The number of unwritten blocks at which the store writes without delay. Even a tiny block takes time and memory."""
 
 WAIT_MAX_S: Final = 20.0
 """The longest time that the state machine waits for an unreachable database.
@@ -74,8 +74,8 @@ The wait blocks everything else, including shutdown, so the node exits with an e
 SEND_AHEAD_MAX: Final = 32 * 1024
 """How many messages a leader may send a subscription beyond the last delivery recorded in the Raft log (B394).
 
-The value covers the 20 ms delay before deliveries are recorded, plus a slow fsync at 300,000 messages/s. After an
-unclean stop, at most this many new messages per subscription are flagged as redelivered.
+At 300,000 messages/s, this covers the 20 ms delay before deliveries are recorded, plus a slow fsync. After an unclean
+stop, at most this many new messages per subscription are flagged as redelivered.
 """
 
 LMDB_MAP_MIN_BYTES: Final = 512 * 1024**2

@@ -55,7 +55,7 @@ class DirectoryInUseError(StoreError):
 
 
 class OriginalRunningError(DirectoryInUseError):
-    """The original is using the database `place` in the described `session`, possibly without holding its lock."""
+    """The original is using the database `place`, with or without the store lock. `session` names its connection."""
 
     def __init__(self, place: str, session: str) -> None:
         super().__init__(place)
@@ -148,7 +148,7 @@ class UnreadableError(CorruptionError):
 
 
 class Load(Protocol):
-    """One background read. A block that it has fetched stays in memory for as long as this object is referenced."""
+    """A background read from an SQL database. The fetched block stays cached while this object is referenced."""
 
     def when_done(self, callback: Callable[[], object]) -> None:
         """Call `callback` on the store's thread once the read has succeeded or failed."""

@@ -257,7 +257,7 @@ class Store:
     def compact(self, reserve_bytes: int, step_bytes: int = STEP_BYTES) -> None:
         """Start rewriting the data file without its free pages, in the background.
 
-        The compaction leaves at least `reserve_bytes` of the disk free.
+        About `step_bytes` are copied after each transaction. `reserve_bytes` is the disk space to leave free.
         """
         assert isinstance(self._backend, LmdbBackend)
         self._backend.compact(reserve_bytes, step_bytes)
@@ -316,7 +316,7 @@ class Store:
     # ---- snapshots
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a snapshot of the durable state, as `Backend.copy` describes. The store continues to work meanwhile."""
+        """Write a snapshot of the durable state into `directory`. Return its index and term. Blocks; thread-safe."""
         return self._backend.copy(directory)
 
     def copy_bytes(self) -> int:
@@ -376,8 +376,8 @@ class Store:
     def write_soon(self) -> None:
         """Request that the applied entries be written without the usual delay. Does not block.
 
-        The store does so itself when many messages are unwritten, a channel is deleted or a cluster-wide field changes,
-        and while it compacts or archives.
+        The store also skips the delay on its own when many messages are unwritten, a channel is deleted or a
+        cluster-wide field changes, and while it compacts or archives.
         """
         self._writer.hurry()
 
@@ -417,7 +417,7 @@ class Store:
     def _submit_changes(self) -> None:
         """Pass all state changes to the writer thread as one transaction, unless it is busy.
 
-        A large backlog of changes is first encoded over several event loop iterations.
+        Large sets of changes are first encoded over several event loop iterations.
         """
         if self._collect_part() or not self._writer.is_idle:
             return
@@ -428,7 +428,7 @@ class Store:
             self._writer.submit(transaction)
 
     def _collect_part(self) -> bool:
-        """Encode part of a large backlog of state changes for the next transaction. Return whether there was a backlog.
+        """If many state changes are unwritten, encode some of them for the next transaction and return True.
 
         The rest is encoded in later callbacks, which keeps the event loop responsive. Nothing is encoded before the
         writer is idle, because the records of busy channels would change again.
@@ -440,7 +440,7 @@ class Store:
         return has_backlog
 
     def _wake(self) -> None:
-        """Schedule `_process_events` on the owner's thread. May be called from any thread."""
+        """Make the owner's thread handle the writer's results and start the next transaction. Thread-safe."""
         # RuntimeError means that the owner's loop is closed. Only `flush` and `close` can follow, and they wait
         # for the writer directly.
         with suppress(RuntimeError):
@@ -517,8 +517,8 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     The store closes `database`, even if this function raises. The store unlocks `directory` when it is closed, but if
     this function raises, the caller must unlock it.
 
-    Raises:
-        IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError, StoreError: see `open_environment`.
+    Raises: IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError, StoreError: the store cannot be
+    used.
     """
     with ExitStack() as on_failure:
         if database is not None:

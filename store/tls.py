@@ -1,8 +1,8 @@
 """Builds TLS contexts that accept the same certificates as the original, on every Python version (O631).
 
 Go accepts short keys, a CA without the key usage extension, and an intermediate CA as a trust anchor.
-`ssl.create_default_context` rejects the first, the second from Python 3.13 on, and the third before 3.13. Cipher suites
-and TLS versions are Python's defaults.
+`ssl.create_default_context` rejects short keys always, the missing extension from Python 3.13 on, and the intermediate
+CA before 3.13. Cipher suites and TLS versions are Python's defaults.
 """
 
 import ssl

@@ -31,7 +31,7 @@ from store.files.volume import check_free_space, read_volume
 DIRECTORY: Final = "archive"
 
 DUE_DIRECTORY: Final = ".due"
-"""The directory of the markers. It cannot clash with a channel's, as no channel name begins with a dot (B61)."""
+"""The subdirectory of `archive/` for markers. No channel name begins with a dot (B61), so it cannot clash with one."""
 
 LENGTH: Final = Struct("<I")
 INDEX: Final = Struct("<QQqI")
@@ -49,13 +49,13 @@ PART_MAX_BYTES: Final = 4 * 1024 * 1024
 PART_RESERVE_SHARE: Final = 0.25
 """Fraction of the disk reserve that must stay free when a part is written.
 
-Whole slices leave half of it free. Parts may use more, because publishes can fill the disk to that level.
+Whole slices leave half of it free. Publishes can fill the disk that far, so parts must be allowed to use more.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class ArchivedSlice:
-    """The paths of a written slice's two files and of its marker, which keeps a crash from skipping the script."""
+    """The paths of a slice's data file, index file and marker. After a crash, the script is run for marked slices."""
 
     channel: str
     data_file: Path
@@ -175,7 +175,7 @@ def fits(directory: Path, size: int) -> bool:
 
 
 def part_bytes(directory: Path) -> int:
-    """Return how many bytes of parts may be written at a time on the volume of `directory`."""
+    """Return the total size of the parts that may await the archive script at once on the volume of `directory`."""
     with suppress(OSError):  # writing the part reports the error
         return min(PART_MAX_BYTES, read_volume(directory).reserve_bytes // 8)
     return PART_MAX_BYTES
@@ -214,10 +214,7 @@ def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
 
 
 def _rename_files(archive_slice: ArchivedSlice) -> None:
-    """Give the slice's temporary files their final names.
-
-    No fsync is needed, because `unfinished_slices` repeats a rename that a crash has undone.
-    """
+    """Rename the slice's temporary files. This needs no fsync, as recovery repeats a rename that a crash undid."""
     for file in (archive_slice.data_file, archive_slice.index_file):
         if _temporary_path(file).exists():
             _temporary_path(file).rename(file)

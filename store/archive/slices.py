@@ -59,7 +59,7 @@ class OpenSlice:
         """Scan the messages from `next_seq` to `last`. Return the first sequence of the next slice if found, or else 0.
 
         `data` is a verified block that begins at `block_first_seq`. `last` must be in the block, and not before
-        `next_seq`.
+        `next_seq`. `overhead` is the number of bytes added to each message's size for the size limit.
         """
         begin = max(self.next_seq, block_first_seq)
         positions = range(begin - block_first_seq, last + 1 - block_first_seq)
@@ -85,7 +85,7 @@ class OpenSlice:
 
 
 def _message(data: bytes, position: int) -> bytes:
-    """Return the block's message at the zero-based `position`. The cost is small but linear in the message count."""
+    """Return the message at the zero-based `position` in the block `data`, in time linear in its message count."""
     lengths = block.lengths(data)
     begin = len(data) - sum(lengths[position:])
     return data[begin : begin + lengths[position]]

@@ -27,10 +27,7 @@ HEAD: Final = struct.Struct(f"<B{KEY_ID_BYTES}s{SALT_BYTES}sQ")
 OVERHEAD_BYTES: Final = HEAD.size + TAG_BYTES
 
 CIPHER_CACHE_MAX: Final = 1024
-"""The maximum number of derived keys cached for decryption.
-
-A node derives a new key each time it starts, so stored data may need many of them.
-"""
+"""The maximum number of derived keys cached for decryption. Stored data has one for each start of a node."""
 
 KEY_REQUIRED_TEXT: Final = "store is encrypted, key required"
 """The startup error if the store is encrypted and no key was given (O577)."""
@@ -57,7 +54,7 @@ class Keyring:
         is_sealing: bool = True,
         is_renewing: bool = False,
     ) -> None:
-        """`keys` maps key IDs to data keys, newest first. They can be stored only if `wrapping` is given."""
+        """`keys` maps IDs to data keys, newest first. `wrapping` encrypts them, and is required to store them."""
         self.newest_id = next(iter(keys))
         self.is_sealing = is_sealing
         """True if new values are to be encrypted. Existing values can be decrypted either way."""
@@ -135,7 +132,7 @@ class Keyring:
         return self if self.is_renewing else self._with_keys(_new_key() | self._keys, is_renewing=True)
 
     def reduced(self, used: Collection[bytes] = (), *, is_renewing: bool = False) -> "Keyring":
-        """Return a keyring without obsolete keys: it has only the newest key and the keys whose IDs are in `used`."""
+        """Return a keyring with only the newest key and those in `used`. Key rotation ends unless `is_renewing`."""
         keys = {number: key for number, key in self._keys.items() if number == self.newest_id or number in used}
         return self._with_keys(keys, is_renewing=is_renewing)
 
@@ -157,8 +154,9 @@ def key_id(sealed: bytes | memoryview) -> bytes:
 def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | None:
     """Unwrap the stored data keys with the operator's key, `given`. Return None if nothing is or will be encrypted.
 
-    If no keys are stored and encryption is enabled, a new keyring is created. The caller must store the keyring if
-    `must_store` says so. Raises EncryptionKeyError if the operator's key is missing or wrong.
+    If no keys are stored and encryption is enabled, a new keyring is created. The caller must store the keyring if it
+    is new or was rewrapped, which `must_store` checks. Raises EncryptionKeyError if the operator's key is missing or
+    wrong.
     """
     if wrapped is None:
         return Keyring.new(given.cipher, given.new_wrapping()) if given is not None and given.must_encrypt else None
@@ -178,7 +176,7 @@ def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | 
 
 
 def stored_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | None:
-    """Unwrap the stored data keys, or return None if there are none. Unlike `open_keyring`, this creates no keys."""
+    """Decrypt the stored data keys `wrapped` with the operator's key `given`. Return None if none are stored."""
     return None if wrapped is None else open_keyring(wrapped, given)
 
 
@@ -190,7 +188,7 @@ def must_store(wrapped: bytes | None, keyring: Keyring | None) -> bool:
 
 
 def received_keyring(exported: bytes) -> Keyring | None:
-    """Return a keyring with which a node without encryption can read a snapshot, or None if there are no keys.
+    """Return a keyring of the data keys that came with a snapshot, for a node without encryption. None if none came.
 
     The keyring is not used to encrypt new values, and its keys cannot be stored.
     """

@@ -45,7 +45,7 @@ class PayloadCipher:
     """Encrypts payloads with one cipher and decrypts those of either cipher, using a separate key per channel."""
 
     def __init__(self, key: str | bytes | bytearray, cipher: str = "AES", *, is_text: bool = True) -> None:
-        """`key` is the operator's passphrase if `is_text`, or else its `master_key`. `cipher` is AES or CHACHA."""
+        """`key` is the operator's passphrase if `is_text`, or else the hash of it. `cipher` is AES or CHACHA."""
         self._cipher = Cipher[cipher]
         self._master_key = master_key(key) if is_text else bytes(cast("bytes", key))
         self._ciphers: dict[tuple[str, int], AESGCM | ChaCha20Poly1305] = {}

@@ -26,16 +26,16 @@ HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
 LENGTH_CODE: Final = "I"
 _UNCOPIED_MIN_BYTES: Final = 4096
-"""The size below which copying a byte string is cheaper than handling it separately or through a memoryview."""
+"""The message size from which encoding a block passes messages on as separate buffers, instead of joining them."""
 _SMALL_BODY_BYTES: Final = 16 * 1024
-"""The size up to which copying all messages of a block is cheaper than handling them one by one."""
+"""The size limit of a block, without its header, for `encode_small`. Up to it, joining all messages is fastest."""
 assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
 if sys.byteorder != "little":  # this module, `holders` and `tallies` store arrays exactly as they are in memory
     raise ImportError("big-endian machines are not supported: use a little-endian one, such as x86-64 or ARM64")
 _checksum, _extend = google_crc32c.value, google_crc32c.extend
 
 intact_count: Final = partial(checked_count, _checksum)
-"""Return the number of messages in a block, or None if it is damaged. It is faster than `verify`, which says why."""
+"""A function that returns a block's message count, or None if it is damaged. It is fast, but names no cause."""
 
 
 def encode(messages: Sequence[bytes]) -> bytes:
@@ -45,13 +45,13 @@ def encode(messages: Sequence[bytes]) -> bytes:
 
 
 def encode_small(messages: Sequence[bytes]) -> bytes:
-    """Return the block of `messages` if it is small, and otherwise b"". This is faster than `encode_into`."""
+    """Encode `messages` as a block, or return b"" if they and their lengths exceed 16 KiB. Fastest for small blocks."""
     body = pack(messages, _SMALL_BODY_BYTES)
     return body and HEADER.pack(len(messages), _checksum(body)) + body
 
 
 def encode_into(parts: list[bytes], messages: Sequence[bytes]) -> int:
-    """Append byte strings that concatenate to a block to `parts`, and return the size of the block.
+    """Encode `messages` as a block, append it to `parts` as several byte strings, and return its size.
 
     Large messages are appended as they are, because the caller copies them anyway when it joins the parts.
     """
@@ -67,9 +67,9 @@ def encode_into(parts: list[bytes], messages: Sequence[bytes]) -> int:
 
 
 def fill(messages: list[bytes]) -> Iterator[list[bytes]]:
-    """Yield the messages of consecutive blocks of at most BLOCK_MAX_BYTES. A larger message gets a block of its own.
+    """Split `messages` into lists that each fit in a block of BLOCK_MAX_BYTES. A larger message is yielded alone.
 
-    Encoding each block before taking the next is fastest, because its messages are then in the processor's cache.
+    The caller should encode each list before taking the next, while its messages are still in the processor's cache.
     """
     start = 0
     while start < len(messages):
@@ -93,10 +93,7 @@ def lengths(block: bytes | memoryview) -> "memoryview[int]":
 
 
 def is_lost(block: bytes | memoryview) -> bool:
-    """Return whether the block consists of placeholders for lost messages.
-
-    A block never mixes placeholders with real messages, so only the first message is checked.
-    """
+    """Return whether the block holds placeholders for lost messages. They never share a block with real messages."""
     begin: int = HEADER.size + LENGTH_BYTES * HEADER.unpack_from(block)[0]
     return begin < len(block) and block[begin] == message.TIMESTAMP_TAG  # as in `message.is_lost`
 
@@ -119,7 +116,8 @@ def merge(blocks: Sequence[bytes | memoryview]) -> bytes:
 def runs(blocks: list[bytes | memoryview]) -> Iterator[tuple[int, list[bytes | memoryview]]]:
     """Group consecutive blocks into runs that can be merged, and yield each with the index of its first block.
 
-    A run fits in BLOCK_MAX_BYTES or consists of a single block, and never mixes lost messages with others.
+    A run fits in BLOCK_MAX_BYTES or consists of a single block, and never mixes placeholders for lost messages with
+    real messages.
     """
     start = 0
     while start < len(blocks):

@@ -35,7 +35,7 @@ _ROW_OF: Final = attrgetter("channel_id", "first_seq", "count", "size", "last_ti
 _SIZE_IN_ROW: Final = itemgetter(3)
 
 _TIMELESS: Final = frozenset((Append, Progress, GroupProgress))
-"""The frequent operations, whose handlers do not read the entry's timestamp."""
+"""Frequent operations that need no timestamp. For an entry of only these, the leader skips decoding the timestamp."""
 
 
 @dataclass(slots=True)
@@ -56,7 +56,7 @@ class Entry:
 def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: int) -> list[bytes]:
     """Encode an entry as a list of buffers to be written consecutively.
 
-    `blocks` has the blocks, whole or in parts, which are not copied. `time_ns` is the leader's wall clock.
+    `blocks` are buffers that concatenate to the blocks, and are not copied. `time_ns` is the leader's wall clock.
     """
     envelope = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns)
     data, size = b"", 0

@@ -18,21 +18,24 @@ from typing import Final
 SLOT_MAX: Final = 65535
 
 DENSE_WINDOW: Final = 8192
-"""The number of newest sequences that `Holders.encode` writes as an array of slots. It is part of the stored format."""
+"""How many of the newest sequences are stored as an array of slots. Older pending ones are listed individually.
+
+The value is part of the stored format.
+"""
 
 PAGE: Final = 256
 
 ACKED: Final = array("H", [0])
-"""The slot of one acknowledged message. Multiplying it is the fastest way to create an empty page."""
+"""An array with the single slot value 0 (acknowledged). `ACKED * PAGE` is the fastest way to create an empty page."""
 
 SEARCH_MAX: Final = 16
-"""The number of slots up to which one search per slot finds their messages faster than a scan of all messages."""
+"""To list the messages of up to this many slots, each slot is searched for. For more, one full scan is faster."""
 
 NOT_ZERO: Final = b"\0" + b"\1" * 255
 """Translation table that maps every byte except 0 to 1."""
 
 HEAD: Final = struct.Struct("<QI")
-"""The header of the encoding: the last sequence sent, and the number of pending messages before DENSE_WINDOW."""
+"""The header of a serialized `Holders`: the last sequence sent, and how many pending ones are listed individually."""
 
 
 class Holders:
@@ -40,8 +43,8 @@ class Holders:
 
     Invariants: `_pages[seq
 
-    PAGE][seq % PAGE]` is the slot of `seq`, and the keys of `_pages` ascend. A page that is not in `_changed` is not
-    empty, and its entry in `_encoded`, if any, is up to date.
+    PAGE][seq % PAGE]` is the slot of `seq`, and the keys of `_pages` ascend. Only pages marked as modified (`_changed`)
+    can be empty or have an outdated cached encoding (`_encoded`).
     """
 
     __slots__ = ("_changed", "_encoded", "_pages", "floor", "last")
@@ -129,14 +132,14 @@ class Holders:
         return has_held
 
     def _replace_page(self, number: int, page: "array[int]") -> None:
-        """Replace a page with one that has the same pending messages, and keep their costly encoded sequences."""
+        """Overwrite page `number` with `page`, which has the same sequences pending, so only slots are re-encoded."""
         self._pages[number][:] = page
         if number in self._encoded:
             seqs, _ = self._encoded[number]
             self._encoded[number] = seqs, _encode_slots(page, seqs)
 
     def append(self, slots: "array[int]") -> None:
-        """Record that the messages after `last` were sent, one to each of `slots`."""
+        """Record new deliveries: the messages after the last sent sequence went to `slots`, one each, in order."""
         number, index = divmod(self.last + 1, PAGE)
         end = index + len(slots)
         self.last += len(slots)
@@ -149,7 +152,7 @@ class Holders:
                 self._page(later)[: len(part)] = part
 
     def _page(self, number: int) -> "array[int]":
-        """Mark a page as changed, and return it. A missing page is created, and must be the newest."""
+        """Return page `number` for modification. It is created if missing, in which case no later page may exist."""
         self._changed[number] = None
         page = self._pages.get(number)
         if page is None:
@@ -193,7 +196,7 @@ class Holders:
 
     @property
     def size(self) -> int:
-        """An estimate of the cost of scanning the queue group's unacknowledged messages, as a number of sequences."""
+        """The approximate number of sequences that a scan for all pending messages has to visit."""
         return min(len(self._pages) * PAGE, self.last - self.floor)
 
     def pages(self) -> Iterator[tuple[int, "array[int]"]]:
@@ -272,8 +275,7 @@ class Holders:
     def encode(self) -> bytes:
         """Serialize the record in little-endian byte order. Equal contents produce equal bytes.
 
-        The layout is HEAD, the older pending sequences, their slots, and the slots of the newest DENSE_WINDOW
-        sequences.
+        Layout: `header | older pending sequences | their slots | array of slots of the newest DENSE_WINDOW sequences`.
         """
         self._process_changed_pages()
         start = max(self.last - DENSE_WINDOW + 1, self.floor + 1)
@@ -315,7 +317,7 @@ def _encode_held(base: int, slots: "array[int]") -> tuple[bytes, bytes]:
 
 
 def _encode_slots(slots: "array[int]", seqs: bytes) -> bytes:
-    """Encode the nonzero `slots`. `seqs` has their encoded sequences, which tells how many there must be."""
+    """Return the nonzero `slots` as bytes. `seqs` has 8 bytes for each of them, and is used only to check the count."""
     data = slots.tobytes().replace(b"\0\0", b"")
     # The shortcut removes too much where one held slot ends with a zero byte and the next begins with one.
     return data if len(data) == len(seqs) // 4 else array("H", filter(None, slots)).tobytes()

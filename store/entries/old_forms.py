@@ -1,6 +1,7 @@
 """The forms in which SetMark and RecordGroupToken are logged below feature level 5. Pure.
 
-Release 0.5.0 lacks both operations. It logs them as extra fields of two others, which only this module knows:
+SetMark flags a client that may have lost subscriptions. RecordGroupToken stores another cluster group's random token.
+Release 0.5.0 has neither operation, and logs the same changes as extra fields of two others:
 
 | operation | old form |
 |---|---|
@@ -35,11 +36,11 @@ class OldRecordGroupToken(RecordGroupToken):
     level: ClassVar[int] = InitCluster.level
     cluster_id: str
     ack_inbox_token: str
-    """This cluster group's own token. Release 0.5.0 refuses the operation unless it and `cluster_id` are right."""
+    """The token from this log's InitCluster. Release 0.5.0 refuses a repetition with another token or cluster ID."""
 
 
 MEANINGS: Final = {OldSetMark: SetMark, OldRecordGroupToken: RecordGroupToken}
-"""The operation whose handler applies each old form."""
+"""Maps each old form to the operation that it stands for, so that both are applied by the same handler."""
 
 _CLOSE: Final = codec_of(CloseClient, pb.CloseClient, "added_mark", "removed_mark", inside="close_client")
 _INIT: Final = codec_of(InitCluster, pb.InitCluster, "other_group", "other_token", inside="init_cluster")
@@ -76,6 +77,6 @@ SHARED_CODECS: Final[dict[type, tuple[Callable[..., Operation], Callable[..., ob
     CloseClient: (_read_close, _CLOSE.write),
     InitCluster: (_read_init, _INIT.write),
 }
-"""The (read, write) functions of the two operations whose protobuf messages may hold an old form."""
+"""The (read, write) functions for CloseClient and InitCluster. `read` returns an old form if the message holds one."""
 
 WRITERS: Final[dict[type, Callable[..., object]]] = {OldSetMark: _write_mark, OldRecordGroupToken: _write_token}

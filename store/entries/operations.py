@@ -11,7 +11,8 @@ An operation's `level` is the cluster feature level that it requires. A node sto
 know, so the leader may propose one only when every member has that level. docs/operate/upgrade.md lists the levels.
 
 Times are Unix nanoseconds. Each channel numbers its messages from 1. A `floor` is an ack floor. In the operations of a
-channel move, `epoch` is the channel's new ownership epoch, or 0 in entries of releases before 0.4.0.
+channel move, `epoch` is the channel's new ownership epoch, or 0 in entries of releases before 0.4.0. Cluster groups
+keep a *record of closed connections*, so that a delayed connect request cannot register a client again.
 """
 
 from dataclasses import dataclass, field
@@ -36,7 +37,7 @@ class Limits:
     message_overhead: int
     """Bytes that each message counts towards `max_bytes` in addition to its encoded size (O511)."""
     by_leader: LeaderLimits | None = None
-    """The leader's limits, which the next leader compares with its own. None if an earlier release wrote them."""
+    """The limits that only the leader enforces, stored so that the next can detect changes. None in older data."""
 
 
 NO_LIMITS: Final = Limits(0, 0, 0)
@@ -54,7 +55,7 @@ class InitCluster:
 
 @dataclass(frozen=True, slots=True)
 class RecordGroupToken:
-    """Record another cluster group's `ack_inbox_token`, whose change shows that it has lost all its data (O785)."""
+    """Record the random token in another cluster group's ack subjects. A new token means it lost its data (O785)."""
 
     level: ClassVar[int] = 5
     group: str
@@ -152,23 +153,23 @@ class RecordOwner:
     home: str
     """The cluster group that owns the channel, or empty if this cluster group should have the channel but lost it."""
     epoch: int
-    """The ownership epoch. It equals the recorded one only to settle a tie between two owners."""
+    """The channel's new ownership epoch. It equals the stored one only if two cluster groups claimed that epoch."""
     group: str
-    """The cluster group that applies this operation."""
+    """The name of this cluster group, so that the handler can tell whether it is the new owner."""
     ends_move: bool = False
-    """Whether to abandon the channel's unfinished move to this cluster group, because an operator assigned it."""
+    """Whether to abandon an unfinished move of the channel to this cluster group. If False, such a move prevails."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConfirmRestore:
-    """Record that a restored partitioned server has recorded the connections in its backup as closed.
+    """Record that a partitioned server has finished recovering from a backup, and withdraw its offers of channels.
 
-    A cluster group has also asked the others which channels have moved since. This withdraws the offers in the backup.
+    By then it has closed the connections in the backup and, if it is a cluster group, asked which channels have moved.
     """
 
     level: ClassVar[int] = 4
     time_ns: int
-    """The leader's wall clock."""
+    """The leader's wall clock at the end of the recovery. Older connections may have lost subscriptions."""
 
 
 @dataclass(slots=True)  # not frozen, because that would triple the cost of creating one
@@ -186,7 +187,7 @@ class Append:
     """The size of the block in bytes, as encoded by `store.entries.block`."""
     last_timestamp_ns: int
     messages: list[bytes] | None = field(default=None, compare=False, repr=False)
-    """The block's messages, if this process has encoded it. They are not logged, and only save splitting the block."""
+    """The block's messages, so that the process that encoded it need not split it again. Not written to the log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,10 +203,10 @@ class Expire:
 class SetExtensionState:
     """Set or remove one of the small values that extensions keep with a channel, such as a position (O700).
 
-    Operations follow the messages of their entry, so a value is committed together with the messages it describes.
+    It is applied after the messages in the same entry, so a value can be committed with the messages it describes.
 
     Release 0.3.0 (level 3) can apply this operation, but never proposes it and ignores the values. As a leader it would
-    copy a JetStream stream again, so the operation requires level 4.
+    miss a source's position and copy its stream twice, so the operation requires level 4.
     """
 
     level: ClassVar[int] = 4
@@ -215,7 +216,7 @@ class SetExtensionState:
     value: bytes
     """The new value. An empty value removes the key."""
     last_seq: int = 0
-    """The newest message that the value describes. The operation is refused if the channel has not reached it."""
+    """The last message that the value accounts for. The operation is refused if the channel ends before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,20 +244,20 @@ class CloseClient:
 
 @dataclass(frozen=True, slots=True)
 class RecordClosedConnections:
-    """Add connections that another cluster group knew to the record of closed connections (O791)."""
+    """Add to the record of closed connections, for example those that another cluster group has reported (O791)."""
 
     level: ClassVar[int] = 4
     digests: bytes
-    """The concatenated digests of the connections. See `store.machine.closed_connections`."""
+    """The fixed-size hashes that identify the closed connections, concatenated."""
 
 
 @dataclass(frozen=True, slots=True)
 class SetMark:
-    """Set or remove the mark of a client whose subscriptions this cluster group may have lost (O786)."""
+    """Flag or unflag a client whose subscriptions this cluster group may have lost, so that its pings fail (O786)."""
 
     level: ClassVar[int] = 5
     mark: bytes
-    """A value from `server.broker.requests.marks`. It is stored in the record of closed connections."""
+    """A hash of the flagged client's ID or connection ID. It is stored in the record of closed connections."""
     is_set: bool
 
 
@@ -322,8 +323,8 @@ class Progress:
 class GroupProgress:
     """Record a queue group's deliveries and acks since its previous GroupProgress.
 
-    `acked` and `moved` update messages that were reported earlier. `first` and `sent` describe the messages sent since
-    then; any of these that `sent` does not assign to a slot is acknowledged.
+    `acked` and `moved` list the earlier deliveries that were acknowledged or reassigned. `sent` gives the slot of each
+    new delivery, from sequence `first` on. A new delivery without a slot is already acknowledged.
     """
 
     level: ClassVar[int] = 1
@@ -340,14 +341,14 @@ class GroupProgress:
     sent: bytes
     """The slot that holds each message from `first` on, or 0 if it is acknowledged, as two bytes, little-endian."""
     tallies: tuple[tuple[int, int], ...] = ()
-    """The changed delivery counts, in the format of `Progress.tallies`."""
+    """The changed delivery counts of pending messages, as (sequence, value) pairs. A value of 0 removes the count."""
     lost: int = 0
     """The total of messages that limits removed before they were acknowledged. The stored total never decreases."""
 
 
 @dataclass(frozen=True, slots=True)
 class CleanStop:
-    """Record that a stopping leader has logged all its deliveries and acks, so the next need not assume others."""
+    """Record that a stopping leader has logged every delivery and ack, so the next leader knows what was sent."""
 
     level: ClassVar[int] = 1
 
@@ -394,7 +395,7 @@ Operation = (
 )
 
 UNRECORDED_LEVEL: Final = 2
-"""The highest feature level whose use is not recorded in the state, because its release did not record it."""
+"""Feature levels up to this one are never recorded as used, because the releases that added them did not do so."""
 
 FEATURE_LEVEL: Final[int] = max(kind.level for kind in get_args(Operation))
 """The highest cluster feature level whose operations this release can apply."""

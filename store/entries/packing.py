@@ -1,7 +1,8 @@
-"""The loops over messages, blocks and Append operations. `_packing.c` implements the same functions. Pure.
+"""Inner loops that encode and decode blocks and Append operations. `_packing.c` has the same functions. Pure.
 
 A *table* holds the length of each message as a little-endian u32, and the *content* is the messages, concatenated. The
-*body* of a block is its table followed by its content, and is what its checksum covers.
+*body* of a block is its table followed by its content, and is what its checksum covers. An *envelope* is the protobuf
+message that holds a log entry's operations.
 """
 
 import struct
@@ -27,10 +28,7 @@ def pack(messages: Sequence[bytes], max_bytes: int, /) -> bytes:
 
 
 def messages_end(messages: list[bytes], start: int, max_bytes: int, /) -> int:
-    """Return the index after the last message that fits in a body of `max_bytes` that begins with the one at `start`.
-
-    The first message is included whatever its size.
-    """
+    """Return the largest `end` for which `messages[start:end]` fit in a body of `max_bytes`, at least `start + 1`."""
     for end in range(start, len(messages)):
         max_bytes -= 4 + len(messages[end])
         if max_bytes < 0:
@@ -100,10 +98,10 @@ def write_appends(rows: Sequence[Row], /) -> bytes:
 
 
 def find_appends(_envelope: bytes, /) -> tuple[list[Row], int, int, int]:
-    """Decode consecutive Append operations of an envelope, so that the protobuf runtime need not decode them.
+    """Find nothing. Only the C version of this function decodes Append operations faster than protobuf does.
 
-    Returns their rows, the number of operations before them, and the offsets at which they begin and end. The C
-    implementation finds the first such operations. This one finds none, because the runtime is faster than Python.
+    That version decodes the envelope's first run of Append operations. It returns their fields, the number of
+    operations before them, and their start and end offsets. The caller decodes all other operations with protobuf.
     """
     return [], 0, 0, 0
 

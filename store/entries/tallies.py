@@ -88,7 +88,7 @@ class Tallies(dict[int, "array[int]"]):
         self[number] = array("I", data)
 
     def encode(self) -> bytes:
-        """Serialize all pages, each after its HEAD. Equal contents give equal bytes, and no tallies give b""."""
+        """Serialize each page with its number and length. Equal contents give equal bytes, and no tallies give b""."""
         parts: list[bytes] = []
         for number in sorted(self):
             data = self.encode_page(number)

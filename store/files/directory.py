@@ -26,10 +26,10 @@ MARK_BYTES: Final = 16
 """The size of the random token that a process writes into the lock file, to detect if another takes the lock over."""
 
 CONFIRMED_MAX_NS: Final = 2_000_000_000
-"""How long a check that this process still holds the lock is trusted: twice the interval between the checks."""
+"""The age of the last periodic lock check beyond which a write must check again: twice the checks' interval."""
 
 LOCK_ATTEMPTS: Final = 20
-"""The number of attempts to take the lock. One is not enough, because `is_in_use` holds the lock briefly."""
+"""The number of attempts to take the lock. A process that only tests whether it is free also holds it briefly."""
 LOCK_RETRY_INTERVAL_S: Final = 0.01
 
 STORE_DIRECTORY: Final = "store"
@@ -64,7 +64,7 @@ class DirectoryLock:
             raise DirectoryInUseError(str(directory))
         self._confirming = threading.Lock()
         self._confirmed_ns = math.inf
-        """When the last successful `confirm` began. It is infinite before the first, so that none is overdue."""
+        """The uptime when the last successful lock check began. Initially infinite, so that no check is overdue."""
         self._mark = os.urandom(MARK_BYTES)
         try:
             write_at(self._descriptor, [self._mark], 0)
@@ -77,8 +77,8 @@ class DirectoryLock:
         """Check that this process still holds the lock. Raises LockLostError if not, or OSError if the check fails.
 
         The lock file may have been replaced, or a network file system may have granted the lock to another machine.
-        That machine's token remains in the file even after it has released the lock. Thread-safe, and blocks for as
-        long as the file system hangs.
+        Each holder writes a random token into the file, so even a past takeover is detected. Thread-safe, and blocks
+        for as long as the file system hangs.
         """
         with self._confirming:
             begin_ns = uptime_ns()
@@ -100,7 +100,7 @@ class DirectoryLock:
             self.confirm()
 
     def release(self) -> None:
-        """Release the lock. `confirm` must not be called afterwards."""
+        """Release the lock. It must not be checked with `confirm` afterwards."""
         os.close(self._descriptor)
 
 
@@ -108,12 +108,12 @@ class DataDirectory:
     """A data directory that this process has locked."""
 
     def __init__(self, directory: Path, lock: DirectoryLock | None = None) -> None:
-        """Create the directory if necessary, and lock it unless `lock` is given. See `DirectoryLock` for errors."""
+        """Create `directory` if necessary. Unless its `lock` is given, lock it or raise StoreError."""
         self.path = directory
         self.store_path = directory / STORE_DIRECTORY
         self._lock = DirectoryLock(directory) if lock is None else lock
         self.guard = self._lock.guard
-        """Checks before a write that the lock is still held."""
+        """A function to call before each write. It raises LockLostError if it finds that the lock was lost."""
         self.store_path.mkdir(mode=0o700, exist_ok=True)
 
     def unlock(self) -> None:

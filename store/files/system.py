@@ -22,13 +22,13 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
     """True if a file can be renamed or unlinked while LMDB has it open."""
 
     MAP_MAX_BYTES: Final = 1024**4
-    """The LMDB map size in bytes. On Windows the file is extended to this size: see `make_mappable`."""
+    """The LMDB map size, which limits the data file's size. Windows extends the file to it, so it must be sparse."""
 
     _LOCKED_BYTE: Final = 1 << 30
-    """The offset of the byte that is locked. It is far beyond any content, because locked bytes cannot be read."""
+    """The offset of the byte that is locked to lock a file. It is past any content, as locked bytes are unreadable."""
 
     _SHARE_ALL: Final = 7
-    """FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE."""
+    """FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE: others may use the file while it is open."""
 
     _WRITE_THROUGH: Final = 0x80000000
     """FILE_FLAG_WRITE_THROUGH: a write returns only when the data is on the disk."""
@@ -76,7 +76,7 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
         return range(offset, os.fstat(descriptor).st_size)
 
     def sync_file_system(path: Path) -> None:
-        """Do nothing. Only btrfs needs this sync before it reports the space that has been freed."""
+        """Flush the file system of `path`, so that it reports freed space. Windows needs no flush, so do nothing."""
 
     def is_only_user(descriptor: int) -> bool:  # noqa: ARG001
         """Return whether the file is unlinked and has no other descriptor. Always False on Windows."""
@@ -95,11 +95,11 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
         """Make file creations and renames in `directory` durable. On Windows they already are."""
 
     def has_lock(_descriptor: int) -> bool:
-        """Return whether this process still holds the lock. On Windows it does until the descriptor is closed."""
+        """Return whether this process still holds its lock on the file. Always True, as Windows revokes no locks."""
         return True
 
     def is_owned_by_user(_path: Path) -> bool:
-        """Return whether the current user owns `path`. Assumed on Windows, where others cannot write there."""
+        """Return whether the current user owns the file. This is not checked on Windows: the result is always True."""
         return True
 
     def make_mappable(path: Path) -> None:
@@ -137,13 +137,13 @@ else:
     MOVES_OPEN_FILES: Final = True
 
     MAP_MAX_BYTES: Final = 16 * 1024**4
-    """The LMDB map size in bytes: the maximum file size on ext4. It costs neither disk nor memory (measured)."""
+    """The LMDB map size, set to ext4's maximum file size. Its unused part takes neither disk nor memory (measured)."""
 
     _BUFFERS_MAX: Final = os.sysconf("SC_IOV_MAX")
     """The maximum number of buffers in one `pwritev` call."""
 
     _PUNCH_HOLE: Final = 3
-    """FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE."""
+    """FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE: the fallocate(2) mode that frees a range within a file."""
 
     _UPTIME_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     """A clock that includes time in suspend, unlike CLOCK_MONOTONIC on Linux and `time.monotonic` on macOS."""
@@ -203,7 +203,7 @@ else:
         raise OSError(code, os.strerror(code))
 
     def next_data(descriptor: int, offset: int) -> range:
-        """Return the first offsets from `offset` on that are not in a hole, or an empty range. Raises OSError."""
+        """Return the next byte range with data in a sparse file, from `offset` on. Empty if none. Raises OSError."""
         try:
             start = os.lseek(descriptor, offset, os.SEEK_DATA)
         except OSError as error:
@@ -213,7 +213,7 @@ else:
         return range(start, os.lseek(descriptor, start, os.SEEK_HOLE))
 
     def sync_file_system(path: Path) -> None:
-        """Make the file system of `path` commit, if possible. btrfs reports freed space only then. Raises OSError."""
+        """Call syncfs(2) for `path`, if available, because btrfs reports freed space only after it. Raises OSError."""
         import ctypes  # noqa: PLC0415  rarely needed, and slow to import
 
         if (syncfs := getattr(ctypes.CDLL(None), "syncfs", None)) is not None:
@@ -233,10 +233,7 @@ else:
         return True
 
     def allocated_bytes(path: Path) -> int:
-        """Return the disk space that a file occupies, which is less than its size if it is sparse or compressed.
-
-        Raises OSError.
-        """
+        """Return the disk space that a file occupies, allowing for holes and compression. Raises OSError."""
         return path.stat().st_blocks * 512
 
     def address_limit() -> int:
@@ -257,7 +254,7 @@ else:
             os.close(descriptor)
 
     def has_lock(descriptor: int) -> bool:
-        """Return whether this process still holds the lock. A network file system may have revoked it."""
+        """Return whether this process still holds its lock on the file. A network file system may have revoked it."""
         return try_lock(descriptor)
 
     def is_owned_by_user(path: Path) -> bool:

@@ -18,7 +18,7 @@ SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108  only private directories 
 
 
 def default_parent() -> Path:
-    """Return the system's temporary directory. In a read-only container, only /dev/shm may be writable."""
+    """Return the system's temporary directory, or /dev/shm if only that is writable, as in a read-only container."""
     try:
         return Path(tempfile.gettempdir())
     except FileNotFoundError:
@@ -54,7 +54,7 @@ class TemporaryDirectory:
 
 
 def _lock_owner_file(directory: Path) -> int | None:
-    """Create and lock the owner file. Return its descriptor, or None if the file system does not support locks."""
+    """Create and lock the file that marks `directory` as in use. Return its descriptor, or None if locks fail."""
     draft = directory / f"{OWNER_FILE}.new"
     descriptor = open_file(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL)
     try:

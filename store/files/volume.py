@@ -13,7 +13,7 @@ RESERVE_MAX_BYTES: Final = 256 * 1024 * 1024
 """The reserve is 1/16 of the volume, kept between RESERVE_MIN_BYTES and this bound, but never more than 1/4 of it."""
 
 SIZE_MIN_BYTES: Final = 1024 * 1024
-"""A file system that reports a smaller size than this is not believed, because it could not hold a store."""
+"""The smallest plausible volume size. If a file system reports less, its size is treated as unknown."""
 
 MOUNTS: Final = Path("/proc/self/mounts")
 
@@ -100,7 +100,7 @@ def mount_of(directory: Path) -> Mount | None:
 
 
 def _innermost(directory: Path, table: str) -> Mount | None:
-    """Find the deepest mount point that contains `directory`. If it has several mounts, the last hides the others."""
+    """Return the deepest mount in the mount `table` that contains `directory`. Of equal ones, the last listed wins."""
     found: Mount | None = None
     for line in table.splitlines():
         _, point, file_system, options, *_ = line.split(" ")

@@ -1,16 +1,16 @@
 """Writes messages that limits have removed to archive files, before they are deleted from LMDB (O553).
 
 A message that limits have removed is *dead*. Dead messages stay in LMDB until their archive slice is complete and
-written, so the files do not depend on how the messages were removed. The `archived` records store where each channel's
-oldest unarchived slice, its *open slice*, begins. If a slice cannot be written, its messages stay in LMDB and the write
-is retried.
+written, so the files do not depend on how the messages were removed. LMDB records store where each channel's oldest
+unarchived slice, its *open slice*, begins. If a slice cannot be written, its messages stay in LMDB and the write is
+retried.
 
-A slice that does not fit on the disk is written in small parts, and so are the dead messages of an open slice after
-`drain` (O606). Each part has its own files and its own run of the archive script. Further parts wait until the script
-has handled the previous ones.
+A slice that does not fit on the disk is written in small parts, and so are the dead messages of an open slice when low
+disk space triggers `drain` (O606). Each part has its own files and its own run of the archive script. Further parts
+wait until the script has handled the previous ones.
 
-The thread that owns the store may call `drain` at any time, and calls `wanted` while the writer is idle. The other
-methods run on the writer thread.
+The thread that owns the store may call `drain` at any time, and selects the next transaction's channels with `wanted`
+while the writer is idle. The other methods run on the writer thread.
 """
 
 import logging
@@ -57,7 +57,7 @@ class Archiver:
         on_archived: Callable[[ArchivedSlice], None],
         payloads: PayloadCipher | None = None,
     ) -> None:
-        """`on_archived` is called on the writer thread. `payloads`, if given, encrypts the archived payloads."""
+        """Archive into `directory`. `on_archived` runs on the writer thread. `payloads` encrypts payloads, if given."""
         self._payloads = payloads
         self.bounds_of = bounds_of
         """Returns a channel's slice limits, given its name. The function may be replaced at any time."""
@@ -81,7 +81,7 @@ class Archiver:
         self._is_retrying = False
         self._has_scanned_all = False
         self._requested: set[int] = set()
-        """IDs of the channels that `drain` selected for the next transaction. Only the store's thread uses it."""
+        """IDs of the channels to archive early in the next transaction, to free disk space. Store's thread only."""
         self._draining: set[int] = set()
         """IDs of the channels whose dead messages this transaction archives early, to free disk space."""
         self._splits: dict[int, int] = {}
@@ -99,7 +99,7 @@ class Archiver:
 
     @property
     def is_splitting(self) -> bool:
-        """Whether a slice is being written in parts. If so, `is_behind` can become true at any moment."""
+        """Whether a slice is being written in parts. If so, more work becomes due whenever the archive script exits."""
         return bool(self._splits)
 
     def drain(self, state: State) -> None:
@@ -144,10 +144,10 @@ class Archiver:
         ends: Collection[ChannelEnd],
         keyring: Keyring | None = None,
     ) -> list[tuple[int, int]]:
-        """Archive the complete slices of dead messages of the channels in `ends`.
+        """Archive the complete slices of dead messages. `ends` lists the channels, with the sequences they retain.
 
-        The archived position is saved in `transaction`, which must already contain all other changes. Returns (channel
-        ID, sequence) pairs: the blocks below that sequence are archived and may be deleted.
+        The start of each open slice is saved in `transaction`, which must already contain all other changes. Returns
+        (channel ID, sequence) pairs: the blocks below that sequence are archived and may be deleted.
         """
         self._keyring = keyring
         self._deferred = set()
@@ -270,7 +270,7 @@ class Archiver:
     def _find_end(
         self, messages: "lmdb.Cursor[memoryview]", current: OpenSlice, end: ChannelEnd, bounds: SliceBounds
     ) -> int:
-        """Return the first sequence after the slice `current`, or 0 until it is complete and all of it is dead."""
+        """Return the first sequence after the slice `current`, or 0 if it is incomplete or has retained messages."""
         last = min(end.first_seq, end.last_seq)  # the first retained message may begin the next slice
         if current.next_seq > last:
             return 0
@@ -286,7 +286,7 @@ class Archiver:
     def _write(
         self, writer: SliceWriter, current: ArchiveSlice, messages: "lmdb.Cursor[memoryview]", *, is_deleted: bool
     ) -> bool:
-        """Write the messages in `current` to archive files. Return False if that fails, or a retry is not due yet."""
+        """Write the slice `current` to files. Return False on error, or while waiting to retry after an earlier one."""
         if current.channel_id in self._failing and not (self._is_retrying or is_deleted):
             return False
         try:
@@ -306,7 +306,7 @@ class Archiver:
         return True
 
     def _finish(self, writer: SliceWriter) -> bool:
-        """Fsync the new archive files and advance each channel's archived position. Return False if that fails."""
+        """Fsync the new archive files, and start each channel's open slice after them. Return False if that fails."""
         unsynced, self._unsynced = self._unsynced, {}
         try:
             self._written += writer.finish()
@@ -333,7 +333,7 @@ class Archiver:
             )  # fmt: skip
 
     def _messages(self, cursor: "lmdb.Cursor[memoryview]", current: ArchiveSlice) -> Iterator[tuple[int, list[bytes]]]:
-        """Yield the messages to archive, block by block, as (first sequence, messages), skipping lost ones."""
+        """Yield (first sequence, messages) for each block of slice `current`, except placeholders for lost messages."""
         for first_seq, data in self._blocks(cursor, current.channel_id, current.first_seq):
             if first_seq > current.last_seq:
                 return

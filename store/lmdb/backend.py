@@ -1,4 +1,4 @@
-"""Implements the `Backend` protocol, which documents the methods, on an LMDB data file."""
+"""The store's LMDB backend. `store.persistence.backend.Backend` documents the methods."""
 
 import logging
 import threading
@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 
 class LmdbReader:
-    """Implements the `BlockReader` protocol, which documents the methods, on LMDB.
+    """Reads stored blocks and their message sizes from LMDB. The `BlockReader` protocol documents the methods.
 
     Each call uses its own short read transaction, because a long-lived one would prevent LMDB from reusing old pages.
     """
@@ -148,7 +148,7 @@ class LmdbBackend(LmdbReader):
         self._shared = SharedEnvironment(environment)
         self._collector = Collector()
         self._switching = threading.Lock()
-        """Held while `_shared` is replaced after a compaction, and while another thread starts to use it."""
+        """Keeps a snapshot thread from picking up the LMDB environment while compaction is replacing it."""
         self._compaction: Compaction | None = None
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage().file_bytes
@@ -190,7 +190,7 @@ class LmdbBackend(LmdbReader):
     def compact(self, reserve_bytes: int, step_bytes: int) -> None:
         """Start rewriting the data file without its free pages, unless that is already under way.
 
-        Each transaction advances the compaction by one step. See `Compaction` for the arguments.
+        About `step_bytes` are copied after each transaction. `reserve_bytes` is the disk space to leave free.
         """
         if self._compaction is None and MOVES_OPEN_FILES:
             usage = self._environment.usage()
@@ -230,7 +230,7 @@ class LmdbBackend(LmdbReader):
         return replace_file
 
     def _cancel_compaction(self) -> None:
-        """Remove the copy of an unfinished compaction. The writer must have stopped."""
+        """Delete the partly written file of an unfinished compaction. The writer thread must have stopped."""
         if self._compaction is not None:
             self._compaction.discard()
             self._compaction = None
@@ -281,7 +281,7 @@ class LmdbBackend(LmdbReader):
         return b"" if keyring is None else keyring.exported()
 
     def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
-        """Verify and load another node's snapshot, on any thread. Raises the same errors as `prepare_copy`."""
+        """Verify and load the snapshot in `directory`, whose data keys are in `key`. Thread-safe. Raises StoreError."""
         own = self._environment.keyring
         return prepare_copy(
             directory,
@@ -312,7 +312,7 @@ class LmdbBackend(LmdbReader):
 def _free(replaced: SharedEnvironment, descriptor: int | None) -> None:
     """Close the data file that compaction has replaced, once no snapshot is being copied from it.
 
-    `descriptor` keeps the file's disk blocks allocated until then, so that they can be freed gradually.
+    `descriptor`, if given, is open on that file, and is used to free its disk space gradually afterwards.
     """
     replaced.close(must_wait=True)
     if descriptor is not None:

@@ -1,4 +1,4 @@
-"""Turns changes to the in-memory store into an immutable batch that one LMDB transaction writes. Pure."""
+"""Turns changes to the in-memory state into a `Batch`: the immutable input of one LMDB transaction. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -65,7 +65,7 @@ class Collector:
         self._records = _empty_records()
 
     def collect_part(self, state: State) -> bool:
-        """If many records have changed, encode some of them ahead of `collect` and return True."""
+        """If many records have changed, encode some now and return True, so that building the batch blocks less."""
         if state.changes.record_count <= self._part:
             return False
         self._encode(islice(_pop_changes(state, state.changes), self._part))

@@ -4,7 +4,7 @@ The live records are copied in key order to a second file, in one step after eac
 replays that transaction's changes to the keys that are already copied, so the copy never falls behind, and no read
 transaction outlives a step.
 
-Invariant: after a step, the copy equals the store for all keys before `_position`.
+Invariant: after a step, the copy equals the store for all keys copied so far.
 
 The store does not depend on an incomplete copy, which is removed after an error or a crash. The complete copy is
 fsynced and then replaces the data file in one rename. Values are copied as they are stored, so encrypted values stay
@@ -47,7 +47,7 @@ STEP_BYTES: Final = 512 * 1024
 """Bytes copied in one step. Each step ends with an fsync, and the journal's next fsync may have to wait for it."""
 
 KEY_COST_BYTES: Final = 1024
-"""Minimum bytes that each record counts towards a step's budget, so that small records cannot prolong the step."""
+"""Minimum bytes that a record counts towards the bytes copied per step, so that tiny records cannot prolong a step."""
 
 TRUNCATE_STEP_BYTES: Final = 4 * 1024 * 1024
 """The replaced data file is freed by truncating it this much at a time."""
@@ -68,13 +68,14 @@ class Compaction:
         """Prepare a compaction that copies about `step_bytes` per step, in addition to keeping up with new writes.
 
         Copying starts if the copy would leave `reserve_bytes` of disk space free. It is abandoned if free space falls
-        to four fifths of that reserve. `is_withheld` is the value of that property after the previous compaction.
+        to four fifths of that reserve. `is_withheld` means that the previous compaction punched holes in the data file
+        whose space the file system has not freed yet.
         """
         self.result: Environment | None = None
         """The compacted copy of the database, once it is complete. It must replace the source before any write."""
         self.has_failed = False
         self.peak_bytes = 0
-        """The most live bytes that the copy has held. It shrinks when messages are deleted after being copied."""
+        """The highest number of bytes in use in the copy so far. Deletions can make the current number lower."""
         self._source = source
         self._directory = directory
         self._reserve_bytes = reserve_bytes
@@ -133,9 +134,9 @@ class Compaction:
                 )
 
     def _make_space(self) -> bool:
-        """Return whether the copy fits on the disk. If not, return some free pages to the file system.
+        """Return whether the copy fits on the disk. If not, gain space by punching holes at free data file pages.
 
-        Raises StoreError if the copy still does not fit when no more pages can be returned.
+        Raises StoreError if the copy still does not fit when no more space can be gained.
         """
         live_bytes, free_bytes = self._source.usage().live_bytes, self._source.disk_free_bytes()
         if free_bytes < live_bytes + self._reserve_bytes:
@@ -218,7 +219,7 @@ class Compaction:
     def _append(
         self, reading: "Transaction[memoryview]", writing: "Transaction[bytes]", target: Environment, budget: int
     ) -> int:
-        """Copy records from `_position` until its database ends or `budget` bytes are used. Return the bytes used."""
+        """Copy the next records of the current LMDB database, up to about `budget` bytes. Return the bytes used."""
         number, first_key = self._position
         name = layout.DATABASES[number]
         cursor = reading.cursor(self._source.databases[name])
@@ -237,7 +238,7 @@ class Compaction:
     def _compare_counts(
         self, reading: "Transaction[memoryview]", writing: "Transaction[bytes]", target: Environment
     ) -> None:
-        """Verify that the copy has as many records as the store, in case `_changed_keys` missed a change."""
+        """Verify that the copy has as many records as the store, in case a change was not replayed on it."""
         for name in layout.DATABASES:
             expected = reading.stat(self._source.databases[name])["entries"]
             found = writing.stat(target.databases[name])["entries"]

@@ -88,7 +88,7 @@ class Environment:
     """The keys that encrypt and decrypt blocks, or None if the store is not encrypted."""
 
     def usage(self) -> Usage:
-        """Return the file's usage as of the last commit. The cost does not depend on the size of the store."""
+        """Return the data file's total and used bytes as of the last commit, in constant time."""
         with self.handle.begin() as transaction:
             found = [transaction.stat(database) for database in self.databases.values()]
         live_pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in found)
@@ -194,12 +194,11 @@ def read_store_identity(directory: Path) -> StoreIdentity | None:
     """Return the identity of the store in `directory`, or None if there is no store or it was never initialised.
 
     The file must not be open in this process, and is closed again on return. It is not modified unless it is too short.
-    In that case it is extended and verified here, because `open_environment` could not detect the problem afterwards.
+    In that case it is extended and verified here, because a later open could not tell that it had been too short.
 
     Raises:
         CorruptionError, FormatVersionError: the store is damaged or has a newer format.
         StoreError: LMDB cannot open the file.
-
     """
     data_path = directory / DATA_FILE
     if not data_path.exists() or not data_path.stat().st_size:
@@ -229,7 +228,7 @@ def open_existing(
 def environment_of(
     handle: lmdb.Environment, data_path: str, keyring_of: Callable[[bytes | None], Keyring | None], *, is_synced: bool
 ) -> Environment:
-    """Describe the store that `handle` has open, whichever node owns it. `keyring_of` unwraps its data keys."""
+    """Wrap the open `handle` in an Environment, whichever node owns the store. `keyring_of` unwraps its data keys."""
     databases = {name: handle.open_db(name, create=False) for name in layout.DATABASES}
     with handle.begin() as transaction:
         identity = checked_identity(transaction, databases[layout.META], data_path)

@@ -38,7 +38,7 @@ KEYS_KEY: Final = b"keys"
 ARCHIVED_KEY: Final = b"archived"
 
 LIMITS_KEY: Final = b"limits"
-"""Key prefix of the limits that only the leader enforces. Earlier releases preserve these records but ignore them."""
+"""Key prefix of the records with a channel's leader-enforced limits. Earlier releases keep but ignore them."""
 
 EXTENSION_KEY: Final = b"extension"
 

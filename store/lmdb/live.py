@@ -86,8 +86,7 @@ def _opened(directory: Path) -> "Iterator[Environment]":
 def _open_shared(directory: Path) -> lmdb.Environment:
     """Open the store read-only with LMDB's locks, alongside a running server.
 
-    LMDB identifies readers by process ID. Processes in two containers may have the same ID, and LMDB then refuses the
-    second one.
+    Raises StoreError if a reader in another container has the same process ID, by which LMDB identifies readers.
     """
     try:
         return open_handle(directory, is_read_only=True, is_shared=True)

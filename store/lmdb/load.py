@@ -28,7 +28,7 @@ OnDamage = Callable[[CorruptionError], None]
 
 
 def refuse(error: CorruptionError) -> None:
-    """Raise `error`. This is the `OnDamage` callback for a normal start, which tolerates no damage."""
+    """Raise `error`. This is the default callback for a damaged record, so that loading fails and skips nothing."""
     raise error
 
 
@@ -74,7 +74,7 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
 
 
 def _channel(state: State, channel_id: int, owned: str, path: str) -> Channel:
-    """Return the channel, or raise CorruptionError that names `owned`, the record that refers to it."""
+    """Return channel `channel_id`, or raise CorruptionError. `owned` describes the record that needs the channel."""
     if channel_id not in state.channels_by_id:
         raise CorruptionError(path, f"the channel {channel_id} of {owned}", "none")
     return state.channels_by_id[channel_id]

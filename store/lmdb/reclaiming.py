@@ -4,14 +4,14 @@ LMDB keeps a B-tree that maps the ID of each transaction to the pages that it fr
 tree, so this module reads it from the file. It supports data format 1 of LMDB 0.9 on 64-bit machines, and releases
 nothing from a file of another format.
 
-A page is released only if the next write transaction could overwrite it (`mdb_page_alloc`). That is, it was freed
-before the last commit and before the snapshot of every reader. Neither a reader nor crash recovery reads such a page
-again.
+A page is *released* (replaced by a hole) only if the next write transaction could overwrite it (`mdb_page_alloc`). That
+is, it was freed before the last commit and before every open read transaction began. Neither a reader nor crash
+recovery reads such a page again.
 
-Punching holes is enough on most file systems. btrfs frees an extent only when no part of it is in use, so the file
-then occupies less space by `stat`, but `statvfs` reports no more free space. Writing the data around the holes again
-moves it to new extents, which frees the old ones. The bytes and their offsets stay the same, so neither a reader nor
-crash recovery notices.
+Punching holes is enough on most file systems. btrfs frees an extent only when no part of it is in use, so the file then
+occupies less space by `stat`, but `statvfs` reports no more free space. The *rewrite* writes the data around the holes
+again. That moves it to new extents, which frees the old ones. The bytes and their offsets stay the same, so neither a
+reader nor crash recovery notices.
 """
 
 import mmap
@@ -37,13 +37,13 @@ from store.files.system import (
 from store.lmdb.environment import Environment
 
 REWRITE_STEP_BYTES: Final = 4 * 1024 * 1024
-"""Bytes rewritten in one step, which ends with an fsync."""
+"""Bytes of data around the holes that are written again in one step, which ends with an fsync."""
 
 EXTENT_MAX_BYTES: Final = 128 * 1024 * 1024
 """The size of the largest btrfs extent. Data that is further than this from a hole shares no extent with it."""
 
 RELEASED_MIN_BYTES: Final = 1024 * 1024
-"""Holes of a smaller total size change the free space too little to be distinguished from other writes."""
+"""Free space is checked for growth only after this many bytes of holes. Other writes would mask a smaller gain."""
 
 STEP_PAGES: Final = 8192
 """Number of pages examined per step. Steps are bounded because the file system locks the file while it frees pages."""
@@ -66,11 +66,11 @@ _DATA_IN_OVERFLOW: Final = 1
 
 
 class Reclaiming:
-    """One attempt to free space. Only the writer thread may use it, between transactions."""
+    """Frees disk space by punching holes and, if needed, rewriting. For the writer thread, between transactions."""
 
     def __init__(self, environment: Environment, reserve_bytes: int, *, is_withheld: bool) -> None:
         self.is_withheld = is_withheld
-        """Whether the file system still holds the space of holes, which this or an earlier attempt has punched."""
+        """Whether holes have been punched, now or earlier, whose space the file system has not freed, as on btrfs."""
         self._environment = environment
         self._path = Path(environment.data_path)
         self._reserve_bytes = reserve_bytes
@@ -79,7 +79,7 @@ class Reclaiming:
         self._steps = self._run()
 
     def step(self) -> bool:
-        """Do one step, and return False if none was left. Raises CorruptionError or OSError."""
+        """Punch the next holes or rewrite the next data. Return False when done. Raises CorruptionError or OSError."""
         return next(self._steps, False)
 
     def _run(self) -> Iterator[bool]:
@@ -94,7 +94,7 @@ class Reclaiming:
             yield from self._rewrite()
 
     def _rewrite(self) -> Iterator[bool]:
-        """Write the data around the holes again. Stop if that uses up space, as under a file system snapshot."""
+        """Rewrite the data around the holes. Stop if free space shrinks, as when a btrfs snapshot pins old extents."""
         floor = max(self._environment.disk_free_bytes() - self._reserve_bytes // 2, self._reserve_bytes // 5)
         offset = 0
         while offset >= 0:
@@ -124,7 +124,7 @@ class Reclaiming:
         return -1 if budget else offset
 
     def _has_free(self, size: int) -> bool:
-        """Return whether the volume has `size` bytes free, counting what the file system's next commit frees."""
+        """Return whether the volume has `size` bytes free, after syncing the file system if it first reports less."""
         if self._environment.disk_free_bytes() < size:
             sync_file_system(self._path)
         return self._environment.disk_free_bytes() >= size

@@ -46,7 +46,7 @@ def unseal(key: bytes, record: bytes, where: str) -> bytes:
 def encode_version(version: int, level: int = 0) -> bytes:
     """Encode the store's format version, followed by the feature level that its data requires unless that is 0.
 
-    Releases below level 3 accept only the version, so they refuse a store whose data they would drop.
+    Releases below level 3 reject the longer record, which keeps them from opening a store and dropping its newer data.
     """
     return VERSION.pack(version) + (VERSION.pack(level) if level else b"")
 

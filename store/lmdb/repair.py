@@ -175,7 +175,7 @@ class _Messages:
     """The gaps found, each as its first sequence, its last sequence and the timestamp of the preceding message."""
 
     def add(self, first_seq: int, data: bytes) -> None:
-        """Account for the next intact block, and record any gap before it."""
+        """Add the intact block `data` to the channel's totals, and record any missing sequences before it as a gap."""
         messages = block.split(data)
         end = first_seq + len(messages)
         if end > self.next_seq:

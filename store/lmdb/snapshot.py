@@ -1,8 +1,9 @@
 """Creates snapshots of the LMDB environment, and verifies and installs snapshots received from other nodes.
 
-A received copy is trusted only after its page structure, all checksums and every channel's blocks have been verified,
-because LMDB has no checksums and reading a damaged page can crash the process. The copy is made durable and then
-becomes the store in one rename, so after a crash the data file is either the old one or the new one.
+A snapshot, or *copy*, is a directory with an LMDB data file. A received one is trusted only after its page structure,
+all checksums and every channel's blocks have been verified, because LMDB has no checksums and reading a damaged page
+can crash the process. The copy is made durable and then becomes the store in one rename, so after a crash the data file
+is either the old one or the new one.
 """
 
 import logging
@@ -58,7 +59,7 @@ class PreparedCopy:
     index: int
     term: int
     is_consumed: bool = field(default=False, init=False)
-    """Whether the copy has been installed or discarded."""
+    """Whether the snapshot has been installed or discarded, after which it cannot be used."""
 
     @property
     def configuration(self) -> bytes:
@@ -169,8 +170,8 @@ class SharedEnvironment:
     def close(self, *, must_wait: bool) -> None:
         """Close the environment as soon as it has no users.
 
-        With `must_wait`, block until it is closed, which may take as long as a copy in progress. Otherwise it is closed
-        on another thread, because closing a large unlinked file is slow (measured: 0.3 s for 400 MB).
+        With `must_wait`, block until it is closed, which includes waiting for any snapshot being written. Otherwise it
+        is closed on another thread, because closing a large unlinked file is slow (measured: 0.3 s for 400 MB).
         """
         with self._changed:
             if self._is_closing:
@@ -233,14 +234,13 @@ def prepare_copy(
 
     The function takes ownership of `directory` and removes it on failure. `keyring_of` receives the copy's wrapped data
     keys and returns the keyring that the copy should use. If that keyring encrypts, unencrypted blocks are encrypted.
-    If it cannot be stored, because there is no key to wrap it with, all blocks are decrypted.
+    If this node has no operator's key to wrap the keyring with, all blocks are decrypted.
 
     Raises:
         EncryptionKeyError: the copy is encrypted, and the keyring does not decrypt it.
         CorruptionError, FormatVersionError: the copy is damaged or has a newer format.
         IdentityError: the copy belongs to another cluster.
         StoreError: LMDB cannot open the copy, or the disk is full.
-
     """
     path = directory / DATA_FILE
     try:

@@ -18,7 +18,7 @@ from store.errors import CorruptionError, DecryptionError, EncryptionKeyError
 
 HEAD: Final = struct.Struct("<III")
 COUNTS: Final = struct.Struct("<II")
-"""The first two u32 of a stored block. The message count is the first if it is plain, and the second if sealed."""
+"""The first two u32 of a stored block. The message count is the first in a plain block, the second in a sealed one."""
 
 assert HEAD.size + OVERHEAD_BYTES <= SEALING_BYTES
 
@@ -69,7 +69,7 @@ def from_stored(key: bytes, value: bytes, keyring: Keyring | None) -> bytes:
 
 
 def verify(key: bytes, value: bytes, keyring: Keyring | None) -> None:
-    """Raise CorruptionError if a block is damaged. Without `keyring`, only a sealed block's checksum is verified."""
+    """Raise CorruptionError if a stored block is damaged. Without `keyring`, a sealed block is not decrypted."""
     if keyring is None and value[:4] == SEALED:
         _verify_sealed(value)
     else:

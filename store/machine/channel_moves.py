@@ -6,6 +6,8 @@ Each cluster group has its own log, and a move writes to both:
 2. ReceiveChannel (recipient) creates the copy, which is filled while the donor continues to serve the channel.
 3. ReleaseChannel (donor) is the commit point. Until then the donor owns the channel, and the copy can be discarded.
 4. AdoptChannel (recipient) activates the copy, after the recipient has fetched the remaining data.
+
+The *handover* (`content`) is all that moves except messages: subscriptions, queue groups, clients and extension state.
 """
 
 from collections.abc import Mapping
@@ -27,7 +29,7 @@ from store.machine.handlers import applies
 from store.machine.state import Channel, Group, Refusal, Result, State, Subscription
 
 MOVE_KEY: Final = "moves.move"
-"""The key in `Channel.extension_state` under which both copies of a moving channel store the identity of the move."""
+"""The extension state key under which the donor and the recipient record which move a channel is part of."""
 
 
 @applies(ReceiveChannel)
@@ -71,8 +73,8 @@ def required_level(channel: Channel) -> int:
 def encode(state: State, channel: Channel, counts: Mapping[int, Mapping[int, int]] | None = None) -> tuple[int, bytes]:
     """Serialize everything that moves with a channel, except its messages.
 
-    Return the number of subscription IDs that the recipient must allocate, and the bytes for `restoring_operations` and
-    `AdoptChannel.subscriptions`. `counts` holds the leader's redelivery counts, by subscription or queue group ID.
+    Return the number of subscription IDs that the recipient must allocate, and the encoded handover. `counts` holds the
+    leader's redelivery counts, by subscription or queue group ID.
     """
     content = pb.Handover()
     for part in PARTS:
@@ -87,20 +89,19 @@ def encode(state: State, channel: Channel, counts: Mapping[int, Mapping[int, int
 
 
 def restoring_operations(channel: Channel, content: bytes) -> list[Operation]:
-    """Return the operations that the recipient must commit before it adopts its copy `channel` with `content`."""
+    """Return the operations that give `channel` the handover's extension state. They must precede AdoptChannel."""
     handover = pb.Handover.FromString(content)
     return [operation for part in PARTS for operation in part.restore(channel, handover)]
 
 
 def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, int]]:
-    """Return the `counts` that were passed to `encode`, by the IDs that an adoption allocates from `first_id`."""
+    """Return the handover's redelivery counts, by new subscription or queue group ID (from `first_id`) and sequence."""
     handover = pb.Handover.FromString(content)
     records = enumerate((*handover.groups, *handover.subscriptions), first_id)
     return {number: dict(record.redelivery_counts) for number, record in records if record.redelivery_counts}
 
 
 def online_subscriptions_of(content: bytes) -> list[Subscription]:
-    """Return the online subscriptions in `content`, a moved channel's serialized subscriptions."""
     records = pb.Handover.FromString(content).subscriptions
     subscriptions = [subscribers.decode_subscription(0, record.content, record.progress or None) for record in records]
     return [subscription for subscription in subscriptions if subscription.is_online]
@@ -108,10 +109,10 @@ def online_subscriptions_of(content: bytes) -> list[Subscription]:
 
 @applies(AdoptChannel)
 def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
-    """Serve the recipient's copy, and add the channel's subscriptions and queue groups.
+    """Complete a move in the recipient: become the channel's owner, and add its subscriptions and queue groups.
 
-    The leader has already registered the donor's clients. An entry of a release before 0.4.0, which has no epoch,
-    registers the subscribers' clients itself.
+    The leader has already registered the donor's clients. Leaders before release 0.4.0 did not, so for their
+    operations, in which `epoch` is 0, the subscribers' clients are registered here.
     """
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name not in state.arriving:

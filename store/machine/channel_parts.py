@@ -26,9 +26,9 @@ class Part:
     fields: ClassVar[tuple[str, ...]] = ()
     """The fields of `Channel` that hold the part."""
     indexes: ClassVar[tuple[str, ...]] = ()
-    """The fields of `State` that have entries for it."""
+    """The names of the dictionaries in `State` that have entries for this part of a channel."""
     changes: ClassVar[tuple[str, ...]] = ()
-    """The fields of `Changes` through which the backends store it."""
+    """The names of the fields of `Changes` that list this part's modified records for the backend to write."""
 
     def mark(self, state: State, channel: Channel) -> None:
         """Mark the part's records as changed, so that the backend writes them, or deletes them with the channel."""
@@ -41,16 +41,16 @@ class Part:
         """Add the part to the data that a moving channel's recipient fetches after the messages."""
 
     def restore(self, channel: Channel, handover: Handover) -> Iterable[Operation]:  # noqa: ARG002
-        """Return the operations that add the part to `channel`, the recipient's copy. They may be applied twice."""
+        """Return idempotent operations that recreate this part in the recipient's `channel` from the donor's data."""
         return ()
 
     def level(self, channel: Channel) -> int:  # noqa: ARG002
-        """Return the feature level below which a recipient would drop the part, or 0 if there is no such level."""
+        """Return the feature level that a move's recipient needs to keep this part, or 0 if any level will do."""
         return 0
 
 
 class Subscribers(Part):
-    """Subscriptions and queue groups, with their positions and pending messages. AdoptChannel restores them."""
+    """A channel's subscriptions and queue groups, with their progress. In a move, AdoptChannel recreates them."""
 
     fields = ("subscription_ids", "group_ids", "offline_groups")
     indexes = ("subscriptions", "durables", "groups", "groups_by_key")
@@ -83,7 +83,7 @@ class Subscribers(Part):
 
 
 class ExtensionState(Part):
-    """The values that extensions keep with the channel. `State.kept_records` has those that outlive it."""
+    """A channel's extension state. Values whose keys begin with `kept.` survive the deletion of the channel."""
 
     fields = changes = ("extension_state",)
 
@@ -117,7 +117,7 @@ class Limits(Part):
 
 
 class Move(Part):
-    """The state of an unfinished move. `State.homes` is not included, because it outlives the channel."""
+    """Whether a channel is being moved or is a stale copy. Its owner is not included: that record survives deletion."""
 
     indexes = ("arriving", "offered", "stale")
 
@@ -128,7 +128,7 @@ class Move(Part):
 
 
 class Messages(Part):
-    """The channel's main record and its messages. These are too large for a `Handover`, so a move streams them."""
+    """The channel's own record and its messages. A move copies the messages separately, because of their size."""
 
     fields = (
         *("channel_id", "name", "first_seq", "last_seq", "total_bytes", "last_timestamp_ns"),

@@ -51,14 +51,14 @@ def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
 
 @applies(RecordClosedConnections)
 def record_closed(state: State, operation: RecordClosedConnections) -> Result:
-    """Record connections as closed. The leader closes those that are registered with separate operations."""
+    """Remember connections as closed. This unregisters no client: the leader proposes CloseClient for that."""
     state.closed.add(closed_connections.split(operation.digests), state.changes.closed)
     return None
 
 
 @applies(SetMark)
 def set_mark(state: State, operation: SetMark) -> Result:
-    """Set or remove a mark. Setting it again makes it the newest item of `State.closed`, which is dropped last."""
+    """Flag or unflag a client that may have lost subscriptions. Old flags are evicted, so setting one renews it."""
     state.closed.discard(operation.mark, state.changes.closed)
     if operation.is_set:
         state.closed.add(closed_connections.split(operation.mark), state.changes.closed)

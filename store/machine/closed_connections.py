@@ -1,8 +1,9 @@
 """The record of the client connections that a cluster group has closed most recently (O790). Pure.
 
 The requests of a client reach the cluster groups with different delays. The record lets a leader recognise a connect
-request that arrives after it has learned from another cluster group that the connection is closed. The record also
-holds the leader's *marks* (O786): values of the size of a digest, which flag clients that may have lost subscriptions.
+request that arrives after it has learned from another cluster group that the connection is closed. It holds a *digest*
+(a fixed-size hash) of each connection, and is stored in numbered *pages* of concatenated digests. The record also holds
+the leader's *marks* (O786): values of the size of a digest, which flag clients that may have lost subscriptions.
 
 Earlier releases do not keep the record, so it can differ between nodes after an upgrade. Only the leader reads it, and
 the result of an operation never depends on it.
@@ -19,14 +20,14 @@ MARK_PREFIX: Final = bytes(3)
 """The first bytes of a mark. Other cluster groups skip marks when they merge this record into their own."""
 
 PAGE_BYTES: Final = 128 * DIGEST_BYTES
-"""The size of a full page. A page is one stored record, so closing a client rewrites at most this much."""
+"""The size of a full page. Pages are stored separately, so closing a client rewrites at most this much."""
 
 PAGES_MAX: Final = 512
 """The number of pages that are kept, which is enough for 65,536 connections."""
 
 
 def digest(heartbeat_inbox: str, conn_id: bytes) -> bytes:
-    """Identify a connection. Client libraries create a new heartbeat inbox for each, and most a new connection ID."""
+    """Return a connection's digest. Each connection has a new heartbeat inbox, and in most clients a new `conn_id`."""
     return blake2b(b"%b %b" % (heartbeat_inbox.encode(), conn_id), digest_size=DIGEST_BYTES).digest()
 
 
@@ -51,7 +52,7 @@ class ClosedConnections:
         self._known.update(split(page))
 
     def add(self, digests: Iterable[bytes], changed: set[int]) -> None:
-        """Record connections, and drop the oldest. The numbers of the affected pages are added to `changed`."""
+        """Add `digests`, evicting the oldest if the record is full. Add the affected page numbers to `changed`."""
         pages = self.pages
         for item in digests:
             if item in self._known:
@@ -78,5 +79,5 @@ class ClosedConnections:
         changed.add(number)
 
     def recent(self) -> bytes:
-        """Return the newest digests, at most half of the capacity, so that merging them cannot displace all others."""
+        """Return the newest digests for another cluster group: at most half a record, to leave room for its own."""
         return b"".join(list(self.pages.values())[-PAGES_MAX // 2 :])

@@ -74,7 +74,7 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
 
 @applies(CleanStop)
 def clean_stop(_state: State, _operation: CleanStop) -> Result:
-    """Do nothing: the operation takes effect in `end_entry`, and only if it is the last of its entry."""
+    """Do nothing. `end_entry` records the clean stop, because it counts only as the last operation of an entry."""
     return None
 
 

@@ -1,6 +1,7 @@
 """Sets and serializes the small values that extensions keep with a channel, such as a position (O700). Pure.
 
-The values are opaque to the store. Like the other records and unlike messages, the store does not encrypt them.
+The store neither interprets nor encrypts the values. *Kept* values survive the deletion of their channel, and are
+inherited by the next channel with the same name.
 """
 
 from collections.abc import Mapping
@@ -18,7 +19,7 @@ KEY_MAX_BYTES: Final = 256
 VALUE_MAX_BYTES: Final = 1024
 
 KEPT_PREFIX: Final = "kept."
-"""The beginning of the keys whose values survive the deletion of their channel, and pass to the next with its name."""
+"""The key prefix that makes a value survive the deletion of its channel."""
 
 
 @applies(SetExtensionState)
@@ -51,12 +52,11 @@ def encode(channel: Channel) -> bytes:
 
 
 def decode(content: bytes) -> dict[str, bytes]:
-    """Decode a channel's values, sorted by key."""
     return dict(sorted(ExtensionState.FromString(content).by_key.items()))
 
 
 def values_of(state: State, name: str) -> Mapping[str, bytes]:
-    """Return the values of the channel `name`, or those with which it would be created."""
+    """Return the values of the channel `name` or, if it does not exist, those kept from a deleted one of that name."""
     if (channel := state.channels.get(name)) is not None:
         return channel.extension_state
     return decode(state.kept_records[state.kept_ids[name]]) if name in state.kept_ids else {}
@@ -67,27 +67,27 @@ def kept_values(channel: Channel) -> dict[str, bytes]:
 
 
 def keep(state: State, channel: Channel) -> None:
-    """Save the values that survive a channel which is being deleted. They stay in its record, with its name."""
+    """Save the kept values of a channel that is being deleted, together with its name, under its old ID."""
     if values := kept_values(channel):
         record = ExtensionState(by_key=values, deleted_name=channel.name)
         load(state, channel.channel_id, record.SerializeToString(deterministic=True))
 
 
 def inherit(state: State, channel: Channel) -> None:
-    """Give a new channel the values that were kept under its name."""
+    """Give a new channel the values that were kept from a deleted channel with the same name."""
     if (former_id := state.kept_ids.pop(channel.name, None)) is not None:
         channel.extension_state = decode(state.kept_records.pop(former_id))
         state.changes.extension_state.add(former_id)
 
 
 def record_of(state: State, channel_id: int) -> bytes:
-    """Return the record that a backend must store for an existing or deleted channel, or b"" if there is none."""
+    """Return the encoded values of a channel, or the kept ones if it is deleted. Return b"" if there are none."""
     channel = state.channels_by_id.get(channel_id)
     return state.kept_records.get(channel_id, b"") if channel is None else encode(channel)
 
 
 def load(state: State, channel_id: int, content: bytes) -> bool:
-    """Add a result of `record_of` to the state. Return False if it needs a channel that does not exist."""
+    """Load a channel's stored values into `state`. Return False if it is unknown and they are not kept values."""
     if name := ExtensionState.FromString(content).deleted_name:
         state.kept_ids[name], state.kept_records[channel_id] = channel_id, content
     elif (channel := state.channels_by_id.get(channel_id)) is not None:

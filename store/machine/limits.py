@@ -86,8 +86,8 @@ def _remove_blocks(
 ) -> tuple[int, int]:
     """Remove the oldest whole blocks that the channel has in excess of its limits. Return the excess that remains.
 
-    The excess is a message count and a number of bytes. There can be very many such blocks, so the lengths of their
-    individual messages are not read.
+    The excess is a message count and a number of bytes. No sequence above `last` is removed. There can be very many
+    such blocks, so the lengths of their individual messages are not read.
     """
     overhead = channel.limits.message_overhead
     for number, size in _block_sizes(channel, reader):
@@ -118,7 +118,8 @@ def _block_sizes(channel: Channel, reader: BlockReader) -> Iterator[tuple[int, i
 def _count_to_free(ends: list[int], begin: int, excess_bytes: int, overhead: int, available: int) -> int:
     """Return how many messages, starting at index `begin`, must be removed to free `excess_bytes`.
 
-    The result exceeds `available` if removing all available messages is not enough.
+    `ends[i]` is the total size of a block's first `i` messages, and each frees `overhead` bytes more than its size. The
+    result exceeds `available` if removing that many messages is not enough.
     """
     if excess_bytes <= 0:
         return 0

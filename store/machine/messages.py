@@ -15,12 +15,12 @@ from store.machine.tail import Block
 KEPT_SHARE: Final = 4
 """A channel's blocks are kept as memoryviews of their log entry if they make up at least 1/KEPT_SHARE of the entry.
 
-A view keeps the whole entry in memory. The blocks of other channels are therefore copied, so that the size limit of the
-cache of recent blocks also bounds its real memory use. See also `Tail.drop_before`.
+A memoryview keeps the whole entry in memory. The blocks of other channels are therefore copied, so that the size limit
+of the cache of recent blocks also bounds its real memory use.
 """
 
 VIEW_MIN_BYTES: Final = 4096
-"""The size below which a block is always copied, because a memoryview itself takes some hundred bytes."""
+"""A block below this size is copied out of its log entry, because a memoryview itself takes a few hundred bytes."""
 
 _HEADER_BYTES: Final = block.HEADER.size
 _LENGTH_BYTES: Final = block.LENGTH_BYTES
@@ -38,7 +38,7 @@ def append(
     """Apply consecutive Append operations of the entry `index`, and then enforce the limits of their channels.
 
     Their blocks begin at `offset` in `entry.blocks`, and the offset after them is returned. The new Block or a Refusal
-    is added to `results` for each operation. An entry can have a thousand of them, so the loop avoids calls.
+    is added to `results` for each operation. An entry can have a thousand, so the loop avoids function calls.
 
     Raises:
         CorruptionError, InvariantError: a block is damaged or does not match its operation.
@@ -91,7 +91,7 @@ def append(
 
 
 def _large_channels(entry: Entry) -> set[int]:
-    """Return the IDs of the channels whose blocks may be kept as views of `entry` (see KEPT_SHARE)."""
+    """Return the IDs of the channels that fill enough of `entry` to cache their blocks as memoryviews, not copies."""
     sizes: dict[int, int] = {}
     for operation in entry.operations:
         if type(operation) is Append:

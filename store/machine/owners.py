@@ -1,4 +1,7 @@
-"""Records the owners of channels that a cluster group learns of without taking part in a move. Pure."""
+"""Records the owners of channels that a cluster group learns of without taking part in a move. Pure.
+
+Owners and ownership epochs are stored in the *cluster-wide record*, a single value whose size the backend may limit.
+"""
 
 from typing import Final
 
@@ -7,25 +10,25 @@ from store.machine.handlers import applies
 from store.machine.state import Refusal, Result, State
 
 ASSIGNMENT_STEP: Final = 1000
-"""An operator's assignment raises a channel's epoch to the next multiple of this number.
+"""When an operator assigns a channel to a cluster group, its epoch rises to the next multiple of this number.
 
-It therefore outranks moves that only an unreachable cluster group knows of. Two epochs between the same multiples are
-connected by moves alone, which carry all messages along.
+The assignment thus outranks moves that only an unreachable cluster group knows of. If no multiple lies between two
+epochs, the channel changed owners only through moves, so no messages were left behind.
 """
 
 
 ENTRY_OVERHEAD_BYTES: Final = 12
-"""Upper bound on the bytes that a stored map entry takes in addition to its strings."""
+"""Upper bound on the bytes that storing one channel's owner or epoch takes, in addition to the names."""
 
 AMPLE_BYTES: Final = 1 << 20
-"""The size limit from which the cluster-wide record is not measured. Only a MySQL BLOB column is smaller."""
+"""If the cluster-wide record may be this large, it is assumed to have room. Only a MySQL BLOB column allows less."""
 
 RESERVED_BYTES: Final = 8192
 """Bytes of the cluster-wide record that are kept free for its other fields and for moves that are under way."""
 
 
 def size_refusal(state: State, name: str, max_bytes: int) -> str:
-    """Return why a cluster-wide record of `max_bytes` has no room for an owner of `name`, or "" if it has."""
+    """Return an error text if the cluster-wide record, limited to `max_bytes`, cannot fit channel `name`, else ""."""
     if name in state.homes or max_bytes >= AMPLE_BYTES:
         return ""
     # A name is counted twice, because a later move adds its epoch without this check.
@@ -45,7 +48,7 @@ def assigned_epoch(highest: int) -> int:
 
 @applies(RecordOwner)
 def record(state: State, operation: RecordOwner) -> Result:
-    """Record a channel's owner, unless a higher epoch is recorded or a move here may still finish."""
+    """Record a channel's owner. Refuse if a higher epoch is stored, or the channel is still being moved here."""
     name, known = operation.name, state.epoch_of(operation.name)
     if operation.epoch < max(known, 1):
         return Refusal(f'channel "{name}" has ownership epoch {known}, which outranks {operation.epoch}')
@@ -73,6 +76,6 @@ def confirm_restore(state: State, operation: ConfirmRestore) -> Result:
 
 
 def mark_restored(state: State) -> None:
-    """Record that `state` comes from a backup, so that it may lack subscriptions and channel moves."""
+    """Record that `state` was restored from a backup, and may therefore lack later subscriptions and channel moves."""
     state.is_restored, state.restored_clients = True, state.next_client_number
     state.restored_ns = max((channel.last_timestamp_ns for channel in state.channels.values()), default=0)

@@ -35,7 +35,7 @@ class BlockSource(Protocol):
 
 
 class BlockReader(BlockSource, Protocol):
-    """A BlockSource that also reads message sizes, which applying an entry needs. It never raises NotLoadedError."""
+    """Reads stored blocks and message sizes for applying entries. Reads block instead of running in the background."""
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
         """Yield (message count, message bytes) for a channel's consecutive stored blocks, starting at `seq`.

@@ -1,7 +1,7 @@
 """The replicated state in memory, and the results of operations. Only the handlers in `store.machine` change it.
 
 Fields marked "Not persisted" and the lookup indexes of `State` are rebuilt from the stored records when the state is
-loaded.
+loaded. A *restore* replaces the state with that of a backup.
 """
 
 from bisect import bisect_right
@@ -45,7 +45,7 @@ class Client:
 
     @property
     def digest(self) -> bytes:
-        """The value that distinguishes this connection from others with the same client ID."""
+        """A hash that distinguishes this connection from others with the same client ID."""
         return digest(self.heartbeat_inbox, self.conn_id)
 
 
@@ -68,7 +68,7 @@ class Channel:
     A channel that never had a message has `first_seq` 1 and `last_seq` 0. When all messages have been removed,
     `last_seq` is unchanged and `first_seq` is `last_seq + 1` (B200, B202).
 
-    Every field belongs to one of the parts in `store.machine.channel_parts`.
+    Every field must be listed in `store.machine.channel_parts`, which defines how it is stored, deleted and moved.
     """
 
     channel_id: int
@@ -142,13 +142,12 @@ class Subscription:
     group_id: int = 0
     """The ID of the subscription's queue group, or 0 if it is not in a queue group."""
     slot: int = 0
-    """The queue member's slot, or 0 for a plain subscription."""
     offline_since_ns: int = 0
     """The time of the log entry that closed the durable, in Unix nanoseconds. 0 if online or not recorded."""
     lost: int = 0
     """The number of messages that limits removed before they were acknowledged. 0 for a queue member."""
     tallies: Tallies = field(default_factory=Tallies)
-    """How often each unacknowledged message was delivered, from `Progress.tallies`. Empty for a queue member."""
+    """How often each pending message was delivered. Empty for a queue member, whose queue group has the counts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +174,7 @@ class Group:
     """
 
     group_id: int
-    """The ID of the subscription that created the queue group."""
+    """The queue group's ID, which equals that of the subscription that created it."""
     channel_id: int
     durable_name: str
     name: str
@@ -188,11 +187,11 @@ class Group:
     lost: int = 0
     """The number of messages that limits removed before they were acknowledged."""
     tallies: Tallies = field(default_factory=Tallies)
-    """How often each unacknowledged message was delivered, from `GroupProgress.tallies`."""
+    """How often each pending message was delivered."""
     peak_in_flight: int = 0
-    """The highest total `max_in_flight` that a durable queue group had when one of several members left, or 0.
+    """The peak sum of the members' `max_in_flight` in a durable queue group, since it last came online, or 0.
 
-    It is reset when the queue group comes online. A JetStream consumer that replaces the queue group gets this limit.
+    It is sampled when one of several members leaves. A JetStream consumer that replaces the group gets it as its limit.
     """
     max_in_flight: int = 0
     """The sum of the members' `max_in_flight`. Not persisted."""
@@ -220,7 +219,7 @@ def group_key(member: Subscription | Subscribe) -> GroupKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientSubjects:
-    """The request subjects of the server whose data was imported. Its clients continue to use them (B12)."""
+    """The NATS subjects on which the original took requests before an import. Its clients still use them (B12)."""
 
     connect: str
     publish_prefix: str
@@ -242,7 +241,7 @@ class Changes:
     """True if a cluster-wide field of `State` has changed, such as an ID counter or the configuration."""
     channels: set[int] = field(default_factory=set)
     limits: set[int] = field(default_factory=set)
-    """The IDs of the channels with a change in `by_leader`: the limits that only the leader enforces."""
+    """The IDs of the channels whose leader-enforced limits (age, inactivity, subscription count) have changed."""
     extension_state: set[int] = field(default_factory=set)
     trimmed: set[int] = field(default_factory=set)
     """The IDs of the channels whose oldest messages were removed."""
@@ -251,7 +250,7 @@ class Changes:
     clients: dict[int, Client | None] = field(default_factory=dict)
     """The changed clients, keyed by `Client.number`. The value is None if the client was unregistered."""
     closed: set[int] = field(default_factory=set)
-    """The numbers of the changed pages of `State.closed`."""
+    """The numbers of the changed pages (stored pieces) of the list of recently closed client connections."""
     subscriptions: set[int] = field(default_factory=set)
     removed: list[Subscription] = field(default_factory=list, compare=False)
     """References to the removed subscriptions, which delay their deallocation until the changes are persisted.
@@ -259,11 +258,11 @@ class Changes:
     They are then freed gradually. Freeing them all at once would take as long as removing them.
     """
     progress: set[int] = field(default_factory=set)
-    """The IDs of the plain subscriptions whose `last_sent`, `floor` or `acked` have changed."""
+    """The IDs of the plain subscriptions with new deliveries or acks."""
     groups: set[int] = field(default_factory=set)
     group_progress: set[int] = field(default_factory=set)
     counts: set[int] = field(default_factory=set)
-    """The IDs of the subscriptions and queue groups whose `lost`, `tallies` or `peak_in_flight` have changed.
+    """The IDs of the subscriptions and queue groups whose loss count, delivery counts or peak MaxInflight changed.
 
     A queue group shares its ID with the subscription that created it. Such an ID refers to the queue group.
     """
@@ -273,7 +272,7 @@ class Changes:
     block_bytes: int = 0
 
     def retained_blocks(self, channel: Channel) -> list[tuple[int, bytes | memoryview]]:
-        """Return the items of `blocks` for `channel`, without those whose messages have all been removed."""
+        """Return the channel's unwritten blocks as (first sequence, data), except those that limits have removed."""
         blocks = self.blocks[channel.channel_id]
         if channel.first_seq > channel.last_seq:
             return []
@@ -308,13 +307,13 @@ class State:
     next_subscription_id: int = 1
     next_client_number: int = 1
     progress_is_exact: bool = False
-    """Whether the state records every delivery and ack, because the last log entry ended with a CleanStop."""
+    """Whether the state has every delivery and ack, because the last entry recorded a leader's clean shutdown."""
     used_level: int = 0
-    """The highest feature level of any operation in the log so far, or 0 if none was above `UNRECORDED_LEVEL`."""
+    """The highest feature level of any operation in the log so far, or 0 if none was above level 2."""
     configuration: bytes = b""
     """The latest Raft configuration entry, opaque to the state machine. Empty if there has been none."""
     former_subjects: ClientSubjects | None = None
-    """The request subjects of the server whose data was imported, or None without an import. They never change."""
+    """The NATS subjects on which the original took requests before an import, or None. They never change."""
     homes: dict[str, str] = field(default_factory=dict)
     """The cluster group that owns each channel that has moved, by channel name.
 
@@ -322,22 +321,22 @@ class State:
     because it moved to this cluster group, which was then restored from an older backup.
     """
     epochs: dict[str, int] = field(default_factory=dict)
-    """The ownership epochs above 1, by channel name. Use `epoch_of` to read an epoch."""
+    """The ownership epoch of each channel, by name. Epochs 0 and 1 are not stored, so read it with `epoch_of`."""
     stale: dict[str, bool] = field(default_factory=dict)
     """The stored channels that turned out to have another owner, by name. They are not served.
 
     The value is True if the copy may have acknowledged messages that the owner never received.
     """
     is_restored: bool = False
-    """True from a restore until `ConfirmRestore`, which only partitioned servers propose."""
+    """True after a restore. Only partitioned servers reset it, once they have closed the backup's connections."""
     restored_ns: int = 0
-    """All messages stored since the last restore have timestamps above this one. It is 0 without a restore."""
+    """A timestamp that all messages published since the last restore exceed, normally the backup's newest, or 0."""
     reopened_ns: int = 0
-    """When the last restore was confirmed, or 0. Older connections may have had subscriptions that it has lost."""
+    """When recovery from the last restore ended, or 0. Connections older than that may have lost subscriptions."""
     restored_clients: int = 0
-    """The clients with a lower number were in the backup that was last restored, and fail their next ping (O788)."""
+    """Clients with a serial number below this come from the last restored backup, and fail their next ping (O788)."""
     group_tokens: dict[str, str] = field(default_factory=dict)
-    """The `ack_inbox_token` of each other cluster group, which changes only if that one loses all its data.
+    """The random token in each other cluster group's ack subjects, by name. A new one means that it lost its data.
 
     Earlier releases do not keep it, so it can differ between nodes after an upgrade. Only the leader reads it.
     """
@@ -354,7 +353,7 @@ class State:
     kept_records: dict[int, bytes] = field(default_factory=dict)
     """The encoded extension state that has survived the deletion of its channel, by that channel's ID."""
     kept_ids: dict[str, int] = field(default_factory=dict)
-    """The keys of `kept_records`, by channel name. No existing channel has one of these names."""
+    """The former ID of each deleted channel whose extension state survives, by name. No such channel exists now."""
     subscriptions: dict[int, Subscription] = field(default_factory=dict)
     durables: dict[DurableKey, Subscription] = field(default_factory=dict)
     groups: dict[int, Group] = field(default_factory=dict)
@@ -371,20 +370,20 @@ class State:
         return sorted(name for name, home in self.homes.items() if not home)
 
     def set_owner(self, name: str, home: str, epoch: int) -> None:
-        """Record the cluster group that owns a channel. An `epoch` of 0, from an earlier release, keeps the epoch."""
+        """Record that cluster group `home` owns channel `name`. An `epoch` of 0 (old releases) keeps the stored one."""
         self.homes[name] = home
         if epoch > 1:
             self.epochs[name] = epoch
         self.changes.is_cluster_changed = True
 
     def use_level(self, level: int) -> None:
-        """Record that the log or the state now contains something that only releases with this feature level know."""
+        """Record that feature `level` is used, so that releases without it can no longer run on this data."""
         if level > self.used_level:
             self.used_level = level
             self.changes.is_cluster_changed = True
 
     def add_client(self, client: Client) -> None:
-        """Add a client to the lookup indexes. Like the other `add` methods, it does not mark a record as changed."""
+        """Add a client to the lookup indexes. This does not schedule its record to be written to the backend."""
         self.clients[client.client_id] = client
         if client.conn_id:  # protocol 0 has no connection ID (B45)
             self.clients_by_conn_id[client.conn_id] = client

@@ -28,19 +28,19 @@ _GROUP: Final = codec_of(Group, pb.Group, "group_id", "holders", "tallies")
 
 
 def encode_client(client: Client) -> bytes:
-    """Serialize a client, except for its number, which is the record's key."""
+    """Serialize a client, except for its serial number, which is the key of its stored record."""
     return _CLIENT.write(pb.Client(), client).SerializeToString()
 
 
 def decode_client(number: int, content: bytes) -> Client:
-    """Decode a client record. The client's `subscription_ids` is left empty."""
+    """Decode the stored client with the serial `number`. The result has no subscriptions yet."""
     return _CLIENT.read(pb.Client.FromString(content), number=number)
 
 
 def encode_view(state: State) -> Iterator[bytes]:
-    """Return the registered and the recently closed connections as of this call, in pieces that are quick to encode.
+    """Serialize the registered and the recently closed connections, for another cluster group to merge (O791).
 
-    The concatenation of the pieces is a serialized ClientView, which another cluster group merges (O791).
+    The pieces are encoded lazily, but show the state at this call. Concatenated, they are one ClientView message.
     """
     clients = list(state.clients.values())
     starts = range(0, len(clients), CLIENTS_PER_PIECE)
@@ -53,7 +53,7 @@ def _encode_clients(clients: Iterable[Client]) -> bytes:
 
 
 def decode_view(view: bytes) -> tuple[bytes, Iterator[Client]]:
-    """Return the concatenated digests of the closed connections, and the registered ones. Raises DecodeError."""
+    """Decode a cluster group's connections into (joined hashes of closed ones, clients). Raises DecodeError."""
     content = pb.ClientView.FromString(view)
     return content.closed, (decode_client(0, record) for record in content.clients)
 

@@ -45,7 +45,7 @@ def unsubscribe(state: State, operation: Unsubscribe) -> Result:
 
 
 def end(state: State, subscriptions: Iterable[Subscription], time_ns: int) -> None:
-    """Close subscriptions that the caller has already removed from their client's list.
+    """Close subscriptions. The caller is responsible for removing them from their client's list.
 
     Durables (B282) and durable queue groups (B315) go offline and retain their position and acks. Others are deleted.
     """

@@ -17,7 +17,7 @@ BLOCK_OVERHEAD_BYTES: Final = 512
 """The memory that a block's objects and index entries need in addition to its data (measured: about 450 bytes)."""
 
 COMPACT_MIN: Final = 64
-"""The number of evicted blocks at the front of a channel's list at which the list may be compacted."""
+"""Evicted blocks leave placeholders in a channel's list. The list is shortened only once it has at least this many."""
 
 _FIRST_SEQ: Final = attrgetter("first_seq")
 
@@ -32,7 +32,7 @@ class Block:
     size: int
     data: bytes | memoryview
     messages: list[bytes] | None
-    """`data` split into messages, if the leader had them for subscribers. It is reset once the block is not recent."""
+    """The block already split into messages, for faster delivery. None except in a leader's newest blocks."""
     index: int
     """The index of the log entry that contains the block."""
 
@@ -48,7 +48,7 @@ class ChannelTail:
 
     def __init__(self) -> None:
         self.blocks: list[Block] = []
-        """The blocks, preceded by `_start` placeholders for removed ones. Only `Tail.add` uses the list directly."""
+        """The cached blocks, oldest first, after `_start` placeholders for evicted ones. `Tail.add` appends to it."""
         self._start = 0
 
     def find(self, seq: int) -> Block | None:
@@ -62,7 +62,7 @@ class ChannelTail:
         return self.blocks[position] if position >= self._start else None
 
     def discard_oldest(self) -> None:
-        """Remove the oldest block, which must exist. This is a faster form of `remove_oldest`."""
+        """Remove the channel's oldest cached block, which must exist. For speed, the block is not returned."""
         start = self._start
         if start >= COMPACT_MIN and start * 2 >= len(self.blocks):
             self.remove_oldest()
@@ -85,7 +85,7 @@ class ChannelTail:
         return removed
 
     def copy_oldest(self, index: int) -> None:
-        """Replace the data of the oldest blocks with copies, as long as they are from the log entry `index`."""
+        """Copy the data of the leading blocks from log entry `index`, so that they no longer pin it in memory."""
         for position in range(self._start, len(self.blocks)):
             block = self.blocks[position]
             if block.index != index:
@@ -140,7 +140,7 @@ class Tail:
     def drop_before(self, tail: ChannelTail, first_seq: int) -> None:
         """Free the cached message blocks that end before `first_seq`, the channel's oldest remaining message.
 
-        Remaining blocks that are views of the same log entry are copied, or they would keep the dropped ones in memory.
+        Remaining blocks from the same log entry are copied, as their memoryviews would keep the whole entry in memory.
         """
         removed = tail.remove_oldest(tail.count_before(first_seq))
         if removed:
@@ -151,7 +151,7 @@ class Tail:
         self._drop(tail.remove_oldest(len(tail)))
 
     def _drop(self, removed: list[Block]) -> None:
-        """Remove blocks from the index and from `used_bytes`. This must be fast, as there can be 100,000 of them."""
+        """Take `removed` out of the eviction order and the cache's size. This must be fast even for 100,000 blocks."""
         self.used_bytes -= sum([block.size for block in removed]) + BLOCK_OVERHEAD_BYTES * len(removed)
         for block in removed:
             del self._blocks[block]

@@ -71,7 +71,7 @@ class Backend(BlockReader, Protocol):
     def collect_part(self, state: State) -> bool:
         """If `state` has many unwritten changes, encode some of them for the next transaction and return True.
 
-        This spreads the work of `collect` over several loop iterations.
+        This spreads the work of building a transaction over several loop iterations.
         """
 
     def collect(self, state: State, index: int, term: int) -> Transaction:

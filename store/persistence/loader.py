@@ -1,7 +1,8 @@
 """Reads old messages on a thread, because an SQL database may take arbitrarily long to return them (O565).
 
-A read whose result is not in memory raises NotLoadedError. The caller repeats the read when that load has finished, and
-then gets the result or the error. Applying an entry never reads through this module.
+A read whose result is not in memory starts a *load* (a query on that thread) and raises NotLoadedError. The caller
+repeats the read when that load has finished, and then gets the result or the error. Applying an entry never reads
+through this module.
 """
 
 import threading
@@ -25,10 +26,10 @@ KEPT_MAX_BYTES: Final = 16 * 1024 * 1024
 """The size limit of the results that are kept for repeated reads. The newest result is kept even if it is larger."""
 
 RESULT_MIN_BYTES: Final = 64 * 1024
-"""Each result counts as at least this size. That bounds the number of results, which are searched linearly."""
+"""The minimum size that a cached result counts as. It bounds the number of results, which are searched linearly."""
 
 VALID_S: Final = 0.5
-"""How long a result other than a block stays valid, in seconds. It is shorter than the pause after a failed read."""
+"""How long an error or a looked-up sequence is cached. It expires before a caller retries a failed read."""
 
 T = TypeVar("T")
 
@@ -51,13 +52,13 @@ class SlowReader(Protocol):
 
 @dataclass(eq=False)
 class _Load:
-    """Implements `store.errors.Load`, and holds the result."""
+    """One background query, with its result and the callbacks that are waiting for it."""
 
     channel_id: int
     result: Any = None
     """The value or the exception, or None until the read has finished."""
     seqs: range = range(0)
-    """The sequences in the result, if it is a block."""
+    """The sequences of the messages that the query has read. Empty unless it returned a block."""
     size: int = RESULT_MIN_BYTES
     valid_until_s: float = inf
     waiters: list[Callable[[], object]] = field(default_factory=list)
@@ -70,13 +71,13 @@ class _Load:
 
 
 class Loader:
-    """Offers the queries of `reader` without blocking. `post` schedules a function on the store's thread."""
+    """Runs the queries of `reader` on a thread and caches the results. `post` runs a function on the store's thread."""
 
     def __init__(self, reader: SlowReader, post: Callable[[Callable[[], None]], None]) -> None:
         self._reader, self._post = reader, post
         self._loads: WeakValueDictionary[tuple[object, ...], _Load] = WeakValueDictionary()
         self._kept: OrderedDict[_Load, None] = OrderedDict()
-        """The finished loads, least recently used first."""
+        """The finished loads whose results are cached, least recently used first."""
         self._kept_bytes = 0
         self._queue: SimpleQueue[tuple[_Load, Callable[[], object]] | None] = SimpleQueue()
         threading.Thread(target=self._run, name="store-loader", daemon=True).start()
@@ -98,8 +99,8 @@ class Loader:
     def first_at_or_after(self, reading: ChannelReader, channel: Channel, time_ns: int) -> int:
         """Return the channel's first sequence with a timestamp >= `time_ns`. `reading` must read through this loader.
 
-        A search that needs more than the blocks in memory runs on the thread as a whole. Loading its blocks one by one
-        might never end, because the search starts from the oldest message, which a limit can keep removing.
+        A search that needs more than the blocks in memory runs entirely on the background thread. Loading its blocks
+        one by one might never end, because the search starts from the oldest message, which a limit can keep removing.
         """
         recent, end = channel.tail.oldest(), channel.last_seq + 1
         stored = range(channel.first_seq, end if recent is None else max(recent.first_seq, channel.first_seq))

@@ -1,9 +1,9 @@
 """The background thread that commits transactions to the backend, one at a time.
 
 The thread pauses after each transaction so that changes accumulate. The pause has a fixed part, which is skipped only
-while the owner waits for the result, and an optional delay, which the owner can end with `hurry`. The thread reports to
-the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`. After a failure, the
-thread writes nothing more.
+while the *owner* (the `Store`) waits for the result, and an optional delay, which the owner can end with `hurry`. The
+thread reports to the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`. After
+a failure, the thread writes nothing more.
 """
 
 import threading

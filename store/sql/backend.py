@@ -1,4 +1,4 @@
-"""Implements the `Backend` protocol, which documents the methods, on the tables of an SQL database."""
+"""The store's SQL backend. `store.persistence.backend.Backend` documents the methods."""
 
 import sys
 import threading
@@ -33,9 +33,9 @@ from store.sql.write import REPLACE_INFO, write
 
 
 class SqlBackend:
-    """A store backend that owns `database`, whose tables `opening.find` has already checked.
+    """Persists the state of node `identity` in `database`, whose schema the caller has already checked.
 
-    The tables either belong to the node `identity` already or are claimed for it.
+    The backend closes `database`. If the tables belong to no node yet, it records this node as their owner.
     """
 
     has_background_work = False  # long-running work, such as purging deleted channels, has its own thread
@@ -67,7 +67,7 @@ class SqlBackend:
         self._write_outage = Outage(database.place, self._stopping)
         self._bounded_outage = Outage(database.place, self._stopping, WAIT_MAX_S)
         self._activity_markers: list[list[Row]] | None = None
-        """The result of `sessions.activity_markers`, kept from opening the original's database to the first write."""
+        """A sample of the original's tables at start-up. If they differ at the first write, it is still running."""
         self._purge = Purge(database)
         self.reader = TableReader(database, keeper)
         self._tables: Tables | None = None
@@ -122,7 +122,7 @@ class SqlBackend:
         return found
 
     def _open_encryption(self, connection: Connection, found: opening.StoredInfo) -> opening.StoredInfo:
-        """Open the encryption keys, and store any change to them before they are used to encrypt anything."""
+        """Unwrap the database's encryption keys, and store any change before use. Return the current ServerInfo row."""
         self._encryption = open_encryption(found.info, self._operator_key, opening.original_messages(connection))
         self.reader.cipher = self._row_cipher
         info_bytes = found.info.SerializeToString()
@@ -185,11 +185,11 @@ class SqlBackend:
         return seq, data
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """Return the first stored sequence after `seq`, or 0 if there is none. Raises the same errors as `block_at`."""
+        """Return the first stored sequence after `seq`, or 0 if there is none. Raises CorruptionError."""
         return self.reader.next_block(channel_id, seq)
 
     def sizes_from(self, _channel_id: int, _seq: int) -> Iterator[tuple[int, int]]:
-        """Yield nothing, so that callers use `lengths_at`, which is cheap here because the sizes are in memory."""
+        """Yield no block sizes, as SQL stores no blocks. Callers then use the message sizes, which are in memory."""
         return iter(())
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
@@ -225,7 +225,7 @@ class SqlBackend:
         return None if self._encryption is None else self._encryption.copies
 
     def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
-        """Verify, decrypt and load another node's snapshot, on any thread. Raises the same errors as `prepare_copy`."""
+        """Verify, decrypt (with the data keys `key`) and load a received snapshot. Thread-safe. Raises StoreError."""
         own = self._copies_keyring
         keyring = received_keyring(key) if own is None else own.joined(key)
         return prepare_copy(directory, self._identity, is_synced=False, keyring_of=lambda _: keyring)

@@ -30,7 +30,7 @@ CLIENT_KEY_MAX: Final = 1000
 """Maximum number of characters of a client ID that are used as the key of its row.
 
 The column holds 1024 characters and may be case-insensitive. If an ID is too long or collides with another, the
-client's number is appended to the key. The complete ID is in the `proto` column.
+client's serial number is appended to the key. The complete ID is in the `proto` column.
 """
 
 
@@ -69,7 +69,7 @@ class RowBatch:
     """Updates of the lastsent column of Subscriptions, each as channel ID, subscription ID and sequence."""
     messages: list[MessageRun] = field(default_factory=list)
     last_timestamps: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The last sequence of each channel with new messages and the timestamp column for that row, by channel ID."""
+    """The sequence and timestamp to store for the newest message of each channel with new messages, by channel ID."""
 
 
 @dataclass(slots=True)
@@ -92,7 +92,7 @@ class Tables:
         self.first_seqs: dict[int, int] = {}
         """The lowest sequence that can still have a row in Messages, by channel ID."""
         self.client_keys: dict[int, str] = {}
-        """The key of each client's row (the id column of Clients), by client number."""
+        """The key of each client's row (the id column of Clients), by the client's serial number."""
         self._folded_keys: set[str] = set()
         self.subscriptions: dict[int, SubscriptionRow] = {}
         self.pending = PendingTable(is_caching=is_caching)
@@ -103,7 +103,7 @@ class Tables:
         self._folded_keys.add(key.lower())
 
     def collect_part(self, state: State, part: int = PART) -> bool:
-        """If over `part` subscriptions have new deliveries or acks, prepare the rows of that many and return True."""
+        """If more than `part` subscriptions have new progress, prepare `part` of them in advance and return True."""
         changes = state.changes
         if len(changes.progress) <= part:
             return False
@@ -237,7 +237,7 @@ class Tables:
     def _put_group_pending(self, group: Group) -> None:
         """Prepare the SubsPending rows of each queue member.
 
-        The queue group's last sent sequence is the highest of its members'.
+        Only the first member stores the queue group's last sent sequence, because loading takes the highest of all.
         """
         holders = group.holders
         if not group.members:

@@ -19,7 +19,7 @@ from store.sql.sealing import RowCipher
 from store.sql.write import REPLACE_INFO
 
 CHUNK_ROWS: Final = 512
-"""Maximum number of rows per UPDATE. It is small because the database scans the statement's CASE list for every row."""
+"""Maximum rows per UPDATE. It is small, as the statement has one CASE branch per row, and scans them for each row."""
 
 T = TypeVar("T")
 

@@ -141,7 +141,7 @@ class Connection:
                 self._session.insert(table, columns, rows[start : start + step])
 
     def commit(self) -> None:
-        """Commit the transaction. `Database.transaction` calls this; its callers do not."""
+        """Commit the transaction. Only `Database.transaction` may call this, at the end of its `with` block."""
         with self._translating_errors("COMMIT"):
             self._session.commit()
 

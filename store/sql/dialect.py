@@ -12,7 +12,7 @@ Row = tuple[object, ...]
 STREAM_ROWS: Final = 256
 
 CONNECT_TIMEOUT_S: Final = 10
-"""The timeout if the data source sets none. Without it, one dead host would block failover to another."""
+"""The connect timeout, unless the DSN sets one. Without it, one dead database host would block failover to another."""
 
 IDLE_TRANSACTION_MAX_S: Final = 10
 """Time in seconds after which the database aborts an idle write transaction.

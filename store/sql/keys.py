@@ -49,8 +49,9 @@ def open_encryption(
 ) -> Encryption | None:
     """Return the ciphers for the database that `info` describes, and record any change to its keys in `info`.
 
-    Return None if the database is not encrypted and encryption is not requested. Otherwise this also settles
-    `operator_key.must_encrypt`: an encrypted database stays encrypted unless the operator turns encryption off.
+    Return None if the database is not encrypted and encryption is not requested. Otherwise `operator_key.must_encrypt`
+    is set to whether new rows are encrypted: an encrypted database stays encrypted unless the operator turns encryption
+    off.
 
     `original_messages` is a sample of the stored messages, which is read only if the original wrote the database.
     Raises EncryptionKeyError, in which case `info` is unchanged.
@@ -87,8 +88,9 @@ def drop_old_keys(info: pb.ServerInfo, operator_key: OperatorKey) -> bool:
 
     Only the newest key remains after re-encryption, and none after decryption.
 
-    Return False if the rows must be rewritten once more. While rows written by the original may exist, unencrypted rows
-    carry a PLAIN marker. The markers must be removed before the last key is, because without a key they are not parsed.
+    Return False if the caller must convert all rows again and repeat this call. That happens after decrypting the
+    original's rows: the first pass marks rows as unencrypted, and the second removes those markers, which a server
+    without keys would not strip.
     """
     if operator_key.must_encrypt:
         newest = operator_key.payload_keys()[0]
@@ -128,7 +130,7 @@ def _looks_encrypted(message: bytes) -> bool:
 
 
 def _check_key(encrypted: Iterable[bytes], operator_key: OperatorKey | None) -> None:
-    """Raise EncryptionKeyError unless the key decrypts at least one message. The others may be damaged."""
+    """Raise EncryptionKeyError unless the key decrypts one of the messages. One suffices, as some may be damaged."""
     if operator_key is None:
         raise EncryptionKeyError(KEY_REQUIRED_TEXT)
     cipher = RowCipher(operator_key.payload_keys(), operator_key.cipher, is_sealing=False, has_original_rows=True)

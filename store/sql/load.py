@@ -90,7 +90,7 @@ class _LoadedSubscription:
 
 
 def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
-    """Return the state and the record of the tables' contents. Raises CorruptionError and protobuf decoding errors."""
+    """Return the state, and the `Tables` that tracks stored rows. Raises CorruptionError or protobuf errors."""
     is_ours = rows.info.HasField("position")
     state = decode_info(rows.info)
     tables = Tables(rows.info, rows.info_bytes, is_caching=is_caching, takes_unicode=rows.takes_unicode)

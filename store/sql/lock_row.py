@@ -29,7 +29,7 @@ TERMINATE_WRITERS: Final = (
     "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE relation='ServerInfo'::regclass AND mode='RowExclusiveLock'"
     " AND database=(SELECT oid FROM pg_database WHERE datname=current_database()) AND pid<>pg_backend_pid()"
 )
-"""Terminates the other PostgreSQL sessions that are writing. Every write transaction updates ServerInfo first."""
+"""SQL that terminates other writing PostgreSQL sessions, found by the lock that every write takes on ServerInfo."""
 
 
 class LockRow:
@@ -124,7 +124,7 @@ class LockRow:
         return all(owner in (None, "", self._owner) for owner, _ in rows)
 
     def _take(self, seen: list[Row]) -> bool:
-        """Write this server's name into the lock row, unless the rows differ from `seen`. Return whether it did."""
+        """Take the lock, unless the lock table has changed since it was read as `seen`. Return whether it was taken."""
         with self._database.transaction() as connection:
             if self._database.driver == "postgres":  # PostgreSQL cannot lock a row that does not exist yet
                 connection.execute("LOCK TABLE StoreLock IN EXCLUSIVE MODE")

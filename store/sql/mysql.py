@@ -23,7 +23,7 @@ Larger statements were measured to be no faster. The server's max_allowed_packet
 """
 
 _TOO_LARGE: Final = 1153
-"""The error code for a statement that exceeds max_allowed_packet. Hex encoding doubles the size of binary values."""
+"""MySQL's error code for a statement that exceeds max_allowed_packet, in which binary values count double (hex)."""
 
 _RECONNECT_ERRORS: Final = frozenset((1053, _TOO_LARGE, 1290, 1792, 1836, 1927, 4031))
 """Error codes that require a new connection.

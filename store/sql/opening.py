@@ -1,6 +1,7 @@
-"""Opens a database: checks its tables and owner, fills the original's gaps, and reads all rows except the messages.
+"""Opens an SQL database: checks its tables and which node owns it, and reads all rows except the messages.
 
-An unusable database is rejected with the same error messages that the original uses (O562).
+If the original left gaps in a channel's sequences, they are filled with placeholder messages. An unusable database is
+rejected with the same error messages that the original uses (O562).
 """
 
 import logging
@@ -62,7 +63,7 @@ committed.
 """
 
 STATEMENT_BYTES: Final = 4096
-"""Bytes reserved for the rest of the INSERT statement around one message."""
+"""Bytes of MySQL's maximum statement size that are reserved for the SQL text around an inserted value."""
 
 NEXT_MESSAGES: Final = "SELECT seq, timestamp FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s"
 
@@ -109,10 +110,10 @@ def _find(database: Database) -> StoredInfo | None:
 
 
 def refuse_original(connection: Connection, database: Database, before: list[list[Row]] | None = None) -> str:
-    """Raise OriginalRunningError if the original is using the database.
+    """Raise OriginalRunningError if the original is using the database, or has written to it since `before`.
 
-    Otherwise return why it could be running undetected, or an empty string. `before` is an earlier result of
-    `activity_markers`; any change in it also counts as use.
+    `before` is an earlier sample of the tables' contents, from `activity_markers`. Returns why the check may have
+    missed a running original, or "" if it was conclusive.
     """
     session, unseen = detect_original(connection, database.driver)
     if not session and before is not None and activity_markers(connection) != before:
@@ -152,8 +153,8 @@ def read_info(connection: Connection, place: str) -> StoredInfo | None:
 def _original_has_written(connection: Connection, position: pb.Position) -> bool:
     """Return whether the original has written to the database since this server last did.
 
-    The original leaves the ServerInfo row unchanged, but it allocates IDs beyond the counters in `position`, and stores
-    clients without the serial number that this server gives them.
+    The original leaves the ServerInfo row unchanged, but it allocates IDs beyond this server's ID counters
+    (`position`), and stores clients without the serial number that this server gives them.
     """
     ((channel_id,),) = connection.rows("SELECT COALESCE(MAX(id), 0) FROM Channels")
     ((subscription_id,),) = connection.rows("SELECT COALESCE(MAX(subid), 0) FROM Subscriptions")
@@ -182,7 +183,7 @@ def read_rows(connection: Connection, place: str, found: StoredInfo, *, takes_un
 
 
 def original_messages(connection: Connection) -> Iterator[bytes]:
-    """Yield the first and last message of each channel, as stored."""
+    """Yield the first and last stored message of each channel, as samples for checking the original's encryption."""
     for statement in OLDEST_AND_NEWEST:
         for (data,) in connection.stream(statement):
             yield _bytes(data)

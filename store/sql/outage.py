@@ -26,19 +26,18 @@ STOP_TIMEOUT_S: Final = 3.0
 """Time for which retries continue after shutdown has begun, in seconds."""
 
 START_ATTEMPTS: Final = 5
-"""Number of attempts at each step of the start-up whose connection is lost."""
+"""Maximum number of attempts at a start-up step that keeps losing its database connection."""
 
 STALL_MIN_S: Final = 1.0
-"""The shortest connect timeout, in seconds. A connection attempt that fails sooner was refused, not stalled."""
+"""A connection attempt that fails faster than this was refused rather than timed out, so start-up does not retry it."""
 
 T = TypeVar("T")
 
 
 def repeat_if_lost(step: Callable[[], T]) -> T:
-    """Run a step of the start-up, and repeat it if it loses its connection, possibly after a commit (O565).
+    """Run the start-up `step`, and retry if it loses its connection. It must be safe to repeat after a commit (O565).
 
-    If this process is paused or starved of CPU, the database ends its idle transaction and its own timeouts expire,
-    although the database is healthy. A database that refuses the connection fails the start at once.
+    A healthy database can time out if this process is paused or starved of CPU. A refused connection is not retried.
     """
     for _ in range(START_ATTEMPTS - 1):
         begin = monotonic()
@@ -66,7 +65,7 @@ class Outage:
     def retry(self, work: Callable[[], T]) -> T:
         """Call `work` until it succeeds, and return its result.
 
-        Raises the last DatabaseError after `timeout_s`, or STOP_TIMEOUT_S after `stopping` was set.
+        Raises the last DatabaseError when this object's timeout expires, or STOP_TIMEOUT_S after shutdown began.
         """
         begin = monotonic()
         deadline = begin + self._timeout_s

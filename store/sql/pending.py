@@ -42,13 +42,13 @@ COUNTS_SUBID: Final = 1 << 62
 """Offset added to a subscription or queue group ID to form the `subid` of the rows for its counters."""
 
 LOST_ROW: Final = 1
-"""The number of the counter row whose `lastsent` column holds `lost`.
+"""The `row` value of the counter row that stores the number of lost messages, in its `lastsent` column.
 
-Its `pending` column, which releases before 0.4.0 ignore, holds a queue group's `peak_in_flight` in decimal digits.
+Its `pending` column, which releases before 0.4.0 ignore, holds a queue group's peak total MaxInflight in decimal.
 """
 
 FIRST_PAGE_ROW: Final = 2
-"""The number of the first counter row for `tallies`. Consecutive rows hold one page each, in the `pending` column."""
+"""The `row` value of the first counter row for tallies. Each row's `pending` column holds those of 8192 sequences."""
 
 Rows = dict[int, tuple[int, bytes | None]]
 """The `lastsent` and `pending` columns of one subscription's or queue group's counter rows, by row number.
@@ -89,7 +89,7 @@ class PendingTable:
         self._written: dict[int, _Written] = {}
         self._changes = PendingChanges()
         self._rows: dict[int, list[PendingRow]] = {}
-        """Rows to insert, by subscription ID. A further change before the next `take` may replace them."""
+        """Rows for the next transaction to insert, by subscription ID. Until then, later changes may replace them."""
 
     def take(self) -> PendingChanges:
         changes, self._changes = self._changes, PendingChanges()
@@ -123,7 +123,7 @@ class PendingTable:
     def put(self, subscription_id: int, last_sent: int, pending: Iterable[int], stored_last_sent: int) -> None:
         """Prepare the row changes that store a subscription's last sent sequence and its pending set.
 
-        `stored_last_sent` is the value in its row in the Subscriptions table.
+        `stored_last_sent` is the lastsent column of its Subscriptions row, the baseline if it is not tracked yet.
         """
         wanted = frozenset(pending)
         written = self._written.get(subscription_id)
@@ -228,7 +228,7 @@ class CountRows:
                     owner.tallies.decode_page(row - FIRST_PAGE_ROW, page or b"")
 
     def collect(self, state: State, numbers: Iterable[int], changes: PendingChanges) -> None:
-        """Add to `changes` the row changes for the subscriptions and queue groups with the IDs `numbers`."""
+        """Add to `changes` the changed counter rows of the subscriptions and queue groups with the IDs `numbers`."""
         for number in numbers:
             owner, written = _owner(state, number), self._written.pop(number, {})
             wanted = {} if owner is None else _rows(owner)
@@ -247,7 +247,7 @@ class CountRows:
 def _owner(state: State, number: int) -> Subscription | Group | None:
     """Return the queue group or subscription with this ID, or None.
 
-    A queue group takes precedence, because it has the ID of its first member and keeps that member's counters.
+    A queue group shares its ID with its first member. It takes precedence, because queue members have no counters.
     """
     return state.groups.get(number) or state.subscriptions.get(number)
 

@@ -25,14 +25,13 @@ TIMEOUT: Final = "idle_in_transaction_session_timeout"
 _BEGIN: Final = "START TRANSACTION ISOLATION LEVEL"
 _COMMIT: Final = "END"
 _ROLLBACK: Final = "ABORT"
-"""The statement that rolls back a transaction: a synonym, like those used for BEGIN and COMMIT.
+"""PostgreSQL's synonym for ROLLBACK. This server uses synonyms for BEGIN and COMMIT too.
 
-The original's driver sends the standard keywords, so the synonyms distinguish this server's database sessions from the
-original's. See store/sql/sessions.py.
+The original sends the standard keywords, so a session's last statement shows which of the two servers it belongs to.
 """
 
 _DEFAULT_TRANSACTION_PREFIX: Final = "default_transaction_"
-"""Prefix of the settings that have no effect on a transaction that has already begun."""
+"""Prefix of the settings that are rejected with a pooler, because setting them inside a transaction has no effect."""
 
 _Result = TypeVar("_Result")
 
@@ -62,7 +61,7 @@ class PostgresSession:
         self._connection.write_timeout_s = source.write_timeout_s
         self._known_types: dict[tuple[str, str], list[int]] = {}
         self._settings = ""
-        """SQL that applies the settings at the start of each transaction. Empty on a direct connection."""
+        """SQL that applies the DSN's session settings in each transaction. Empty on a direct connection."""
         try:
             self._apply_settings({TIMEOUT: f"{IDLE_TRANSACTION_MAX_S}s", **source.variables})
         except BaseException:

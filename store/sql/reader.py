@@ -1,4 +1,4 @@
-"""Reads ranges of rows from the Messages table and returns them as blocks, which also serve subsequent reads.
+"""Reads ranges of rows from the Messages table and returns them as blocks, which the caller can cache.
 
 The sizes are read first, so that a range is bounded in bytes however large its messages are.
 """
@@ -24,13 +24,13 @@ READ_MAX_BYTES: Final = 256 * 1024
 
 
 class TableReader:
-    """Implements the `SlowReader` protocol, which documents the methods, on any thread.
+    """Queries the Messages table, on any thread. The `SlowReader` protocol documents the methods.
 
     Its methods raise CorruptionError, or its subclass UnreadableError if a query fails.
     """
 
     def __init__(self, database: Database, keeper: LockKeeper) -> None:
-        """While the lock renewals of `keeper` find the database unreachable, reads fail without a query."""
+        """Read from `database`. While `keeper` cannot reach it to renew the store lock, reads fail immediately."""
         self._database, self._keeper = database, keeper
         self.cipher: RowCipher | None = None
         """The cipher that decrypts payloads, or None if the database is not encrypted."""
@@ -76,7 +76,7 @@ class TableReader:
 
     @contextmanager
     def _reading(self, channel_id: int, seq: int) -> Iterator[Connection]:
-        """Open a transaction with a consistent view, because the writer may remove rows between two queries."""
+        """Open a transaction whose queries all see the same rows, even if the writer deletes some meanwhile."""
         where = f"channel {channel_id}, sequence {seq}"
         if reason := self._keeper.last_error:
             raise UnreadableError(where, reason)

@@ -16,7 +16,7 @@ VERSION: Final = 1
 
 INT_MAX: Final = (1 << 31) - 1
 BIGINT_MAX: Final = (1 << 63) - 1
-"""Largest value of the maxbytes column. INT_MAX is that of the maxmsgs column."""
+"""The largest SQL BIGINT, and thus the highest limit that the maxbytes column of Channels can hold."""
 
 REST_ID: Final = 0
 """Subscription ID of a dummy row in Subscriptions that stores the channel fields for which Channels has no column.
@@ -31,7 +31,7 @@ No subscription has such an ID, so earlier releases and the original leave the r
 """
 
 CLOSED_SUBID: Final = 1 << 60
-"""Offset added to the number of a page of closed connections to form the `subid` of its row in SubsPending."""
+"""The `subid` of the first SubsPending row that stores closed client connections. Each further page of them adds 1."""
 
 _POSITION: Final = codec_of(
     State, pb.Position, "applied_index", "applied_term", "node_id", "incarnation", "is_clustered"
@@ -79,16 +79,19 @@ def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> byt
 
 
 def set_node_id(position: pb.Position, node_id: str) -> None:
-    """Store the ID of the node that owns the database, followed by the feature level if one has been used (O701).
+    """Set the database's owner in `position` to `node_id`, with the used feature level, if any, as a suffix (O701).
 
-    A release below that level then takes the database for another node's, and refuses it. The version column cannot
-    serve that purpose, because the original would refuse the database too.
+    A release below that level then takes the database for another node's, and refuses it. Raising the schema version
+    instead would make the original refuse the database too.
     """
     position.node_id = node_id + _level_suffix(position.used_level)
 
 
 def node_id_of(position: pb.Position) -> str:
-    """Return the owner's node ID without the suffix of `set_node_id`, unless this release lacks that feature level."""
+    """Return the node ID of the database's owner, without its feature level suffix.
+
+    The suffix of a level that this release lacks is left on, so that the ID does not match and the database is refused.
+    """
     return position.node_id.removesuffix(_level_suffix(min(position.used_level, FEATURE_LEVEL)))
 
 
@@ -108,7 +111,7 @@ def decode_info(info: pb.ServerInfo) -> State:
 def channel_row(channel: Channel, stored_max_seq: int, *, takes_unicode: bool) -> ChannelRow:
     """Return the row to store for `channel`.
 
-    The maxseq column changes only while the channel is empty, because otherwise the last message gives the last
+    The maxseq column stays at `stored_max_seq` unless the channel is empty, because the last message gives the last
     sequence (O510). Without `takes_unicode`, the name column gets an ASCII form of the name.
     """
     limits, is_empty = channel.limits, not channel.count

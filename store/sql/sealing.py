@@ -147,7 +147,7 @@ class RowCipher:
     def _open_original(self, message: bytes, payload: bytes) -> bytes:
         """Decrypt the payload of a row that the original wrote, or return it as is if it looks unencrypted.
 
-        The original cannot read an unencrypted payload whose first byte is 1 or 2 (O575), but this server can.
+        Unlike the original, this also reads an unencrypted payload that begins with a cipher's code, 1 or 2 (O575).
         """
         try:
             return self._open(message, payload)

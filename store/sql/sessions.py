@@ -18,7 +18,7 @@ POSTGRES_SESSIONS: Final = (
 )
 """Query for the PostgreSQL sessions that could belong to the original.
 
-Its driver sets no application name except the one in the data source, which this server may now be using too.
+Such a session has no application name, or the one from the operator's DSN, which this server may now be using too.
 """
 
 ORIGINAL_STATEMENT: Final = re.compile(
@@ -38,7 +38,7 @@ HIDDEN: Final = ("<insufficient privilege>", "")
 """Values that PostgreSQL shows instead of a statement if it is another user's or if statements are not tracked."""
 
 STATEMENTS_MIN: Final = 40
-"""The original prepares at least this many MySQL statements at start-up, so a lower count shows it is not running."""
+"""The original prepares at least this many statements at start-up. If MySQL counts fewer, it is not running."""
 
 ACTIVITY_QUERIES: Final = (
     (
@@ -48,7 +48,7 @@ ACTIVITY_QUERIES: Final = (
     "SELECT id FROM Clients ORDER BY id",
     "SELECT MAX(subid) FROM Subscriptions JOIN Channels ON Channels.id=Subscriptions.id WHERE Channels.deleted=FALSE",
 )
-"""The queries of `activity_markers`. They exclude deleted channels, whose rows may be removed at any time."""
+"""Queries whose results change when a server writes. They skip deleted channels, whose rows may vanish at any time."""
 
 
 class Detection(NamedTuple):

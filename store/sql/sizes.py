@@ -2,7 +2,8 @@
 
 The database may be unreachable, and a full channel removes a message for each new one. Sizes of new messages are
 recorded as they are written. Sizes of messages that existed at start-up are read in the background, or on demand if
-they are needed sooner. A compressed size was measured to take about one byte, and far less if all sizes are equal.
+they are needed sooner. Sizes are kept compressed, and take about one byte per message (measured), and far less if all
+sizes are equal.
 """
 
 import struct
@@ -39,8 +40,8 @@ class _ChannelSizes:
     runs: "dict[int, array[int] | bytes]" = field(default_factory=dict)
     """The message sizes in arrays ("runs") of `chunked.CHUNK_ROWS` consecutive messages, by run number.
 
-    Run 0 starts at `end_seq`, so negative runs hold the messages that existed at start-up. All runs but the newest are
-    compressed.
+    Run 0 starts with the first message published since start-up, so older messages are in negative runs. All runs but
+    the newest are compressed.
     """
 
     def add(self, first_seq: int, sizes: Sequence[int]) -> None:
@@ -57,10 +58,7 @@ class _ChannelSizes:
 
 
 class Sizes:
-    """Message sizes in bytes, by channel and sequence.
-
-    Call its methods on the store's thread. Only that thread adds new messages and drops removed ones.
-    """
+    """Message sizes in bytes, by channel and sequence. Call its methods only on the store's thread."""
 
     def __init__(self, database: Database, channels: Iterable[Channel]) -> None:
         """Start reading the sizes of the messages in `channels`, the stored channels, in a background thread."""
@@ -135,7 +133,7 @@ class Sizes:
     def _read(self, condition: str, values: tuple[int, ...]) -> None:
         """Load into memory the sizes of the messages that match the SQL `condition` and existed at start-up.
 
-        `condition` must match at most one run (see `_ChannelSizes.runs`) per channel.
+        `condition` must match at most one of the fixed sequence ranges of CHUNK_ROWS messages in each channel.
         """
         with self._database.transaction() as connection:
             columns = f"id, MIN(seq), MAX(seq), {connection.packed_sizes}"

@@ -60,7 +60,7 @@ MYSQL_PORT: Final = 3306
 MYSQL_SOCKET: Final = "/tmp/mysql.sock"  # noqa: S108  the Go driver's default
 
 _NETWORKS: Final = ("ip", "ip4", "ip6", "tcp4", "tcp6", "udp", "udp4", "udp6", "unixgram", "unixpacket")
-"""Network names that Go accepts but this server does not support. They are safe to show in an error."""
+"""Protocols in a MySQL DSN that Go accepts but this server does not. Errors may quote these, as they are no secret."""
 
 _GO_MYSQL_PARAMETERS: Final = frozenset(
     [

@@ -38,7 +38,7 @@ TABLES: Final = ("SubsPending", "Subscriptions", "Channels", "Clients")
 def load_tables(
     connection: Connection, place: str, found: opening.StoredInfo, *, is_caching: bool, takes_unicode: bool = True
 ) -> tuple[State, Tables]:
-    """Return the stored state and the record of the tables' contents. Raises CorruptionError and DatabaseError."""
+    """Return the stored state, and the `Tables` that tracks stored rows. Raises CorruptionError and DatabaseError."""
     try:
         return load(opening.read_rows(connection, place, found, takes_unicode=takes_unicode), is_caching=is_caching)
     except DECODE_ERRORS as error:
@@ -50,8 +50,8 @@ def export(
 ) -> tuple[int, int]:
     """Export `database` to an LMDB file for `identity` in `directory`, and return its last entry's index and term.
 
-    Messages are decrypted with `encryption.rows`, and the file is encrypted with `encryption.copies`. A database of the
-    original, which has no entries, can be exported too. Raises StoreError, in which case no file is left.
+    `encryption` has the ciphers that decrypt the rows and encrypt the file. A database of the original, which has no
+    log index, can be exported too. Raises StoreError, in which case no file is left.
     """
     try:
         environment = open_environment(directory, identity, is_synced=False)
@@ -125,7 +125,7 @@ def replace_all(
 ) -> None:
     """Replace the contents of the tables with the snapshot `copy`. Raises DatabaseError.
 
-    `tables` must be newly created, so that every row is written.
+    `tables` tracks which rows are already stored. It must be empty, so that every row is written.
     """
     state = copy.state
     mark_all(state)

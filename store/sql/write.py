@@ -40,7 +40,7 @@ class OtherWriterError(StoreError):
 
 
 def write(connection: Connection, batch: RowBatch, place: str, cipher: RowCipher | None = None) -> None:
-    """Write `batch`, unless an earlier attempt has committed it. Raises DatabaseError or an error of `advance_info`."""
+    """Write `batch`, unless an earlier attempt has committed it. Raises StoreError, also if another server wrote."""
     if advance_info(connection, batch, place):
         _remove(connection, batch)
         try:
