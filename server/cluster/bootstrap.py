@@ -34,7 +34,7 @@ JOIN_INTERVAL_S: Final = 1.0
 ACCEPTED_WAIT_S: Final = 5.0
 """Time after which a node that was accepted but is not yet a member repeats its join request, in seconds.
 
-The leader may have changed. If it has not, the repeated request has no effect.
+The request is repeated in case the leader has changed. Otherwise it has no effect.
 """
 
 REPORT_DELAY_S: Final = 3.0
@@ -64,18 +64,17 @@ class Bootstrap:
         """
 
     def changed(self) -> None:
-        """Notify `run` that another node has connected, disconnected or changed state."""
+        """Wake the task that forms or joins the cluster after a node has connected, disconnected or changed state."""
         self._changed.set()
 
     async def run(self, *, peers: Sequence[str], bootstrap: bool, has_joined: bool = True) -> None:
         """Form or join the cluster. Return when this node is a member, or at once if it was removed from the cluster.
 
-        `has_joined` is true if the node has ever been a member. A node that was killed while catching up has not, so it
-        sends a join request again.
+        A new node forms a cluster with `peers`, or else alone if `bootstrap` is set. `has_joined` is false if the node
+        has never been a member, as after a crash while it was catching up. It then repeats its join request.
 
         Raises:
             JoinError: No leader accepted the node, and it has neither peers nor the bootstrap option (O403).
-
         """
         node = self._node
         if node.is_new and peers:

@@ -4,8 +4,8 @@ Only a leader answers, but every member subscribes to the join subject. A NATS "
 proves that no member is connected. A missing 503 proves nothing by itself, because a wildcard subscriber suppresses it
 and NATS before 2.2 never sends one. The survey has two steps:
 
-1. A request goes to a subject that no node uses. If NATS returns 503 there, the subscriber of the join subject is a
-   member, even one that is stalled.
+1. A request goes to a subject that no node uses. A 503 there rules out both causes, so the join subject must have a
+   real subscriber: a member, possibly a stalled one.
 2. Otherwise the node listens for the hellos (status frames) that every member sends several times per second, with or
    without a leader.
 """
@@ -24,7 +24,7 @@ from server.cluster.members import is_node_id
 from server.errors import NatsUnavailableError
 
 OWN_HELLOS: Final = round(SILENCE_S / HELLO_S)
-"""The number of its own hellos that a listening node must receive back to conclude that no cluster exists.
+"""A new node concludes that no cluster exists once it has received this many of its own hellos, and no member's.
 
 Unlike a timeout, this count does not advance while the node is disconnected, stalled or denied the subscription.
 """
@@ -114,7 +114,7 @@ async def may_have_members(connection: RaftConnection, me: Member) -> bool:
 def _hello(payload: bytes) -> tuple[Header, NodeInfo] | None:
     """Decode a hello, or return None for any other payload.
 
-    The frame is not authenticated, because a node with the wrong cluster secret must not form a second cluster either.
+    The signature is not checked, so that even a node with the wrong cluster secret notices an existing cluster.
     """
     for content in (payload, payload[:-MAC_BYTES]):
         with suppress(WireError):

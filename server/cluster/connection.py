@@ -1,7 +1,7 @@
 """The NATS connection between cluster nodes, which carries Raft frames and membership requests.
 
-It is separate from the client connection. Reading from that one pauses under backpressure and while the leader's lease
-has lapsed, and frames from other nodes must still be received at those times.
+It has to be a separate connection. Reading from the client connection pauses under backpressure and while the leader's
+lease has lapsed, and frames from other nodes must still be received at those times.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-"""Decides which log operations a leader may propose, so that it never writes one that stops a member (O690-O695). Pure.
+"""Decides which log operations a leader may propose, since an unknown operation stops a member (O690-O695). Pure.
 
 Each operation requires a feature level, and each node announces the highest level that it can apply. Rules:
 
@@ -22,20 +22,20 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class FeatureLevel:
-    """One node's view of the feature level of its cluster."""
+    """Tracks which feature level is in effect and which has been used, as far as this node knows."""
 
     applied: Callable[[], int]
-    """Returns the highest level whose use the replicated state records, or 0."""
+    """Returns the highest feature level that the applied log entries have recorded as used, or 0."""
     announced: Callable[[], Mapping[Member, int]] = dict
     """Returns the level of every other member and reachable node. It is 0 for one that is down or announces none."""
     is_cluster_group: bool = False
     _claimed: int = 0
-    """The highest level that this leader has decided to use. The operation may not be applied yet."""
+    """The highest feature level of the operations that this leader has decided to propose, even if not yet applied."""
     _logged: str = ""
 
     @property
     def used(self) -> int:
-        """The level that every node must announce, because an operation has needed it, or 0."""
+        """The highest feature level used so far, which every node must announce. It is 0 for levels 1 and 2."""
         level = max(self.applied(), self._claimed)
         return level if level > UNRECORDED_LEVEL else 0  # the releases up to that level announce none
 
@@ -46,9 +46,9 @@ class FeatureLevel:
 
     @property
     def _certain(self) -> int:
-        """The level of every node that can receive entries, whatever it announces.
+        """The feature level that every participating node is known to support, even without an announcement.
 
-        The hellos of levels 1 and 2 are identical, but level 1 does not know the subjects of a cluster group.
+        Releases of levels 1 and 2 announce nothing, but one of level 1 cannot join a cluster group.
         """
         return max(self.used, 2 if self.is_cluster_group else 1)
 
@@ -63,9 +63,9 @@ class FeatureLevel:
         return announced >= self.used
 
     def claim(self, level: int) -> str:
-        """Keep `level` in effect for an operation that the leader will propose, and return "".
+        """Mark `level` as used, so that it stays in effect for an operation that the leader will propose.
 
-        If the level is not in effect, return a text that says what it is waiting for.
+        Return "" on success. If the level is not in effect, return an error that names the nodes to upgrade or reach.
         """
         if level == 1:
             return ""  # every node has this level, and every entry with messages claims it
@@ -81,5 +81,5 @@ class FeatureLevel:
         return text
 
     def end_leadership(self) -> None:
-        """Drop the claims. The operations that are committed will raise the level of the replicated state."""
+        """Forget the levels that this leader reserved for proposals. Committed ones record their level when applied."""
         self._claimed = 0

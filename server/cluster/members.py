@@ -54,7 +54,7 @@ class MemberRequests:
         self._sids: list[int] = []
 
     def open(self) -> None:
-        """Subscribe to membership requests. Add, remove and transfer requests need `allows_changes`."""
+        """Subscribe to join and list requests, and to add, remove and transfer requests if the options allow those."""
         connection, subjects = self._connection, self._connection.subjects
         self._sids.append(connection.listen(subjects.join, self._join))
         self._sids.append(connection.listen(subjects.peers, self._peers))
@@ -123,8 +123,8 @@ def peers_reply(leader_id: str, statistics: NodeStatistics, *, allows_changes: b
     """Return the JSON reply that lists the members in order of node ID, followed by the nodes that are joining.
 
     `state` is `leader`, `follower`, `unreachable` or `joining`. `lag` is the number of log entries that the node is
-    missing, or null if that is unknown. `refuses_changes` is present if the leader does not subscribe to membership
-    changes, since NATS may not report that (O624).
+    missing, or null if that is unknown. Without `allows_changes`, the reply has `refuses_changes`, which tells the
+    operator's tool why a request for a change gets no answer (O624).
     """
     peers = {peer.node_id: peer for peer in statistics.peers}
     members = [*statistics.members, *(node_id for node_id in peers if node_id not in statistics.members)]

@@ -99,7 +99,7 @@ class ClusterNode:
         self._limits_digest = digest_of(limits)
 
     async def connect(self) -> None:
-        """Raises NatsUnavailableError, or OptionError if the NATS server's max_payload is too small."""
+        """Open the Raft connection. Raises NatsUnavailableError, or OptionError if NATS's max_payload is too small."""
         await self.link.connect()
         await self.link.connection.barrier()  # the limit of an account arrives in a second INFO
         name = f"max_payload of the NATS server {self.link.connection.connected_url}"
@@ -126,7 +126,6 @@ class ClusterNode:
             self._members.open()
 
     def on_leadership_lost(self) -> None:
-        """Stop handling membership requests, because this node has lost leadership."""
         self.level.end_leadership()
         if self._members is not None:
             self._members.close()

@@ -31,14 +31,14 @@ TRANSFER_TIMEOUT_S: Final = 2.0
 SUCCESSOR_LAG_MAX: Final = 1000
 """Maximum number of log entries by which the target of an operator's leadership transfer may lag.
 
-The target receives them while this leader finishes its work for clients.
+The target can catch up on this many entries while the leader completes the client requests in progress.
 """
 
 
 DATABASE_CHECK_S: Final = 1.0
 
 FAILED_CHECKS_MAX: Final = 5
-"""The number of consecutive failed database checks at which a leader steps down. A database restart takes fewer."""
+"""A leader steps down after this many failed database checks in a row, enough to outlast a database restart."""
 
 
 class StepDown:
@@ -55,7 +55,7 @@ class StepDown:
         end_leadership: Callable[[], Awaitable[None]],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        """Set up transfers. Each first awaits `end_leadership`, which finishes client requests and stops serving."""
+        """`end_leadership` is awaited before each transfer, to finish client requests and stop serving."""
         self._node = node
         self._loop = loop
         self._end_leadership = end_leadership
@@ -67,7 +67,7 @@ class StepDown:
     def begin(self, reason: str = "this node cannot read a message") -> None:
         """Step down because this leader cannot serve clients. `reason` is logged.
 
-        Do nothing if no other member can take over, or if the previous attempt is too recent.
+        Do nothing if no other member can take over, or if the backoff since the last automatic step-down has not ended.
         """
         now = self._loop.time()
         if now < self._next_s or self._is_busy or not self._successors():

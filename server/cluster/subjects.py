@@ -14,7 +14,7 @@ class RaftSubjects:
     group: str = ""
 
     def node(self, node_id: str) -> str:
-        """Return the subject on which a node receives Raft frames. Option validation rejects IDs that would collide."""
+        """Return the subject on which a node receives Raft frames. Names such as "join" are not valid node IDs."""
         group = f".group.{self.group}" if self.group else ""
         return f"{PREFIX}.{self.cluster_id}{group}.{node_id}"
 
@@ -45,7 +45,7 @@ class RaftSubjects:
 
     @property
     def reports(self) -> str:
-        """The subject on which nodes exchange status reports. Its slash keeps it from colliding with a node ID."""
+        """The subject for the nodes' status reports. It contains a slash, so that no node's subject can equal it."""
         return self.node("status/report")
 
 
@@ -62,7 +62,7 @@ def moves_subject(cluster_id: str, group: str) -> str:
 def marker_subject(cluster_id: str) -> str:
     """Return the prefix of the reply subjects for the probes that a channel move sends to clients.
 
-    It is an inbox, because clients may lack the permission to publish under `PREFIX`.
+    The prefix begins with `_INBOX`, because clients may lack the permission to publish under `_STAN.raft`.
     """
     return f"_INBOX.moves.{cluster_id}"
 
@@ -73,5 +73,5 @@ def move_subject(cluster_id: str, group: str, verb: str) -> str:
 
 
 def owners_subject(cluster_id: str, token: str) -> str:
-    """Return a subject on which the leaders of cluster groups report or query the owners of channels (O780)."""
+    """Return a subject for queries and reports about channel owners. `token` selects the receiving leaders (O780)."""
     return f"{PREFIX}.{cluster_id}.owners.{token}"

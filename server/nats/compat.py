@@ -35,7 +35,7 @@ READ_ATTRIBUTES: Final = ("_bare_io_writer", "_io_reader", "_io_writer", "_serve
 """Attributes that the library's `Client.__init__` must set, because `dial.py` reads them."""
 
 NEXT_ADDRESS_S: Final = 0.25
-"""The delay before a host's next address is tried too. Otherwise a dead one would use up the whole timeout."""
+"""Seconds before a host's next IP address is dialled in parallel, so that a dead one cannot use up the timeout."""
 
 PROXY_NAME: Final = "asyncio without loop parameters"
 
@@ -91,7 +91,7 @@ async def _open_connection(host: str, port: int, **options: Any) -> Any:
 
 
 async def _wait_for(awaitable: Awaitable[Any], timeout_s: float | None) -> Any:
-    """Behave like `asyncio.wait_for` in Python 3.12. In 3.11 it loses a cancellation that coincides with the result."""
+    """Replace `asyncio.wait_for`, which in Python 3.11 ignores a cancellation that coincides with the result."""
     async with asyncio.timeout(timeout_s):
         return await awaitable
 

@@ -1,8 +1,8 @@
 """Maintains one connection to NATS: reconnects indefinitely, resubscribes, and drops writes while disconnected.
 
-The state consists of the transport (None while disconnected), the subscription table, the subjects that the NATS server
-refuses, and the barriers that wait for a PONG. Received bytes go unparsed to `Receiver.on_data`, which passes control
-lines back to `on_control`.
+A subject is *refused* or *denied* if the NATS server does not let this connection use it. NATS answers a PING after all
+earlier lines, so a PONG confirms that they were processed. Received bytes go unparsed to `Receiver.on_data`, which
+passes control lines (such as PING or -ERR) back to `on_control`.
 
 `on_connected` is called after the SUB lines were written and before the first `on_data` of that transport.
 `on_disconnected` is called after its last `on_data`. `on_closed` is called once, as the very last callback. Callbacks
@@ -31,7 +31,7 @@ from .queue_groups import QueueGroups
 from .wire import Receiver, Wire
 
 RECONNECT_WAIT_S: Final = 0.25
-"""Delay before each round of reconnection attempts (O243)."""
+"""Seconds to wait before each attempt to reconnect, which tries every known NATS server once (O243)."""
 
 WRITE_HIGH_WATER: Final = 8 * 1024 * 1024
 """High-water mark of the write buffer, in bytes. With asyncio's default of 64 KiB, writing would pause constantly."""
@@ -40,7 +40,7 @@ WRITE_BUFFER_MAX: Final = 256 * 1024 * 1024
 """Size of the write buffer above which writes are dropped. At this point the NATS server has stopped reading."""
 
 UNJOINED_MIN_BYTES: Final = 256 * 1024
-"""A buffer of at least this size is sent with its own system call, which is cheaper than joining it to others."""
+"""The size from which a part of a write gets its own system call, which is cheaper than concatenating the parts."""
 
 PING_INTERVAL_S: Final = 20.0
 
@@ -107,7 +107,7 @@ class NatsConnection:
         `reply_probe_subject` is a sample of the subjects on which this server sends replies. If publishing to it is not
         permitted, that is treated like a refused subscription.
 
-        `queue_groups` decides whether `only_new` has an effect on subscriptions.
+        `queue_groups` decides whether subscriptions may use NATS queue groups to exclude messages published earlier.
         """
         self.name = name
         self._configured = tuple(parse(url) for url in servers)
@@ -131,10 +131,7 @@ class NatsConnection:
         The key "" is used if the error does not say which subscription was refused.
         """
         self._retried: set[str] = set()
-        """The subjects that the NATS server denied to this connection and that are being retried.
-
-        A subject is removed when it is denied again. One that remains at the next PONG is permitted now.
-        """
+        """The denied subjects that were just retried. Any that NATS does not deny again by the next PONG is allowed."""
         self._permissions_changed = asyncio.Event()
         """Set when the NATS server may have started to permit a subject that it denied. It wakes `wait_permitted`."""
         self._dial_result: DialResult | None = None
@@ -192,7 +189,7 @@ class NatsConnection:
 
     @property
     def refusal(self) -> str:
-        """The NATS server's error for a refused subscription or reply subject. Empty if no refusal is in effect."""
+        """The NATS server's error if it currently denies a subscription or the replies to clients, otherwise ""."""
         return next(iter(self._refused.values()), "")
 
     def set_security(self, security: Security) -> None:
@@ -244,8 +241,7 @@ class NatsConnection:
     def write(self, parts: Sequence[bytes | memoryview]) -> bool:
         """Send the concatenated `parts` in one write. Return False, and send nothing, while disconnected (B236).
 
-        The same happens while more than `WRITE_BUFFER_MAX` bytes are buffered. `is_writable` turns false long before
-        that.
+        Nothing is sent either while over `WRITE_BUFFER_MAX` bytes are buffered. `is_writable` turns false long before.
         """
         transport = self._transport
         if transport is None or transport.is_closing():
@@ -256,7 +252,7 @@ class NatsConnection:
         return True
 
     def write_large(self, parts: Sequence[bytes | memoryview]) -> None:
-        """Like `write`, but do not copy the parts of at least `UNJOINED_MIN_BYTES` in order to join them."""
+        """Send `parts` without copying the large ones. All are dropped if disconnected or the write buffer is full."""
         transport = self._transport
         if transport is None or transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
             return
@@ -268,8 +264,8 @@ class NatsConnection:
     def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe now and after every reconnect. Return the subscription ID that appears in MSG lines.
 
-        The subscription is in effect on the NATS server once a later `barrier` returns. `only_new` excludes messages
-        that were published earlier and are still on a NATS route (see `sub_line`). Raises SubjectError.
+        Await `barrier` to be sure that NATS has the subscription. `only_new` excludes earlier messages that are still
+        in transit between NATS servers, if this connection uses queue groups. Raises SubjectError.
         """
         line = sub_line(subject, self._last_sid + 1, only_new=only_new and self.uses_queue_groups)
         self._last_sid += 1
@@ -298,7 +294,7 @@ class NatsConnection:
         await waiter
 
     async def wait_permitted(self) -> None:
-        """Wait until the NATS server permits all subscriptions and replies. The wait continues across reconnects."""
+        """Wait, across reconnects, until NATS permits all of this connection's subscriptions and replies to clients."""
         while True:
             self._permissions_changed.clear()
             with suppress(NatsUnavailableError):
@@ -348,7 +344,7 @@ class NatsConnection:
             self._on_writable()
 
     def transport_lost(self, reason: str) -> None:
-        """Mark the connection as down, and fail the calls of `barrier` that are waiting."""
+        """Mark the connection as down. Tasks that wait for NATS to confirm their writes get NatsUnavailableError."""
         assert self._lost is not None
         self._transport = self._wire = None
         self._refused.clear()  # all subjects are requested again after the reconnect
@@ -368,7 +364,7 @@ class NatsConnection:
     # Connecting.
 
     async def _keep_connected(self) -> None:
-        """Reconnect whenever the transport is lost. This task runs until it is cancelled, or logs a bug and closes."""
+        """Reconnect whenever the transport is lost. An unexpected exception is logged and closes the connection."""
         try:
             while True:
                 assert self._lost is not None
@@ -465,7 +461,7 @@ class NatsConnection:
         self._transport.write(control.PING)
 
     def _tick(self) -> None:
-        """Run once per ping interval: drop the connection if it is stale, and otherwise send a ping."""
+        """Send the periodic ping, or drop the connection if NATS has sent nothing for `MISSED_PINGS_MAX` intervals."""
         assert self._wire is not None
         self._missed_pings = 0 if self._wire.has_received or self._reading_paused else self._missed_pings + 1
         if self._missed_pings >= MISSED_PINGS_MAX:

@@ -43,7 +43,7 @@ class UserKey:
 
 @dataclass(frozen=True, slots=True)
 class KeyFile:
-    """A credentials or seed file. `key` is the configuration key that names it: `CREDENTIALS_KEY` or `SEED_KEY`."""
+    """A credentials file or an NKey seed file. `key` is the configuration key that set `path`, and tells which."""
 
     path: str
     key: str
@@ -65,7 +65,7 @@ class KeyFile:
         return UserKey(public_key=self._public_key(seed[1]), seed=seed[1], jwt=jwt[1].decode() if jwt else "")
 
     def _public_key(self, seed: bytes) -> str:
-        """Return the seed's public key. Raises OptionError for a wrong checksum, which nkeys does not verify."""
+        """Return the seed's public key. Raises OptionError for a wrong checksum, which the nkeys library ignores."""
         try:
             prefix, raw = nkeys.decode_seed(seed)
             is_intact = nkeys.encode_seed(raw, prefix) == seed

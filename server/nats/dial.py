@@ -46,7 +46,7 @@ class Security:
 
     login: Login = field(default_factory=Login)
     key_file: KeyFile | None = None
-    """The file with the NKey that signs the NATS server's nonce. It is used in addition to `login` (O245)."""
+    """The file with the NKey that signs the NATS server's nonce. A password or token is sent as well (O245)."""
     tls_context: Callable[[], ssl.SSLContext] = tls.system_trust
     """Returns the TLS context for one connection attempt. Raises OptionError if a file has become unusable."""
     tls_required: bool = False
@@ -115,8 +115,7 @@ class DialResult:
     async def take_over(self, protocol: asyncio.Protocol) -> bytes:
         """Attach `protocol` to the transport, and return the bytes received after the handshake. Does not yield.
 
-        nats-server sends a second INFO right after the first PONG, and that line may already be in the library's
-        reader.
+        nats-server sends a second INFO right after the handshake, which the library may already have buffered.
         """
         self.transport.set_protocol(protocol)
         reader: asyncio.StreamReader = self._client._io_reader  # noqa: SLF001  no public API
@@ -130,8 +129,8 @@ class DialResult:
 async def dial(address: Address, name: str, security: Security, early_subs: bytes = b"") -> DialResult:
     """Connect to `address` with the connection name `name`. Raises DialError, whose message has no credentials.
 
-    `early_subs` holds the lobby's SUB lines, which are sent together with CONNECT to save a round trip. The caller's
-    protocol then receives a PONG that confirms them, and the connection does not receive its own messages.
+    `early_subs` holds the lobby's SUB lines, which are sent together with CONNECT to save a round trip. If there are
+    any, NATS confirms them with an extra PONG, and does not echo this connection's own messages back to it.
 
     Raises SelfCheckError if the installed library is not the supported version.
     """
@@ -241,7 +240,7 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
 
 
 async def _close(client: _Client) -> None:
-    """Close the client and the socket underneath TLS, which would stay open until the peer answers the TLS shutdown."""
+    """Close the client and its TCP socket, which would otherwise stay open until the peer answers the TLS shutdown."""
     await client.close()
     if client._bare_io_writer is not None:  # noqa: SLF001  no public API
         client._bare_io_writer.close()  # noqa: SLF001  no public API

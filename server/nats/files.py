@@ -10,7 +10,7 @@ FILE_MAX_BYTES: Final = 4 * 1024 * 1024
 
 
 def read(path: str, kind: str, option: str) -> bytes:
-    """Return the content of the file that `option` names. Raises OptionError, which calls it a `kind` file."""
+    """Return the content of `path`, or raise an OptionError for `option` that reads "<kind> file <path> ..."."""
     try:
         with open(path, "rb") as file:  # noqa: PTH123  a Path would turn "" into the working directory
             content = file.read(FILE_MAX_BYTES + 1)

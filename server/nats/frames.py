@@ -1,4 +1,4 @@
-"""Encodes messages as NATS PUB frames. `_frames.c` implements the same function. Pure."""
+"""Encodes messages as NATS PUB frames. This is the Python equivalent of the C module `_frames.c`. Pure."""
 
 from typing import Final
 

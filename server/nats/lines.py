@@ -21,7 +21,7 @@ _NUMBER_BYTES: Final = 11
 """The number of bytes that a line reserves for a size or a subscription ID, including the space before it."""
 
 _QUEUE_BYTES: Final = 6
-"""The number of random bytes in the name of a queue group. Every routed message carries the name."""
+"""The random bytes in a generated NATS queue group name. It is short because messages between NATS servers carry it."""
 
 _SEPARATOR: Final = re.compile(rb"[ \t\r\n]")
 
@@ -35,7 +35,7 @@ def pub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
 
 
 def hpub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
-    """Return `HPUB subject [reply] `, to which the caller appends both sizes. Raises SubjectError."""
+    """Return `HPUB subject [reply] `, to which the caller appends the header and total sizes. Raises SubjectError."""
     return b"HPUB " + _arguments(subject, reply, numbers=2)
 
 
@@ -52,7 +52,7 @@ def sub_line(subject: str, sid: int, *, only_new: bool = False) -> bytes:
 
 
 def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:
-    """Return `PUB subject [reply] ` like `pub_head`, but return b"" instead of raising SubjectError.
+    """Return `PUB subject [reply] `, or b"" if `subject` is empty or either subject is invalid.
 
     An invalid subject is logged. An empty one is not, since it belongs to a request that expects no reply (B18).
     """
@@ -65,7 +65,7 @@ def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:
 
 
 def frame(head: bytes, payload: bytes) -> bytes:
-    """Return the complete frame that publishes `payload`, given the result of `pub_head`."""
+    """Return the complete frame that publishes `payload`. `head` is `PUB subject [reply] `."""
     return b"%b%d\r\n%b\r\n" % (head, len(payload), payload)
 
 

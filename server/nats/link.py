@@ -28,7 +28,7 @@ class NoRespondersError(TimeoutError):
 class Link:
     """A NATS connection that dispatches messages to handlers. It resubscribes and calls `on_connected` on each connect.
 
-    `on_control` is called with each control line before the connection handles it.
+    `on_control` observes each line from NATS that is not a message, such as INFO, before the connection handles it.
     """
 
     def __init__(
@@ -68,7 +68,6 @@ class Link:
         await self.connection.connect()
 
     async def connected(self) -> None:
-        """Wait until the connection is up. Return at once if it already is."""
         while not self.connection.is_connected:
             self._connected_event.clear()
             await self._connected_event.wait()
@@ -107,7 +106,7 @@ class Link:
         return True
 
     def publish(self, subject: str | bytes, payload: bytes, reply: str = "") -> bool:
-        """Publish one message. Return False if nothing was sent: a subject is empty or invalid, or `write` failed."""
+        """Publish one message. Return False if it was dropped, for example for an invalid subject or a disconnect."""
         head = pub_head_or_log(subject, reply)
         return bool(head) and self.write((frame(head, payload),))
 
@@ -121,9 +120,8 @@ class Link:
     async def request_or_raise(self, subject: str, payload: bytes, timeout_s: float) -> bytes:
         """Send a request and return the first reply.
 
-        Raises NoRespondersError after a 503, and TimeoutError after `timeout_s`. A timeout does not show that a
-        responder exists: a wildcard subscriber suppresses the 503, and NATS before 2.2 sends none. Raises SubjectError
-        if `subject` is invalid.
+        Raises NoRespondersError if NATS reports that nobody subscribes, SubjectError, or TimeoutError. A timeout does
+        not prove that a responder exists: wildcard subscribers suppress that report, and NATS before 2.2 sends none.
         """
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 

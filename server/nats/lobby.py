@@ -1,16 +1,16 @@
 """Buffers the requests of clients that arrive before the server is ready (O611, O613).
 
 The *lobby* is a temporary NATS connection. It is opened before the rest of the server is imported, and closed once the
-leadership has subscribed. It holds connect requests, and publishes of clients that have reconnected after a restart.
+*main connection*, which serves clients, has subscribed. It holds connect requests and reconnected clients' publishes.
 
 For connect requests, the subscriptions of the lobby and the main connection overlap in time, so that none is lost, and
 only the first copy of a request is served. For publishes they do not overlap, so that none is stored twice or out of
 order.
 
-nats-server can neither inherit a listening socket nor delay other clients, so it accepts them from the moment it
-accepts this server. The lobby therefore sends SUB together with CONNECT. If neither depends on INFO, it does not even
-wait for that, and is two round trips ahead of a client. The lobby is never essential. If it fails, it stays closed and
-the main connection reports the cause.
+nats-server can neither inherit a listening socket nor delay other clients, so the lobby races them to subscribe before
+they send a request. It sends SUB together with CONNECT, if possible without waiting for the NATS server's INFO, which
+puts it two round trips ahead of a client. The lobby is never essential. If it fails, it stays closed and the main
+connection reports the cause.
 """
 
 import asyncio
@@ -75,7 +75,11 @@ class Lobby(asyncio.Protocol):
         security: "Security | None" = None,
         holds_publishes: bool = True,
     ) -> None:
-        """Without `security`, the NATS server must be local, support headers, and require nothing but `login`."""
+        """Create the lobby without connecting.
+
+        Without `security` it uses a shortened handshake, for which the NATS server must be local, support headers, and
+        require nothing but `login`.
+        """
         subjects = Subjects(cluster_id, discover_prefix)
         self._subjects = {_CONNECTS_SID: subjects.connect}
         if holds_publishes:
@@ -89,7 +93,7 @@ class Lobby(asyncio.Protocol):
         self._reader = Reader()
         self._transport: asyncio.Transport | None = None
         self._dial_result: DialResult | None = None
-        """The result of `dial`, which is kept because it owns the socket."""
+        """The NATS library's connection, if one was used. This reference keeps its socket from being closed."""
         self._pongs: asyncio.Queue[bool] = asyncio.Queue()
         """Holds True for each PONG that has not been awaited yet, and False once the connection is lost."""
         self._reply: asyncio.Future[bytes | None] | None = None
@@ -140,7 +144,7 @@ class Lobby(asyncio.Protocol):
     def hand_over(self, serve: Callable[[Request], None]) -> list[Request]:
         """Return the held connect requests, oldest first, and pass later ones to `serve`.
 
-        Call it in the loop iteration in which the main connection subscribes, so that no held request arrives there.
+        Call this in the loop iteration in which the main connection subscribes, so that it gets no copy of a held one.
         """
         self._serve = serve
         held = _recent(self._held)
@@ -206,7 +210,7 @@ class Lobby(asyncio.Protocol):
         return connection
 
     async def _dial(self, address: Address, security: "Security") -> None:
-        """Connect and subscribe with the handshake of all other connections, which supports TLS and NKeys."""
+        """Connect and subscribe through the NATS library's full handshake, which supports TLS and NKeys."""
         from .dial import dial  # noqa: PLC0415  imports pydantic and the NATS library, which the early start avoids
 
         self._dial_result = await dial(address, self._name, security, self._sub_lines)

@@ -1,7 +1,8 @@
 """Decides whether a connection uses NATS queue groups to exclude late copies of requests (B457, O766).
 
-A NATS server matches each message once. A second copy can therefore only arrive through another NATS server, and a
-connection that always returns to the same one needs no queue groups, unless another process takes over its work.
+A request that one leader has served may still be in transit between NATS servers, and reach the next leader too.
+Subscribing in a new queue group prevents that, because the group receives only messages published after its creation.
+This is unnecessary if the connection always uses the same NATS server and no other process takes over its work.
 """
 
 import logging
@@ -13,12 +14,13 @@ from typing import Any, Final
 from server.config.nats_urls import QueueGroupMode
 
 CLUSTER_NAME_SINCE: Final = (2, 2, 0)
-"""The first NATS version that tells its clients that it is in a cluster."""
+"""The first NATS version that tells clients whether it is clustered. An older server is assumed to be."""
 
 LEAF_BUG_SINCE: Final = (2, 2, 0)
 LEAF_BUG_FIXED: Final = (2, 10, 25)
-"""From `LEAF_BUG_SINCE` until this version, a leaf node checks "subject queue" against the subjects that its hub
-allows. The check fails unless the allowed subject ends with a wildcard, and the hub never learns of the subscription.
+"""The NATS version that fixes a bug: a leaf node did not pass queue subscriptions to a hub that restricts subjects.
+
+The leaf node matched "subject queue" against the allowed subjects, which failed unless they ended with a wildcard.
 """
 
 logger = logging.getLogger(__name__)

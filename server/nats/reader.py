@@ -14,7 +14,7 @@ LINE_MAX_BYTES: Final = 64 * 1024
 """Maximum length of a protocol line. It allows for an INFO with many cluster URLs; NATS limits others to 4 KiB."""
 
 LINE_CACHE_MAX: Final = 1024
-"""Maximum number of parsed MSG line prefixes in the cache. The cache is cleared when it is full."""
+"""Maximum number of MSG lines, without their size field, whose parse result is cached. A full cache is cleared."""
 
 SID_DIGITS_MAX: Final = 20
 """Maximum number of digits in a NATS subscription ID, which is a 64-bit number."""
@@ -33,13 +33,13 @@ class Received:
     The list can be shorter than `payloads`, because it ends with the last message that has a reply subject.
     """
     subjects: list[bytes] = field(default_factory=list)
-    """The subject of each message that has a reply subject."""
+    """The subjects of the received messages, in order, omitting the messages that have no reply subject."""
     no_responders: int = 0
     """Number of "no responders" statuses (503) that were received. They are not included in `payloads`."""
     headers: dict[int, bytes] = field(default_factory=dict)
     """The header block of each message that has one, by its index in `payloads`.
 
-    Any status other than 503 is a message with an empty payload, so it keeps its place among the others.
+    A NATS status other than "no responders" (503) is a message too, with a header block and an empty payload.
     """
 
 
@@ -87,9 +87,9 @@ class Reader:
         self._chunks: list[bytes | memoryview] = []
         self._missing_bytes = 0
         self._payload_sid: int | None = None
-        """The subscription ID of the incomplete message, if `_chunks` hold only its payload and not its whole frame.
+        """The subscription ID of a partly received message whose payload is buffered without its MSG line, or None.
 
-        This saves two copies of a message that has neither headers nor a reply subject, such as a Raft frame.
+        Messages without headers or a reply subject, such as Raft frames, are buffered this way to save two copies.
         """
 
     def reset(self) -> None:
@@ -141,7 +141,7 @@ class Reader:
     def _resume(self, data: bytes, found: dict[int, Received]) -> tuple[bytes, int]:
         """Add `data` to the buffered input. Return the bytes that can now be parsed, and the offset to start from.
 
-        A message of which only the payload was buffered is added to `found` when it is complete.
+        If `data` completes a message that was buffered without its MSG line, that message is added directly to `found`.
         """
         sid, missing_bytes = self._payload_sid, self._missing_bytes
         self._chunks.append(data if sid is None else memoryview(data)[: max(missing_bytes - 2, 0)])  # 2 for the CRLF

@@ -175,7 +175,7 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
 def _load_client_certificate(
     context: ssl.SSLContext, cert: str, key: str, cert_kind: tuple[str, str], key_kind: tuple[str, str]
 ) -> None:
-    """Load the certificate for servers that require one. Raises OptionError, also if the key is encrypted."""
+    """Load the client certificate and key files into `context`. Raises OptionError, also if the key is encrypted."""
     has_certificate = b"-----BEGIN CERTIFICATE-----" in files.read(cert, *cert_kind)
     files.read(key, *key_kind)
     if not has_certificate:
@@ -209,5 +209,5 @@ def _version(path: str) -> tuple[int, ...] | None:
 
 
 def _is_on(value: object) -> bool:
-    """Return whether a `handshake_first` value enables the option: true, "auto" or a duration."""
+    """Return whether a value of NATS's TLS option `handshake_first` enables it: true, "auto" or a duration."""
     return value.lower() not in ("false", "off") if isinstance(value, str) else value is True

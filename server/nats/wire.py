@@ -11,12 +11,11 @@ logger = logging.getLogger(__name__)
 READ_BYTES: Final = 64 * 1024
 """Size of a socket read while traffic is light.
 
-Python allocates the whole buffer before each read, and a larger one would be requested from the operating system every
-time.
+Python allocates the whole buffer before each read, and allocating a larger one would need a system call every time.
 """
 
 READ_MAX_BYTES: Final = 1024 * 1024
-"""Size of a socket read after a read of at least `READ_BYTES`, so that large messages take fewer system calls."""
+"""Size of a socket read under load (the last read returned at least `READ_BYTES`), which saves system calls."""
 
 
 class Receiver(Protocol):
@@ -25,7 +24,7 @@ class Receiver(Protocol):
     def on_data(self, data: bytes, /) -> bool | None:
         """Process one socket read, and return True if work remains.
 
-        Reading then pauses, and this method is called again with b"" in the next loop iteration.
+        After True, reading pauses, and this method is called again with b"" in the next loop iteration.
         """
 
 
@@ -51,11 +50,11 @@ class Wire(asyncio.Protocol):
         self._transport = transport
         self._is_paused = False
         self._continuation: asyncio.Handle | None = None
-        """The scheduled call of `on_data`, while it has unprocessed input."""
+        """The scheduled call that lets the parser finish its input, or None. Reading pauses while it is set."""
         self._receiver = receiver
         self._owner = owner
         self.has_received = False
-        """Whether any bytes have arrived since the owner last reset this flag."""
+        """Whether bytes have arrived since `NatsConnection` last cleared this flag to check that NATS is responding."""
         self.reason = ""
         """The first known reason for closing the transport, such as an -ERR line. Empty if there is none yet."""
         transport.max_size = READ_BYTES  # type: ignore[attr-defined]  # only plain socket transports use it

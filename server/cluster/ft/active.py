@@ -65,12 +65,11 @@ class Active:
         self._group = group
         self._own = Heartbeat(server_id=server_id, activated_ns=clock.now_ns())
         self._failures = 0
-        """The number of consecutive failed lock renewals."""
         self._renewal: asyncio.Future[None] | None = None
         self._renewal_ns = 0
-        """The value of `Clock.uptime_ns` when the latest lock renewal began."""
+        """The system uptime at which the latest renewal of the store lock began."""
         self._certain_ns = 0
-        """The value of `Clock.uptime_ns` until which no other server can have acquired the lock."""
+        """The system uptime until which no other server can have acquired the store lock."""
         self._unsent_log = LogBackoff()
         self._claims_log = LogBackoff()
         self._timer: asyncio.TimerHandle | None = None

@@ -46,7 +46,7 @@ class Heartbeat:
     rival_id: str = ""
     """The ID of another server that also claims to be active, from which the sender last received a heartbeat.
 
-    Empty if there is none. It shows that server that both were active at the same time.
+    Empty if there is none. A server that finds its own ID here knows that both servers were active at the same time.
     """
 
 
@@ -70,7 +70,7 @@ def is_alive(own: Heartbeat, other: Heartbeat) -> bool:
 
 @dataclass(slots=True)
 class Watch:
-    """A standby's view of the active server, based on its heartbeats."""
+    """What a standby knows about the active server from its heartbeats, and when it next tries to acquire the lock."""
 
     due_ns: int
     """The monotonic time at which the standby next tries to acquire the lock."""
@@ -100,7 +100,7 @@ class Watch:
         return now_ns >= self.due_ns
 
     def begin_attempt(self) -> None:
-        """Presume the active server down until its next heartbeat, as this standby starts to try the store lock."""
+        """Record that this standby is trying to take the lock. No server counts as active until the next heartbeat."""
         self.has_active = False
 
     def is_other_store(self, store_id: str | None) -> bool:

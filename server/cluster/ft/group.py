@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 STANDBY_LINE: Final = "Starting in standby mode"
 ACTIVE_LINE: Final = "Server is active"
-"""The log line for becoming the active server. It and `STANDBY_LINE` must match the original's exactly (O205)."""
+"""The log line for becoming the active server. It must match the original's exactly (O205)."""
 
 Serve = Callable[[StoreLock], Awaitable[None]]
 """Callback that receives the acquired store lock, opens the store and starts serving clients."""

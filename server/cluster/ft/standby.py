@@ -43,14 +43,14 @@ class Standby:
         self._is_cancelled = False
         self._is_comparing = False
         self._compared_id = ""
-        """The store ID from the heartbeats that was last found to match the store that this standby sees."""
+        """The active server's store ID when it was last verified against this standby's store, to avoid rechecking."""
 
     @property
     def has_active(self) -> bool:
         return self._watch.has_active
 
     def on_heartbeat(self, heartbeat: Heartbeat | None) -> None:
-        """Handle a heartbeat from the active server, and compare its store ID with the local one if it is new."""
+        """Record a heartbeat. If it has a new store ID, check that this standby sees the same store."""
         self._watch.on_heartbeat(heartbeat, self._clock.monotonic_ns(), self._chance())
         self._changed.set()
         if self._watch.store_id != self._compared_id and not self._is_comparing:
@@ -143,10 +143,7 @@ class Standby:
             self._lock.release()
 
     def _compare(self, active_id: str) -> None:
-        """Check ahead of a failover that this standby sees the same store as the active server.
-
-        It does not if the shared file system is not mounted on this host.
-        """
+        """Check ahead of a failover that this standby sees the active server's store, which may not be mounted here."""
         self._is_comparing = True
 
         def compared(found: asyncio.Future[str | None]) -> None:

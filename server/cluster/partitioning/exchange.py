@@ -5,7 +5,7 @@ and a server that starts at that time must still get a timely reply. The list is
 whenever a server that has not seen it may have become reachable: when new servers join the NATS cluster (O469), and
 after every reconnect.
 
-A conflict is never ignored. During startup it makes `begin` fail, and later it is a fatal error.
+A *conflict* is a channel that two servers claim. During startup it makes `begin` fail, and later it is a fatal error.
 """
 
 import asyncio
@@ -38,17 +38,17 @@ RESEND_DELAY_S: Final = 0.5
 STARTING: Final = ", starting"
 """Suffix that a cluster node adds to its server ID to signal that the channel list it sends may be out of date.
 
-The list may then still name channels that have moved to another Raft cluster. The suffix is used while the node starts,
-and when the list is split over several messages.
+The receiver then does not report moved channels as conflicts. The suffix is used while the node starts, and when the
+list is split over several messages.
 """
 
 CLUSTER_GROUP: Final = "cluster group "
-"""Prefix of the server ID of a cluster node. The name of its cluster group follows."""
+"""In this exchange, a cluster node's server ID is this prefix followed by the name of its cluster group."""
 
 GROUPS_MAX: Final = 256
 
 SHOWN_MAX: Final = 255
-"""Maximum number of characters of a received name that are logged. No valid name is longer."""
+"""Maximum number of characters that are logged of a received channel name or server ID. No valid one is longer."""
 
 
 class Exchange:

@@ -21,10 +21,10 @@ PREFIX: Final = "_STAN.part"
 WHOLE: Final = Control.WHOLE
 CONFIGURED: Final = Control.CONFIGURED
 MOVED: Final = Control.MOVED
-"""A cluster group sends its CONFIGURED entries and the channels that have MOVED to it separately.
+"""Marks a request that lists only the channels that have moved to the sender's cluster group.
 
-Cluster groups with ownership epochs settle moved channels among themselves, and check only the configured entries.
-All other servers, including the cluster groups of earlier releases, send the WHOLE list and check every part.
+Cluster groups with ownership epochs send these apart from their CONFIGURED channels, and ignore such requests, because
+the epochs decide who owns a moved channel. All other servers send one WHOLE list and check every request.
 """
 
 _LENGTH_BYTES: Final = 2
@@ -58,7 +58,7 @@ def answer(server_id: str, common: str | None) -> bytes:
 
 
 def decode(payload: bytes) -> tuple[str, bytes]:
-    """Return the server ID and data of a request or reply. Raises ValueError for any other payload (O470)."""
+    """Return the sender's ID, and its encoded channel list or conflicting channel. Raises ValueError (O470)."""
     try:
         message = Control.FromString(payload)
     except DecodeError as error:
@@ -69,7 +69,7 @@ def decode(payload: bytes) -> tuple[str, bytes]:
 
 
 def part_of(payload: bytes) -> Control.Part:
-    """Return whether a valid request lists all of its sender's channels, the configured ones or the moved ones."""
+    """Return which of its sender's channels a valid request lists: all (WHOLE), the CONFIGURED or the MOVED ones."""
     return Control.FromString(payload).part
 
 

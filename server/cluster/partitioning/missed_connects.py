@@ -30,7 +30,7 @@ class MissedConnects:
         self._kept: OrderedDict[str, tuple[int, bytes, bytes]] = OrderedDict()
         """The arrival time, payload and reply subject of each saved request, by client ID."""
         self._answered: OrderedDict[bytes, int] = OrderedDict()
-        """The time of the answer, by reply subject, for each answered request whose second copy has not arrived yet."""
+        """When each request was answered, by reply subject, until its copy on the partitioning connection arrives."""
 
     def connect(self, payload: bytes, reply: bytes) -> None:
         """Save a connect request, unless this node has already answered it."""

@@ -27,7 +27,7 @@ class Ownership:
 
     @property
     def entries(self) -> tuple[str, ...]:
-        """Names and patterns that cover all of this server's channels. No entry includes another.
+        """The channel names and wildcard patterns that cover all of this server's channels, without redundant ones.
 
         A pattern may also match channels that have moved away.
         """
@@ -47,7 +47,7 @@ class Ownership:
         return bool(self._group)
 
     def configured(self) -> list[str]:
-        """Return the configured entries to send to other servers, and `without NAME` for each channel that has left."""
+        """Return the configured channel names and patterns, and `without NAME` for each channel that has moved away."""
         homes = self._homes()
         moved = [WITHOUT + name for name, home in homes.items() if home != self._group]
         return [*(entry for entry in self._list.entries if entry not in homes), *moved]

@@ -26,10 +26,10 @@ _LOOPBACK_OF: Final = {ANY_HOST: LOOPBACK, "": LOOPBACK, "::": "::1"}
 
 
 ROUTE_PING_S: Final = 2
-"""Interval at which nats-server pings an idle route.
+"""Interval at which nats-server pings an idle route (a connection to another NATS server), in seconds.
 
-The default of 30 s is longer than any failover. With it, TCP's retransmission backoff would determine when nodes reach
-each other again after a network partition.
+Unanswered pings make it reconnect the route. With the default of 30 s, which is longer than any failover, nodes would
+stay cut off after a network partition until TCP's next retransmission.
 """
 
 ROUTE_PINGS_MAX: Final = 2
@@ -59,25 +59,22 @@ class ChildConfig:
     port: int
     http_port: int = PORT_OFF
     http_base_path: str = ""
-    """The path prefix of the NATS monitoring endpoints, which their links to each other also use."""
+    """The URL path prefix of nats-server's monitoring endpoints. The links on its monitoring pages include it too."""
     user: str = ""
-    """The user name that clients must present with `password`.
-
-    If it and `token` are empty, the credentials in `settings` (the operator's NATS configuration) are used.
-    """
+    """The user name that clients must present. If set, it overrides the credentials in the NATS configuration."""
     password: str = field(default="", repr=False)
     token: str = field(default="", repr=False)
     debug: bool = False
     trace: bool = False
     cluster_name: str = ""
-    """The NATS cluster name, unless `settings` has one. If it is empty, the NATS servers negotiate a name.
+    """The NATS cluster name to use if the operator has configured none. If empty, the NATS servers negotiate one.
 
     NATS servers refuse routes from a server with a different cluster name.
     """
     settings: Mapping[str, PlainValue] = field(default_factory=dict, repr=False)
-    """The other NATS settings from the operator's configuration file, by key. They can contain secrets."""
+    """The NATS settings from the operator's configuration file, by key. They can contain secrets."""
     has_temporary_streams: bool = False
-    """Whether JetStream stores its streams next to the generated file, so that they are removed at exit."""
+    """Whether JetStream stores its streams in this server's temporary directory, which is removed at exit."""
     jetstream_key: str = field(default="", repr=False)
     """The key with which JetStream encrypts its files. If it is set, `settings` must enable JetStream."""
 
@@ -96,7 +93,7 @@ def arguments(config_path: str) -> list[str]:
 
 
 def environment(config: ChildConfig) -> dict[str, str]:
-    """Return the variables that nats-server needs in addition to those of this process."""
+    """Return the extra environment variables for nats-server: JetStream's encryption key, if there is one."""
     return {KEY_VARIABLE: config.jetstream_key} if config.jetstream_key else {}
 
 

@@ -27,9 +27,9 @@ def parse(line: str) -> tuple[str, str]:
 
 
 def without_secrets(level: str, text: str) -> str:
-    """Redact the configuration that a log message quotes: credentials in URLs, and sections compared in a reload.
+    """Redact a log message's URL credentials, and the old and new configuration values that a reload error quotes.
 
-    TRC lines contain client traffic and are returned unchanged.
+    Trace lines (level TRC) contain client traffic and are returned unchanged.
     """
     if level == _TRACE_LEVEL:
         return text

@@ -1,4 +1,8 @@
-"""Detects the ports on which nats-server listens (O111), and whether it is busy while it starts or stops."""
+"""Detects the ports on which nats-server listens (O111), and whether it is busy while it starts or stops.
+
+nats-server writes its URLs to a *ports file* once it listens. It is *busy* while it uses CPU time. A busy server is
+given more time to start or stop, whereas an idle one is presumed hung and is killed.
+"""
 
 import asyncio
 import json
@@ -14,10 +18,10 @@ POLL_S: Final = 0.02
 """Polling interval for the ports file. nats-server takes about 40 ms to write it."""
 
 BUSY_MIN_CPU_S: Final = 0.02
-"""Minimum CPU time that counts as activity. This is two ticks of the kernel's accounting clock.
+"""The CPU time that nats-server must use between two readings to count as busy: two ticks of the kernel's clock.
 
-An idle NATS server uses no CPU time in ten seconds, unless it has thousands of streams. In that case a hung server
-counts as busy too, which is better than killing one that is recovering slowly.
+An idle server uses less in ten seconds, unless it has thousands of streams. With that many, even a hung server counts
+as busy, which is better than killing one that is recovering slowly.
 """
 
 
@@ -64,9 +68,9 @@ def cpu_s(pid: int) -> float:
 
 
 def is_busy(before_s: float, after_s: float) -> bool:
-    """Return whether a process was active between two readings of `cpu_s`.
+    """Return whether nats-server did any work between two readings of its total CPU time.
 
-    A NATS server that is recovering or saving JetStream data shows activity within seconds, however slow the disk is.
+    A server that is recovering or saving JetStream data counts as busy within seconds, however slow the disk is.
     """
     return after_s - before_s >= BUSY_MIN_CPU_S
 

@@ -31,10 +31,9 @@ if sys.platform == "win32":
         )
 
     async def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, int]:
-        """Start the command `program`, with stdout and stderr in one pipe. Return the process and a guard handle.
+        """Start `program` with the extra environment `variables`, and with stdout and stderr in one pipe.
 
-        `variables` are added to the environment. Closing the handle kills the process. Pass it to `release` after the
-        process has exited.
+        Return the process, and a job handle whose closing kills it. Close the handle with `release` after the exit.
         """
         kernel = ctypes.WinDLL("kernel32", use_last_error=True)
         kernel.CreateJobObjectW.restype = kernel.OpenProcess.restype = wintypes.HANDLE
@@ -63,13 +62,12 @@ else:
     from pathlib import Path
 
     _LAUNCHER: Final = Path(__file__).with_name("launcher.py")
-    """Path of the launcher script. Importing it would load ctypes and delay the opening of the client port."""
+    """The script that starts nats-server. It is not imported, because loading its ctypes would slow down startup."""
 
     async def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, int]:
-        """Start the command `program`, with stdout and stderr in one pipe. Return the process and a guard handle.
+        """Start `program` with the extra environment `variables`, and with stdout and stderr in one pipe.
 
-        `variables` are added to the environment. Closing the handle kills the process. Pass it to `release` after the
-        process has exited.
+        Return the process, and a descriptor whose closing kills it. Close the descriptor with `release` after the exit.
         """
         read_end, write_end = os.pipe()
         try:

@@ -51,22 +51,22 @@ STOP_TIMEOUT_S: Final = 5.0
 """After SIGTERM, nats-server is killed if it uses no CPU time for this long. Saving JetStream data may take longer."""
 
 IDLE_CHECKS: Final = 10
-"""Number of times that the child's CPU time is sampled per `READY_TIMEOUT_S` or `STOP_TIMEOUT_S`."""
+"""How many times per start or stop timeout the child's CPU time is sampled, to tell a slow child from a hung one."""
 
 RELOAD_TIMEOUT_S: Final = 5.0
 
 MONITOR_LINE: Final = "Starting http monitor on "
 
 LISTENING: Final = re.compile(rb"\] Listening for client connections on \S*:(\d+)\r?\n")
-"""Matches the line that nats-server logs just before it accepts clients. The ports file follows within 25 ms."""
+"""Matches the line that nats-server logs just before it accepts clients, up to 25 ms before it reports readiness."""
 
 RELOADED: Final = "Reloaded server configuration"
 RELOAD_FAILED: Final = "Failed to reload server configuration: "
-"""Prefixes of the log lines in which nats-server reports the result of a reload."""
+"""The prefix of the log line in which nats-server reports a failed reload. The reason follows it."""
 
 STARTING: Final = "is not accepting clients"
 STOPPING: Final = "has not exited"
-"""The phrase that is logged while nats-server is slow to stop. `STARTING` is its counterpart for a slow start."""
+"""The phrase in the log line "nats-server has not exited after N s", which reports a slow stop."""
 
 EXITED: Final = "nats-server exited during the reload"
 
@@ -76,7 +76,7 @@ READ_BYTES: Final = 64 * 1024
 CONFIG_MODE: Final = 0o600
 
 DELAY_MIN_NS: Final = 100_000_000
-"""Delay before the first restart. The port may remain in use for a moment."""
+"""Delay before the first restart, because the port of the child that exited may remain in use for a moment."""
 
 DELAY_MAX_NS: Final = 5_000_000_000
 
@@ -84,7 +84,7 @@ STABLE_NS: Final = 30_000_000_000
 """Uptime after which nats-server counts as stable. An exit after that resets the backoff."""
 
 QUICK_FAILURES_MAX: Final = 8
-"""Maximum number of consecutive restarts without a stable run. Their delays add up to about 16 s."""
+"""The supervisor gives up after this many restarts in a row that ran for under `STABLE_NS`: about 16 s of backoff."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,6 @@ class Supervisor:
     def __init__(self, config: ChildConfig, program: Path, owner: Owner) -> None:
         self._config = config
         self._started = config
-        """The configuration with which the running child was started."""
         self._program = program
         self._owner = owner
         self._on_listening: Callable[[int], Awaitable[None]] | None = None
@@ -165,11 +164,11 @@ class Supervisor:
         self._child: _Child | None = None
         self._ports = ChildPorts(0)
         self._watcher: asyncio.Task[None] | None = None
-        """The task that starts the child and, after that, the task that restarts it."""
+        """The background task: first the one that starts the child, then the one that restarts it after each exit."""
         self._starts = 0
         self._last_exit = ""
         self._keys: list[str] = []
-        """The configuration key of each line in the most recently generated file."""
+        """The configuration key on each line of the generated nats-server.conf, to replace line numbers in errors."""
         self._reloading: asyncio.Future[str] | None = None
         """The result of the reload in progress: nats-server's error message, or "" on success."""
         self._config_file_lock = asyncio.Lock()
@@ -202,7 +201,7 @@ class Supervisor:
         """Start the child and wait until it accepts clients. If `cancelled` completes first, stop it and return False.
 
         `on_listening(port)` is awaited once, as soon as the port is open and before the log line about it is relayed.
-        Raises ChildStartError if the child exits or times out (O111). Its own error has been logged by then (O116).
+        Raises ChildStartError if the child exits or times out (O111). The child's output is logged first (O116).
         """
         assert self._watcher is None, "start only once"
         self._on_listening = on_listening
@@ -223,7 +222,7 @@ class Supervisor:
         return True
 
     async def stop(self) -> None:
-        """Stop the child and remove its files. It gets SIGTERM, and SIGKILL if it then stays idle. Idempotent."""
+        """Stop the child and remove its files. SIGKILL follows SIGTERM if it hangs without using CPU. Idempotent."""
         if self._watcher is not None:
             self._watcher.cancel()
             await asyncio.wait((self._watcher,))
@@ -233,7 +232,7 @@ class Supervisor:
             self._directory.remove()
 
     async def reload(self, config: ChildConfig) -> str:
-        """Apply `config` to the child without a restart, except for the ports.
+        """Make the child reload its configuration as `config`, without a restart. Its ports do not change.
 
         Return an error message, or "" on success. Before `start`, this only replaces the configuration to start with.
         During a restart, it waits for the new child, so that a configuration that nats-server rejects cannot prevent it
@@ -334,7 +333,6 @@ class Supervisor:
         self._running.set()
 
     def _write(self, directory: Path, config: ChildConfig) -> Path:
-        """Write the configuration file for nats-server and return its path. Raises OSError."""
         keep_private(directory)
         text = config_text(config, str(directory))
         self._keys = keys_by_line(text)
@@ -366,10 +364,7 @@ class Supervisor:
             self._relay_line(line)
 
     async def _announce(self, port: int) -> None:
-        """Call `on_listening` once with nats-server's client port, and wait for it.
-
-        The trigger is nats-server's "Listening" log line or its ports file, whichever appears first.
-        """
+        """Pass the newly opened client port to the `on_listening` callback of `start`. Later calls do not repeat it."""
         async with self._announcing:
             on_listening, self._on_listening = self._on_listening, None
             if on_listening is not None:
@@ -407,7 +402,10 @@ class Supervisor:
     async def _while_busy(
         self, child: _Child, events: Iterable[asyncio.Future[Any]], idle_max_s: float, status: str
     ) -> None:
-        """Wait until one of `events` completes, or until the child has been idle for `idle_max_s`."""
+        """Wait until one of `events` completes, or until the child has used no CPU time for `idle_max_s`.
+
+        During a long wait, "nats-server <status> after N s" is logged periodically.
+        """
         last_cpu_s, idle_checks = cpu_s(child.process.pid), 0
         for check in count(1):
             done, _ = await asyncio.wait(events, timeout=idle_max_s / IDLE_CHECKS, return_when=asyncio.FIRST_COMPLETED)
