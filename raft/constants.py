@@ -18,7 +18,7 @@ MEMBERS_MAX: Final = 63
 """Maximum number of cluster members. It is far above any sensible size, and only bounds untrusted input."""
 
 SEGMENT_BYTES: Final = 64 * 1024 * 1024
-"""The size of a segment on a large volume (`raft.journal.sizing`). A larger write group gets a segment of its own."""
+"""The size of a journal segment on a volume of 8 GiB or more. A write group that exceeds it gets its own segment."""
 
 SEGMENT_MIN_BYTES: Final = 4096
 

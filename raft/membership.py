@@ -125,7 +125,7 @@ class Configurations:
 
     @property
     def index(self) -> int:
-        """The log index of the current configuration, or 0 if there is none or it came from the state machine."""
+        """The log index of the current configuration, or 0 if there is none or it was loaded from the store."""
         return self._items[-1][0] if self._items else 0
 
     def added(self, index: int, configuration: Configuration) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 from raft.membership import Configuration, Member
 
 PLENTY_MIB: Final = 4096
-"""The headroom from which a node reports "plenty". A leader's accepted but unstored entries always need far less."""
+"""Headroom of this size or more is reported as 0, for "plenty". It far exceeds what a leader has yet to store."""
 
 
 class SpaceLevel(IntEnum):
@@ -25,14 +25,14 @@ class SpaceLevel(IntEnum):
     LOW = 1
     """Only the reserve is left on the disk."""
     FULL = 2
-    """Half of the reserve has been used too, so the disk is treated as full."""
+    """Half of the disk reserve has been used, so the disk is treated as full."""
 
 
 def headroom_mib(above_reserve_bytes: int) -> int:
     """Convert a node's headroom to the value that it reports to the other nodes.
 
-    The value is 0 for PLENTY_MIB or more, and otherwise at least 1. It is rounded down to four significant bits,
-    because every change is announced to every node.
+    The value is 0 for PLENTY_MIB or more, and otherwise at least 1. It is rounded down to four significant bits, so
+    that it rarely changes, because every change is announced to every node.
     """
     mib = max(above_reserve_bytes >> 20, 1)
     dropped_bits = max(mib.bit_length() - 4, 0)
@@ -40,7 +40,7 @@ def headroom_mib(above_reserve_bytes: int) -> int:
 
 
 def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member, int]) -> int:
-    """Return the smallest headroom in the quorum that has the most, or PLENTY_MIB if no quorum is reachable.
+    """Return the largest headroom that a quorum of members all have, or PLENTY_MIB if no quorum is reachable.
 
     `headrooms` holds the value that each reachable member reports.
     """

@@ -16,11 +16,11 @@ class CommittedEntry(NamedTuple):
     index: int  # type: ignore[assignment]  # hides tuple.index, which is never called on an entry
     term: int
     data: memoryview
-    """A view of the entry's command without the type byte. It stays valid for as long as it is referenced."""
+    """The entry's payload without its leading type byte. The memory stays valid for as long as it is referenced."""
     is_configuration: bool = False
     """Whether `data` is a cluster configuration rather than a batch of operations."""
     encoded_from: object = None
-    """The object that this process encoded into `data`, or None. It saves decoding and validating `data` again."""
+    """The unencoded form of `data` if this node proposed the entry, or None. It saves decoding and validating."""
 
 
 class StateMachine(Protocol):
@@ -77,9 +77,9 @@ class SnapshotStore(Protocol):
         """Return the estimated size of a snapshot. Call this on the event loop's thread."""
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a consistent copy of the durable state into `directory`, which must exist and be empty.
+        """Write a consistent snapshot of the durable state into `directory`, which must exist and be empty.
 
-        Returns the index and term of the last entry in the copy. The call blocks, and may be made from any thread.
+        Returns the index and term of the last entry in the snapshot. The call blocks, and may be made from any thread.
         After an error, no file is left in the directory.
         """
 
@@ -87,11 +87,11 @@ class SnapshotStore(Protocol):
         """Return the keys with which another node can decrypt the snapshots written so far. Thread-safe."""
 
     def prepare(self, directory: Path, key: bytes = b"") -> PreparedSnapshot:
-        """Verify and load another node's copy, using `key`, and durably give it this node's identity.
+        """Verify and load another node's snapshot, which `key` decrypts, and durably mark it as this node's data.
 
         The store takes ownership of `directory`, which must be on the same file system as the data directory. The
         directory is removed after a failure, `discard` or `install`. The call blocks, and may be made from any thread.
-        It raises a store error if the copy is damaged or belongs to another cluster.
+        It raises a store error if the snapshot is damaged or belongs to another cluster.
         """
 
     def install(self, prepared: PreparedSnapshot) -> None:

@@ -31,13 +31,13 @@ LEARNER_LAG_MAX: Final = 64
 """The maximum number of entries that a learner may lack when it becomes a member."""
 
 APPEARANCE_TIMEOUT_S: Final = 1.0
-"""How long the leader waits for a node that an operator adds to connect. The wait spans several hellos."""
+"""Seconds that the leader waits for a node to connect after an operator adds it. Then it is added unconnected."""
 
 LEARNER_TIMEOUT_S: Final = 60.0
 """How long a learner may be unreachable before the leader drops it, in seconds."""
 
 REFUSAL_LOG_INTERVAL_NS: Final = 10 * 10**9
-"""The minimum interval between log lines about one refused node. The node retries every second."""
+"""The minimum interval between log lines about one node's refused join requests, which it repeats every second."""
 
 # The reasons for refusing a membership request. They are sent in replies, and other nodes and stan-admin compare some
 # of them. Where the original has a text for the case, it is used unchanged (O431).
@@ -56,7 +56,7 @@ class Reachability(Protocol):
         """Return whether the link to `member` works in both directions."""
 
     def is_alive(self, member: Member) -> bool:
-        """Return whether `member` was heard from recently, even if the link is to another process with its node ID."""
+        """Return whether `member` sent a hello recently, even if this node now talks to another process with its ID."""
 
     def up_members(self) -> list[Member]:
         """Return the reachable nodes of this cluster, including nodes that are not in the configuration."""
@@ -91,7 +91,7 @@ class Admission:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a change is in progress, so that `advance` must follow each response, new connection and timeout."""
+        """Whether this leader has membership work left: a learner, a queued change or a member that never connected."""
         configuration = self.replica.configuration
         has_unseen_members = configuration is not None and "" in dict(configuration.members).values()
         return self._is_serving and bool(self._learners or self._changes or has_unseen_members)
@@ -199,7 +199,7 @@ class Admission:
         return dropped
 
     def _add_awaited_learners(self, configuration: Configuration) -> None:
-        """Make learners of the reachable nodes that an operator is adding, or added before they ever connected."""
+        """Make a learner of each reachable node that an operator is adding, or added while it was not connected."""
         wanted = {member.node_id for member in configuration.members if not member.incarnation}
         wanted.update(change.node_id for change in self._changes if change.is_addition)
         for member in self.peers.up_members():
@@ -245,9 +245,9 @@ class Admission:
         return None
 
     def _has_caught_up(self, learner: Member) -> bool:
-        """Return whether `learner` holds the state, and lacks only a few entries that are already in flight to it.
+        """Return whether the log of `learner` matches the leader's, except for a few entries that are in flight.
 
-        The lag alone does not show this: after an import or a restore, the log is short and the store is large.
+        A small lag is not enough: after an import or a restore, the log is so short that even an empty node has one.
         """
         progress = None if self.replica.sender is None else self.replica.sender.find(learner)
         if progress is None or progress.is_probing or not self.peers.is_up(learner):
@@ -256,7 +256,7 @@ class Admission:
         return progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
 
     def _has_appeared(self, learner: Member) -> bool:
-        """Return whether `learner` is reachable or has ever responded. A link outlives its process by two seconds."""
+        """Return whether `learner` has ever responded, or is reachable. A dead node seems reachable for two seconds."""
         progress = None if self.replica.sender is None else self.replica.sender.find(learner)
         return self.peers.is_up(learner) or (progress is not None and progress.confirmed_s >= 0)
 

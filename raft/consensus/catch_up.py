@@ -4,6 +4,9 @@ A node is *in sync* if it holds everything that the cluster had committed a few 
 time, because a number of entries says nothing about their size or about a snapshot. The same rule covers a node that
 has just started, is partitioned, or has a stalled or full disk. A busy follower stays in sync although it never holds
 the newest entry, and so does every node during an election.
+
+The node samples the leader's commit index as a *target*. Once its last fsynced and applied entry (`held_index`) reaches
+the target, the node is up to date as of the time of that sample.
 """
 
 import math
@@ -11,22 +14,19 @@ from dataclasses import dataclass
 from typing import Final
 
 LAG_MAX_TIMEOUTS: Final = 5
-"""The number of longest election timeouts by which a node that is in sync may lag. It allows for split votes."""
+"""A node is in sync while it lags by at most this many maximum election timeouts, enough for repeated elections."""
 
 
 @dataclass(slots=True)
 class CatchUp:
-    """Compares a node's progress with samples of its leader's commit index.
-
-    In all methods, `held_index` is the last entry that the node has both fsynced and applied.
-    """
+    """Measures how far a node lags behind its leader, in time."""
 
     current_s: float = -math.inf
     """The latest clock time for which the node is known to hold everything that was committed by then."""
     _target_index: float = math.inf
     """The commit index that the node has yet to reach, or infinity if there is no sample."""
     _target_s: float = -math.inf
-    """The clock time at which the leader reported `_target_index`."""
+    """The clock time at which the current target was sampled."""
 
     def sample(self, commit_index: int, held_index: int, now: float) -> None:
         """Record the leader's commit index as the next target, unless the node has yet to reach the previous one."""

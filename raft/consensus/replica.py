@@ -1,4 +1,4 @@
-"""The Raft logic of one member: its reaction to each message and tick. Pure apart from its ports.
+"""The Raft logic of one member: its reaction to each message and tick. All I/O goes through `ConsensusPorts`.
 
 `raft.node` drives the replica. The replica wraps `Consensus`, and adds the rules that PySyncObj lacks or gets wrong:
 - An append response counts only in the term and leadership that it belongs to. Each member's vote counts once.
@@ -121,12 +121,12 @@ class Replica:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node is in the current configuration, and the latest known leader has not excluded it."""
+        """Whether this node is in its own copy of the configuration, and no hello of the leader says it was removed."""
         return self.is_voter and not self._is_excluded
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether this node holds everything that was committed a few election timeouts ago (`catch_up`)."""
+        """Whether this node has fsynced and applied everything that was committed a few election timeouts ago."""
         current_s = max(self._catch_up.current_as_of(self._held_index), self.lease_until_s)
         return self._clock() - current_s < LAG_MAX_TIMEOUTS * self._timing.election_max_s
 
@@ -138,7 +138,7 @@ class Replica:
     def live_leader(self) -> Member | None:
         """The leader, or None if it has been silent for an election timeout or does not count this node as a member.
 
-        Without a quorum no new term starts, so `consensus.leader` would name a dead leader indefinitely.
+        The timeout is needed because without a quorum no new term starts, and PySyncObj keeps naming the dead leader.
         """
         is_heard = not self._is_excluded and self._clock() - self._stickiness.heard_s < self._timing.election_max_s
         return self.consensus.leader if is_heard or self.consensus.is_leader else None
@@ -321,8 +321,7 @@ class Replica:
     def _is_known_peer(self, member: Member) -> bool:
         """Return whether a higher term in a message from `member` is to be trusted.
 
-        It is if `member` is a voter, if this node replicates to it as the leader, or if this node has no configuration
-        yet.
+        Voters and this leader's learners are trusted. A node that has no configuration yet trusts everyone.
         """
         is_counted = self.configuration is None or member in self.configuration.members
         return is_counted or (self.sender is not None and self.sender.find(member) is not None)
@@ -341,7 +340,7 @@ class Replica:
         return True
 
     def fragment_received(self, member: Member) -> bool:
-        """Postpone the election if part of a large message came from the leader, and return whether it did (F6).
+        """Handle part of a large message. If it is from the leader, restart the election timeout and return True (F6).
 
         The part shows that the leader is alive, although its heartbeats are queued after the large message.
         """
@@ -389,7 +388,7 @@ class Replica:
         self._track_configurations(message.entries, truncated)
 
     def _track_configurations(self, entries: list[LogEntry], truncated: int | None) -> None:
-        """Update the configurations after an append of `entries`, which truncated the log from index `truncated`."""
+        """Adopt the membership changes in the appended `entries`, and undo any from index `truncated` onwards."""
         is_changed = truncated is not None and self._configurations.truncated(truncated)
         for command, index, term in entries:
             if (
@@ -494,7 +493,7 @@ class Replica:
     # ---- events of `Consensus`, which the node must pass on before it handles them itself
 
     def configuration_applied(self, index: int) -> None:
-        """Forget superseded configurations, after a tick has applied entries up to `index` that include a new one."""
+        """Forget the cluster configurations that are superseded now that the entries up to `index` are applied."""
         self._configurations.applied(index)
 
     def send_heartbeats(self) -> None:

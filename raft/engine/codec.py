@@ -1,4 +1,4 @@
-"""The format of a log entry's command, with which PySyncObj never pickles or unpickles anything. Pure.
+"""Defines a log entry's *command* (its payload), and keeps PySyncObj from pickling or unpickling it. Pure.
 
 A command starts with a type byte. The values 0 to 3 are PySyncObj's, and the library writes no-ops itself. Types 2
 (membership) and 3 (code version) carry pickles, and are never written or accepted here. The journal defines one more
@@ -29,7 +29,7 @@ METHOD_NUMBER: Final = 0
 
 
 class ProposedCommand(tuple[bytes | memoryview, ...]):
-    """The parts of a proposed entry. They are joined when PySyncObj puts the type byte before them."""
+    """The buffers of a proposed entry. PySyncObj's `type byte + command` joins them, so they are copied only once."""
 
     __slots__ = ()
 
@@ -38,7 +38,7 @@ class ProposedCommand(tuple[bytes | memoryview, ...]):
 
 
 class CommittedCommand:
-    """A committed entry as PySyncObj reads it: `[:1]` is the type byte, and `[1:]` is the argument for `loads`."""
+    """Poses as a command's bytes to avoid a copy: PySyncObj's `[:1]` gives the type byte, and `[1:]` the entry."""
 
     __slots__ = ("_entry",)
 

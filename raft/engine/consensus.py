@@ -97,7 +97,7 @@ _ALONE: Final = {OWN_JOURNAL, COUNTERWEIGHT}
 
 
 def library_field(name: str) -> Any:
-    """Return a read-only property that reads a private field of `SyncObj`, without a Python call."""
+    """Return a property for the private field `name` of `SyncObj`. It uses `attrgetter`, which is fast."""
     return property(attrgetter(f"_SyncObj__{name}"))
 
 
@@ -143,7 +143,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._nodes = PeerNodes()
         self.role = Role.FOLLOWER
         self.is_leader = False
-        """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
+        """Whether this node has the leader role. It may serve only after it has applied its term's no-op entry."""
         self.noop_index: int | None = None
         """The index of the no-op that this node logged when it last became leader.
 
@@ -208,7 +208,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     # From a proposal to its callback.
 
     def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None = None) -> None:
-        """Call the replicated method, and have PySyncObj log the call (`Log.add`) now instead of in its next tick.
+        """Append an entry made of `parts` to the leader's log at once. `callback` gets the result of applying it.
 
         The entry is not sent to the followers yet. This method may be called from the callback of another proposal.
         """
@@ -222,8 +222,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def tick(self) -> None:
         """Commit, apply and send whatever is due, but start no election. The store's exceptions propagate.
 
-        PySyncObj takes each committed entry from `_entries_to_apply`, passes it to `ReplicatedStore.apply`, and passes
-        the result to the callback that was given to `propose`.
+        PySyncObj applies each committed entry to the store, and passes the result to the callback of its proposal.
         """
         syncobj.monotonicTime, syncobj.random = self._hooks
         if self.is_leader:
@@ -287,7 +286,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     # Messages from other members. `Replica` filters them first.
 
     def append(self, leader: Member, message: AppendEntries) -> None:
-        """Handle a leader's entries or heartbeat, and send a response that echoes the message's serial number."""
+        """Handle a leader's entries or heartbeat, and send a response that identifies the message by its `round`."""
         self._round = message.round
         self._receive(
             self._nodes[leader],
@@ -333,7 +332,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     # Updates from membership changes, replication and snapshots.
 
     def set_configuration(self, configuration: Configuration | None) -> None:
-        """Set the members that count towards quorums from now on. A new one has acknowledged nothing."""
+        """Set the members that count towards quorums from now on. A new member starts with a match index of 0."""
         members = () if configuration is None else configuration.members
         nodes = {OWN_JOURNAL if member == self._me else self._nodes[member] for member in members}
         nodes.add(COUNTERWEIGHT)
@@ -348,8 +347,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def _set_match(self, node: PeerNode, index: int, now_s: float) -> None:
         """Record that a voter has responded, and that its log is durable and matches this leader's up to `index`.
 
-        The index can decrease if the voter has lost entries, which the library's own handler would ignore. Entries from
-        before this leader's no-op commit nothing, and are withheld because the library would rescan them in every tick.
+        Unlike PySyncObj's own handler, this lets the index decrease if the voter has lost entries. An index before this
+        leader's no-op is stored as 0: it can commit nothing, and would make PySyncObj rescan the log in every tick.
         """
         self._SyncObj__raftMatchIndex[node] = index if index >= (self.noop_index or 0) else 0
         self._SyncObj__lastResponseTime[node] = now_s
@@ -378,14 +377,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._ports.on_role_changed(_ROLES[old], self.role)
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None) -> Iterable[object]:  # noqa: N802
-        """Return entries to PySyncObj. Only its apply loop requests `count` committed ones, and gets them lazily."""
+        """Return log entries from index `first` to PySyncObj. Entries to apply are limited to one time slice."""
         if count is not None and first <= self._SyncObj__raftCommitIndex:
             return self._entries_to_apply(first, count)
         position = first - self._log.first_index
         return [] if position < 0 else self._log[position : None if count is None else position + count]
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Send through `raft.consensus.sender`: the library's sender has no flow control, and pickles large entries."""
+        """Replace PySyncObj's sender, which lacks flow control and pickles large entries, with `LogSender`."""
         self._SyncObj__newAppendEntriesTime = self._clock() + self.conf.appendEntriesPeriod
         self._ports.on_heartbeat_due()
 
@@ -419,7 +418,7 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
         self._consensus = consensus
 
     def send(self, node: PeerNode, message: LibraryMessage) -> bool:
-        """Send the message unless `node` is a local peer. The result, True, does not guarantee delivery."""
+        """Send `message`, unless `node` is `OWN_JOURNAL` or `COUNTERWEIGHT`. Return True, even if it may be lost."""
         if node.member is not None:
             self._consensus.translate_and_send(node.member, message)
         return True
@@ -428,7 +427,7 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
         self.receive = callback
 
     def allow_election(self, *, is_allowed: bool) -> None:
-        """Make PySyncObj believe that a peer is connected, or that none is. It starts an election only if one is."""
+        """Allow or forbid elections by faking a peer's connection, since PySyncObj starts none without one."""
         (self._onNodeConnected if is_allowed else self._onNodeDisconnected)(OWN_JOURNAL)
 
     def destroy(self) -> None:

@@ -19,6 +19,6 @@ class ReplicatedStore(SyncObjConsumer):  # type: ignore[misc]  # pysyncobj has n
 
     @replicated  # type: ignore[untyped-decorator]
     def apply(self, entry: CommittedEntry) -> object:
-        """Apply a batch of operations, which `codec` has read back from the log together with its index and term."""
+        """Apply a committed entry's batch of operations to the local store, and return the store's result."""
         (result,) = self._store.apply((entry,))
         return result

@@ -73,13 +73,13 @@ class ConsensusPorts(Protocol):
         """Send `message` as soon as the journal has fsynced the state that the message reports."""
 
     def may_apply(self) -> bool:
-        """Return whether the store can accept the next entry. It cannot while it is full or needs a snapshot."""
+        """Return whether the store can apply an entry: not if it has too much unwritten data or needs a snapshot."""
 
     def encoded_from(self, index: int, term: int) -> object:
-        """Return the object that this process encoded into the entry with this index and term, or None."""
+        """Return an entry's unencoded form if this node proposed it, so that it need not be decoded, or else None."""
 
     def on_applied(self, entries: list[LogEntry]) -> None:
-        """Called with the entries that a tick has applied, after the callbacks of their proposals. It may propose."""
+        """Called with the newly applied entries, after their proposals' callbacks. The handler may propose more."""
 
     def on_heartbeat_due(self) -> None:
         """Called on the leader when it is elected, and then once per heartbeat interval."""

@@ -25,7 +25,7 @@ PAGE_BYTES: Final = 4096
 """The alignment of direct writes. It suits disks with sectors of 512 and of 4096 bytes."""
 
 STAGING_BYTES: Final = 4 * 1024 * 1024
-"""The size of the aligned buffer, which occupies memory only as far as it is used. Larger frames take more writes."""
+"""The size of the aligned buffer for direct writes. Its unused pages take no memory. A larger frame is split."""
 
 _ZEROS: Final = bytes(PAGE_BYTES)
 
@@ -42,18 +42,17 @@ class Appender:
         self._descriptor = -1
         self._end = 0
         self._staging = memoryview(mmap.mmap(-1, STAGING_BYTES, access=mmap.ACCESS_COPY))
-        """A page-aligned buffer. While `is_direct`, it begins with the file's last `_end % PAGE_BYTES` bytes before
-        `_end`."""
+        """The aligned buffer for direct writes. It begins with the partly filled page that the next write repeats."""
 
     def start(self, descriptor: int, end: int) -> None:
-        """Continue in the file `descriptor` at offset `end`. Afterwards only `append` may read or write through it."""
+        """Switch to the segment file `descriptor`, at offset `end`. The caller must no longer read or write it."""
         self._descriptor, self._end = descriptor, end
         kept = end % PAGE_BYTES
         self._staging[:kept] = read_at(descriptor, kept, end - kept)
         self.is_direct = self._is_synced and set_direct(descriptor, is_direct=True)
 
     def append(self, buffers: Sequence[bytes], size: int) -> None:
-        """Write a frame of `size` bytes after the previous one. Raises OSError, after which it must not be called."""
+        """Write a frame of `size` bytes after the previous one. After an OSError, no more frames may be appended."""
         if self.is_direct:
             try:
                 self._write_pages(buffers)

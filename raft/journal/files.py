@@ -145,7 +145,7 @@ class JournalFiles:
     ) -> None:
         self._is_synced = is_synced
         self._unsynced: list[Path] = []
-        """Segments that were closed since the last `sync` call. Used only when fsync is disabled."""
+        """The finished segments that still need an fsync. Used only when per-write fsync is disabled."""
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._seed = recovery.seed
@@ -165,7 +165,7 @@ class JournalFiles:
         self._is_growing = True
         """Whether full-size spares are preallocated and kept, rather than only the ballast.
 
-        It is false from `shrink` until the next segment starts, or a trickle of writes would use up the freed space.
+        Freeing disk space turns this off until the next segment starts, so that new spares do not take the space again.
         """
         self._appender = Appender(is_synced=is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
@@ -251,7 +251,7 @@ class JournalFiles:
                 os.truncate(self._spares[0], BALLAST_BYTES)
 
     def _is_worth_keeping(self, file: Path) -> bool:
-        """Return whether to keep an unused file as a spare. An oversized one is not kept, as it would never shrink."""
+        """Return whether to keep an unused file as a spare. An oversized one would waste its extra space forever."""
         return (
             len(self._spares) < SPARE_SEGMENTS_MAX
             and file.stat().st_size <= self._segment_bytes
@@ -275,7 +275,7 @@ class JournalFiles:
 
     @property
     def can_prepare(self) -> bool:
-        """Whether more journal file space may remain to be preallocated with zeros, which `prepare` does."""
+        """Whether the active segment or the next spare may still need to be preallocated with zeros."""
         return self._should_prepare and self._is_usable
 
     def prepare(self) -> None:
@@ -352,7 +352,7 @@ class JournalFiles:
         return file
 
     def _retire_unused(self) -> None:
-        """Rename the segment files after the current one, which contain no complete write, for later reuse.
+        """Turn the segment files after the active one into spares. Recovery found no complete frame in them.
 
         The highest number goes first, so that the numbering never has a gap.
         """

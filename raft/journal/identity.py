@@ -75,7 +75,7 @@ def read_identity(directory: Path) -> JournalIdentity | None:
 
 
 def write_identity(directory: Path, identity: JournalIdentity) -> None:
-    """Store `identity` durably in `directory`."""
+    """Write the identity file to `directory`, atomically and durably."""
     line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
     file = directory / IDENTITY_FILE
     temporary = file.with_suffix(".tmp")

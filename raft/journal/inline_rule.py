@@ -12,7 +12,7 @@ FAST_SYNC_S: Final = 0.001
 """The longest duration of a write, with its fsync, that counts as fast."""
 
 STALL_S: Final = 0.05
-"""The duration of a write that ends inline writing at once, because a stalled node cannot respond to the others."""
+"""One write slower than this suspends inline writing, because a blocked event loop cannot answer other nodes."""
 
 RECENT_WRITES: Final = 64
 """Number of recent journal writes whose durations decide whether the event loop may do the next write itself."""
@@ -21,7 +21,7 @@ SLOW_SHARE_MAX: Final = 0.1
 """Maximum fraction of recent journal writes that may be slow while writes still run on the event loop."""
 
 GROUP_MAX_BYTES: Final = 32 * 1024
-"""The size of the largest batch that is written inline. While the thread writes a larger one, the next can fill."""
+"""The largest batch that is written inline. Larger ones use the thread, so the event loop can collect the next."""
 
 
 class InlineRule:

@@ -49,7 +49,7 @@ ENTRY_OVERHEAD_BYTES: Final = 138
 """Memory in bytes that an entry uses besides its command: the tuple, two integers and the bytes header (measured)."""
 
 KEPT_ENTRIES_MIN: Final = 2
-"""Minimum number of entries that a trim leaves, which equals the number of placeholders after a reset."""
+"""Minimum number of entries that a trim leaves. A log that was reset to a snapshot also starts with this many."""
 
 
 @dataclass(slots=True, eq=False)
@@ -62,7 +62,7 @@ class WriteGroup:
     lsn: int
     """The count of records produced since startup (the log sequence number), up to and including this group."""
     before: StateRecord
-    """The log's state before this group. A new segment starts with it, so as not to depend on earlier segments."""
+    """The term, vote and index range before this group, which are written first if the group starts a segment."""
     first_index: int
     """The index of the oldest entry that is still needed once this group is on disk."""
     last_index: int
@@ -89,7 +89,7 @@ class Log(list[LogEntry]):
         self.lsn = 0
         """Log sequence number: the count of records produced since startup."""
         self.synced = 0
-        """Log sequence number up to which all records are on stable storage. It never exceeds `lsn`."""
+        """How many of the records produced since startup are on stable storage. It never exceeds their total, `lsn`."""
         self._term = term
         self._voted_for = voted_for
 
@@ -267,7 +267,7 @@ class Log(list[LogEntry]):
         return bool(self._pending)
 
     def take(self) -> WriteGroup | None:
-        """Remove and return the unwritten records, or None if there are none. The previous group must be `done`."""
+        """Remove and return the unwritten records, or None if there are none. No other group may be in flight."""
         assert self._taken is None
         assert not self._is_appending
         if not self._pending:

@@ -93,7 +93,7 @@ class TrimRecord:
 
 @dataclass(slots=True)
 class StateRecord:
-    """The term, vote and range of needed entries that all earlier segments leave. Each segment starts with one."""
+    """The first record of each segment: the term, the vote and the range of needed entries at that point."""
 
     term: int
     voted_for: str | None
@@ -110,7 +110,7 @@ def encode_entry_header(command: bytes, index: int, term: int) -> bytes:
 
 
 def is_entry_header(part: bytes) -> bool:
-    """Return whether `part` is the header of an unencrypted entry, in which case the next buffer is its command."""
+    """Return whether `part`, a buffer of a write group, is an unencrypted entry's header. Its command follows it."""
     return part[0] == _KIND_ENTRY
 
 

@@ -78,7 +78,7 @@ class JournalRecovery:
         self._check_nothing_newer(file, data, at)
 
     def finish(self) -> None:
-        """Check, after the last segment, that no needed entries are missing at the start. Raises CorruptionError."""
+        """Raise CorruptionError if, with all segments replayed, the log's oldest untrimmed entries are missing."""
         start = self.log.start_index
         if start > self.log.first_index:
             file = self.segments[0].file

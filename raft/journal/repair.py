@@ -44,9 +44,9 @@ class ReadableRecords:
     """
     _stopped_at: tuple[Path, int] | None = None
     _gap_at: tuple[Path, int] | None = None
-    """File and offset of corruption in journal data that had been fsynced, or None.
+    """The file and offset of corrupt data after which no readable entry has been found yet, or None.
 
-    It is reset once a later log entry has been read, since a gap in the indexes then reveals any loss.
+    A later entry clears this, because any loss then shows as a gap in the entries' indexes.
     """
 
     @property

@@ -1,6 +1,6 @@
 """Encrypts and decrypts journal entries, using a cipher that the caller provides. Pure.
 
-Only commands are encrypted. An entry's index and term stay readable, and are authenticated together with the command.
+Only an entry's *command* (its payload) is encrypted. Its index and term stay readable, and are authenticated with it.
 Frame checksums cover the encrypted bytes, so the end of a journal can be found without the key.
 """
 
@@ -28,13 +28,13 @@ class EntryCipher(Protocol):
         """Whether new entries are encrypted. Existing encrypted entries are decrypted regardless."""
 
     def seal(self, data: bytes, bound_to: bytes) -> tuple[bytes, bytes]:
-        """Encrypt `data`, authenticating `bound_to` with it, and return a short prefix and the rest of the result.
+        """Encrypt `data`, with `bound_to` as associated data. Return the result as two buffers to be concatenated.
 
         Only one thread may call this method at a time.
         """
 
     def open(self, sealed: bytes, bound_to: bytes) -> bytes:
-        """Decrypt the output of `seal` and return the plaintext. Raises ValueError if it cannot be decrypted."""
+        """Decrypt `sealed`, whose associated data must equal `bound_to`. Raises ValueError if that fails."""
 
 
 def encrypt_parts(parts: Sequence[bytes], cipher: EntryCipher) -> list[bytes]:

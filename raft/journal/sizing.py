@@ -35,8 +35,8 @@ def trailing_bounds_for(volume: Volume, wanted: TrailingBounds) -> TrailingBound
 def may_preallocate(volume: Volume) -> bool:
     """Return whether there is enough free disk space to preallocate the current segment and the ballast file.
 
-    The ballast file sets space aside for a full disk. Both are preallocated even while publishes are rejected for lack
-    of space. No other program can take that space, so votes and deletes can still be written when the disk is full.
+    The ballast file only holds space for use on a full disk. Preallocation continues until half of the disk reserve is
+    gone, because votes and deletes can still be written to preallocated space when the disk is full.
     """
     return volume.free_bytes >= volume.reserve_bytes // 2
 

@@ -26,18 +26,18 @@ Without the entries that follow the snapshot, the member would immediately need 
 
 @dataclass(frozen=True, slots=True)
 class TrailingBounds:
-    """Limits on the applied entries kept for lagging members. Entries are trimmed when either limit is exceeded."""
+    """Limits on the applied entries kept for lagging members. Exceeding either the count or the size causes a trim."""
 
     entries_max: int = TRAILING_ENTRIES_MAX
     bytes_max: int = TRAILING_BYTES_MAX
     hold_bytes_max: int = SNAPSHOT_HOLD_BYTES
-    """The limit that replaces the other two while a member fetches a snapshot, after which it needs the entries."""
+    """The size up to which the log may grow in order to keep the entries after a snapshot that is being fetched."""
 
 
 class TrailingEntries:
-    """Tracks the number and size of the applied entries that are still in the log, in batches as they were applied.
+    """Tracks the number and size of the applied entries that are still in the log, to decide which may be trimmed.
 
-    Invariant: `_entries` and `_bytes` are the totals of `_batches`.
+    `_batches` has one item for each run of entries that were applied together. `_entries` and `_bytes` are its totals.
     """
 
     def __init__(self, log: Iterable[LogEntry] = (), applied_index: int = 0) -> None:
@@ -59,7 +59,7 @@ class TrailingEntries:
     def trim_index(self, durable_index: int, bounds: TrailingBounds) -> int:
         """Return the index of the last entry that may be trimmed, or 0 if there is none.
 
-        The result never decreases. The cost is proportional to the number of batches that have become trimmable.
+        Only entries that exceed `bounds` qualify, up to the store's `durable_index`. The result never decreases.
         """
         batches = self._batches
         while (

@@ -117,7 +117,10 @@ class FileWriter:
         self._thread.start()
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
-        """See `JournalWriter.submit`. After a failure or `close`, nothing is written or reported as durable."""
+        """Write `group` inline and return True, or queue it for the thread, which posts `done` once it is durable.
+
+        An inline write needs `may_block`. After a failure or `close`, nothing is written or reported as durable.
+        """
         if (
             may_block
             and self._rule.allows(group.record_bytes)
@@ -185,7 +188,7 @@ class FileWriter:
         return True
 
     def _maintain(self, task: "_Maintenance") -> None:
-        """Fsync or shrink the journal, as `task` specifies. The caller must hold `_files_lock`."""
+        """Fsync the journal or delete its unneeded files, as `task` specifies. The caller must hold `_files_lock`."""
         if self._is_stopped:
             return
         self._is_stopped = True  # stays set if an exception is raised below

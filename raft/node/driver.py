@@ -32,7 +32,7 @@ from .lease_keeper import LeaseKeeper
 from .wakeup import Scheduler, Wakeup
 
 GATED = (AppendResponse, VoteRequest, VoteResponse)
-"""The message types that must wait for the journal's fsync."""
+"""The message types that report this node's log or vote, and so are sent only after the journal's fsync."""
 
 
 class FsyncGate:
@@ -46,7 +46,7 @@ class FsyncGate:
     def __init__(self, log: Log) -> None:
         self._log = log
         self.waiting: dict[Member, deque[tuple[int, Message]]] = {}
-        """The queued messages of each member that has any, with the log sequence number that each waits for."""
+        """The held messages by recipient, each with the count of journal records that must be fsynced first."""
 
     def hold(self, member: Member, message: Message) -> bool:
         """Queue `message` and return True if it must wait. Otherwise return False, and the caller sends it."""
@@ -125,7 +125,7 @@ class Driver:
         self._is_about_to_flush = False
         """Whether the links are about to be flushed anyway, so that a buffered message need not schedule a step."""
         self._is_idle = True
-        """False from the start of a journal write until the entries that it committed are applied."""
+        """Whether no journal write is in progress, and the entries that earlier writes committed are applied."""
         self._became_idle: asyncio.Event | None = None
         self.is_closed = False
         """Whether the node has been closed or has failed."""
@@ -161,7 +161,7 @@ class Driver:
             finish()
 
     def tick(self) -> None:
-        """Tick and set the timer, either now or in the step that is already scheduled."""
+        """Force a tick and reschedule the timer for Raft's timeouts: now, or in the next step if one is scheduled."""
         self._tick_is_due = True
         if not self._step_is_due:
             self._step()
@@ -193,7 +193,7 @@ class Driver:
         self.write()
 
     def set_timer(self) -> None:
-        """Set the timer to the earliest deadline of the replica, the links and the snapshot transfers."""
+        """Schedule a wakeup for the earliest timeout of Raft, the links to other nodes and the snapshot transfers."""
         if self.is_closed:
             return
         self._timer_role = self._consensus.role

@@ -33,16 +33,16 @@ class FollowUps:
         self._is_running = False
 
     def add(self, callback: Callable[[], object]) -> None:
-        """Call `callback` once the handler that `run` is running has returned, or else in the next loop iteration."""
+        """Queue `callback` as a follow-up. Outside a handler that `run` called, it runs in the next loop iteration."""
         if self._is_running:
             self._queue.append(callback)
         else:
             self._loop.call_soon(callback)
 
     def run(self, handler: Callable[[], object]) -> None:
-        """Call `handler`, and then its follow-ups and theirs, in order.
+        """Call the event handler `handler`, then the follow-ups that it queues, including those that they queue.
 
-        Only a callback of the event loop may call this, at a point where any other callback could run too.
+        Call this only from an event loop callback, and only while all state is consistent, since any follow-up may run.
         """
         assert not self._is_running
         self._is_running = True

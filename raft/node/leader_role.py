@@ -104,7 +104,10 @@ class LeaderRole:
         self._driver.tick_soon()
 
     async def transfer(self, timeout_s: float, *, keep_running: bool, node_id: str) -> bool:
-        """Try to transfer leadership, and return whether this node is no longer the leader. See `RaftNode.transfer`."""
+        """Try for `timeout_s` to hand over to `node_id`, or to any member if empty. Return whether leadership ended.
+
+        With `keep_running`, this node then becomes a follower in any case. Otherwise it keeps refusing proposals.
+        """
         self.is_stopped = True
         if self._replica.sender is not None and self._replica.configuration is not None and not self._driver.is_closed:
             self._transfer = LeadershipTransfer(self._replica, self._node, node_id)
@@ -118,7 +121,7 @@ class LeaderRole:
         return not self._consensus.is_leader
 
     def _request_takeover(self) -> None:
-        """During a leadership transfer, revoke the lease and send `TimeoutNow` as soon as a successor is ready."""
+        """During a leadership transfer, once a successor is ready, revoke the lease and ask it to start an election."""
         successor = None if self._transfer is None else self._transfer.successor()
         if self._transfer is not None and successor is not None:
             self._transfer.is_requested = True
@@ -140,7 +143,7 @@ class LeadershipTransfer:
         """Whether the successor has been asked to take over. It can then be elected at once, despite the lease."""
 
     def successor(self) -> Member | None:
-        """Return an eligible member that has the whole log, once the whole log is committed.
+        """Return a member that may take over and has the leader's whole log, once that log is committed.
 
         Returns None if no member is ready yet, or if a member has already been asked to take over.
         """
@@ -161,7 +164,7 @@ class LeadershipTransfer:
         return None
 
     def finish(self) -> None:
-        """Wake up `wait`, because this node is no longer the leader."""
+        """End the wait for the leadership transfer, because this node is no longer the leader."""
         self._finished.set()
 
     @property

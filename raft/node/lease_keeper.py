@@ -46,11 +46,10 @@ class LeaseKeeper:
         return not self._is_serving and self._loop.time() > self._ended_s + DRAIN_S
 
     def is_confirmed(self) -> bool:
-        """Return whether the lease is valid now."""
         return not self.is_suspended and self._loop.time() < self._until_s
 
     def begin(self) -> None:
-        """Start tracking a new leader's lease. Call `update` once `NodeEvents.on_leading` has been called."""
+        """Start tracking a new leader's lease. Announce the leadership next, then call `update` to start the timer."""
         self._is_serving = True
         self._until_s = self._replica.lease_until_s
 
@@ -72,7 +71,7 @@ class LeaseKeeper:
             self.update()
 
     def update(self) -> None:
-        """Recompute when the lease expires, set the timer, and report whether it has just lapsed or been renewed."""
+        """Recompute the lease's expiry and set the timer. Notify the server if it has just lapsed or been renewed."""
         if not self._is_serving:
             return
         self._until_s = -math.inf if self._is_revoked else self._replica.lease_until_s

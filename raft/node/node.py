@@ -81,7 +81,7 @@ class RaftNode:
         self._loop = asyncio.get_running_loop() if loop is None else loop
         self._timing = Timing() if timing is None else timing
         self.follow_ups = FollowUps(self._loop)
-        """The follow-up queue, which the server shares so that an entry's stages can run in one loop iteration."""
+        """The queue of follow-ups. The server uses it too, so that a publish can complete in one loop iteration."""
         self._proposals = Proposals()
         self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
         # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot.
@@ -107,7 +107,7 @@ class RaftNode:
         self._consensus = self._replica.consensus
         self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events)
         self.check_lease = self._lease.is_confirmed
-        """Returns whether the lease is valid. It costs one call less than `is_confirmed`, for use on the hot path."""
+        """Returns whether the leader's lease is valid. It is bound directly to save a function call on the hot path."""
         self._exchange = None if snapshots is None else SnapshotExchange(snapshots, self, self._loop.time)
         self._admission = Admission(self._replica, self, self._loop.time)
         self._driver = Driver(
@@ -255,9 +255,10 @@ class RaftNode:
         return index
 
     def trim(self, durable_index: int) -> None:
-        """Trim the journal up to `durable_index`, the store's last durable entry, and resume applying if it paused.
+        """Discard the log entries that the store has made durable, which are those up to `durable_index`.
 
-        Recent entries are kept for lagging members, and so are the entries after a snapshot that is being fetched.
+        Recent entries are kept for lagging members, and so are the entries after a snapshot that is being fetched. If
+        applying had paused because the store had too much unwritten data, it resumes.
         """
         index = self._trailing.trim_index(durable_index, self._trailing_bounds)
         pinned = None if self._exchange is None else self._exchange.server.lowest_index()
@@ -271,7 +272,7 @@ class RaftNode:
             self._driver.tick_soon()
 
     def write_trim(self) -> None:
-        """Write the trim record now instead of with the next journal write, so that old segments can be freed."""
+        """Persist the log's latest trim now, not with the next journal write, so that old segments can be freed."""
         if not self._leader_role.is_stopped:
             self._log.record_trim()
             self._driver.write()
@@ -399,7 +400,7 @@ class RaftNode:
     # ---- snapshots
 
     def install_snapshot(self, prepared: PreparedSnapshot) -> None:
-        """Replace the store's state with a fetched snapshot, or discard the snapshot if the store is not older."""
+        """Replace the store's state with a fetched snapshot, or discard a snapshot that contains nothing new."""
         if self._driver.is_closed or prepared.index <= self.last_applied:
             prepared.discard()
             return

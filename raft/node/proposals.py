@@ -36,7 +36,7 @@ class Proposals:
 
     def __init__(self) -> None:
         self._waiting: deque[tuple[tuple[int, int], Done, object]] = deque()
-        """For each waiting entry: its index and term, its callback, and the object that was encoded into it."""
+        """For each waiting entry: its index and term, its callback, and its unencoded form, which saves decoding."""
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -48,7 +48,7 @@ class Proposals:
         return partial(self._settle, (index, term))
 
     def encoded_from(self, index: int, term: int) -> object:
-        """Return the object that was encoded into this entry, or None unless it is the oldest waiting proposal."""
+        """Return an entry's unencoded form, to save decoding it, if it is the oldest waiting proposal, or else None."""
         waiting = self._waiting
         return waiting[0][2] if waiting and waiting[0][0] == (index, term) else None
 

@@ -10,7 +10,7 @@ from raft.membership import Member
 
 @dataclass(frozen=True, slots=True)
 class PeerStatistics:
-    """The leader's view of replication to one follower, for monitoring. `MemberProgress` explains the fields."""
+    """How far the leader has replicated to one follower: `match_index` is acknowledged, `next_index` is sent next."""
 
     node_id: str
     is_up: bool

@@ -29,7 +29,7 @@ class DropReason(StrEnum):
     OWN_NODE_ID = "own_node_id"
     """The frame comes from another process that uses this node's ID."""
     TOO_MANY_PEERS = "too_many_peers"
-    """The sender is unknown, and the table of known nodes is full."""
+    """The frame is from a new node, and this node already tracks the maximum number of nodes."""
     OLD_SESSION = "old_session"
     """The frame's sender has since started a newer link session."""
     RIVAL = "rival"

@@ -49,7 +49,7 @@ It allows for nine integers of at most 11 bytes each, a checksum, and three stri
 """
 
 JOIN_BELOW_BYTES: Final = 16 * 1024
-"""The average buffer size below which joining a frame's body is cheaper than checksumming each buffer."""
+"""If a body's buffers average less than this size, they are joined, which is cheaper than checksumming each one."""
 
 NODE_ID_CACHE_SIZE: Final = 256
 """Number of validated node IDs from frame headers that are cached, to avoid validating them for every frame."""
@@ -58,7 +58,7 @@ _GENESIS_SIZES: Final = (0, GENESIS_BYTES)
 _LENGTH: Final = struct.Struct("<H")
 _CHECKSUM: Final = struct.Struct("<BI")
 _CHECKSUM_TAG: Final = pb.FrameHeader.CHECKSUM_FIELD_NUMBER << 3 | 5
-"""Protobuf tag of the header's fixed32 checksum field. Appending a field to an encoded message sets that field."""
+"""The protobuf tag of the header's checksum field, with which the checksum is appended to the encoded header."""
 _KEY_LABEL: Final = b"streaming.raft frame 1\x00"
 
 
@@ -116,7 +116,7 @@ class NodeInfo:
     settings_digest: int = 0
     """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
     excluded_in_term: int = 0
-    """The sender's term if it is the leader and the recipient is neither a member nor a learner, and otherwise 0."""
+    """The leader's term if it is telling the recipient that it is neither a member nor a learner, and otherwise 0."""
     space: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
     """The node's headroom, or 0 if it has plenty or does not report it."""
@@ -204,7 +204,7 @@ def authenticate(data: bytes | memoryview, key: bytes) -> memoryview:
 
 
 def decode_frame(content: bytes | memoryview) -> Frame:
-    """Decode and validate a frame whose HMAC, if any, has been removed. A large body is a view of `content`.
+    """Decode and validate a frame whose HMAC, if any, has been removed. A large body is not copied.
 
     Raises WireError with the invalid field, its value and the allowed values.
     """

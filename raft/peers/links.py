@@ -125,7 +125,7 @@ class _Peer:
 
     @property
     def heard_session(self) -> int:
-        """The peer's session, or 0 if it is unresponsive. Frames to the peer echo it, to confirm that it is heard."""
+        """The session number that frames to this peer echo to confirm reception: the peer's, or 0 if it is silent."""
         return self.session.session if self.is_heard else 0
 
 
@@ -177,7 +177,7 @@ class Links:
                 self._send_hello(peer)
 
     def set_targets(self, node_ids: Iterable[str]) -> None:
-        """Set the targets. A new one is sent a hello at once."""
+        """Set the nodes that are sent hellos even if they do not respond. A new one is sent a hello at once."""
         known = set(self._targets)
         self._targets = tuple(sorted(set(node_ids) - {self._me.node_id}))
         for node_id in self._targets:
@@ -208,7 +208,7 @@ class Links:
                 self._send_hello(peer)
 
     def is_alive(self, member: Member) -> bool:
-        """Return whether a hello from `member` arrived within `SILENCE_S`, even if it was then dropped."""
+        """Return whether a hello from `member` arrived within `SILENCE_S`, even one that this node rejected."""
         return self._hello_heard_s.get(member, float("-inf")) + SILENCE_S > self._clock()
 
     def restart(self) -> None:
@@ -356,7 +356,7 @@ class Links:
             self._events.on_info(header.source, info)
 
     def _is_rival(self, header: Header, member: Member | None) -> bool:
-        """Return whether the frame comes from another incarnation of `member`, which is alive. If so, log its drop."""
+        """Return whether the sender is a second process with the node ID of the live `member`. If so, log a drop."""
         is_rival = member is not None and member != header.source and self.is_alive(member)
         if is_rival and member is not None:
             self._warn_of_duplicate_id(header, member)

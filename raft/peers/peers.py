@@ -68,7 +68,7 @@ class PeerEvents(Protocol):
 
 
 class Peers:
-    """A clustered node's view of the other nodes. It wraps `Links` and filters out the nodes that are ignored."""
+    """This node's links to the others, without the nodes that are in another cluster or lack a used feature level."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Peers:
         return member not in self._ignored and self._links.is_up(member)
 
     def is_alive(self, member: Member) -> bool:
-        """Return whether `member` was heard from recently, even if the link is to another process with its node ID."""
+        """Return whether `member` sent a hello recently, even if this node now talks to another process with its ID."""
         return self._links.is_alive(member)
 
     def up_members(self) -> list[Member]:
@@ -128,8 +128,8 @@ class Peers:
         """Set the non-members that also receive this node's hellos, from the next `configure` call on.
 
         These are the peers of a cluster that is to be formed, or a leader that has accepted this node. `peers_digest`
-        is a hash of the peer list, and 0 leaves it unchanged. Otherwise a peer that is still waiting to form the
-        cluster would conclude that this node has a different peer list.
+        is the hash of the configured peer list that hellos carry. Passing 0 keeps the previous hash, because peers that
+        are still forming the cluster compare it with their own.
         """
         self._peers = tuple(node_ids)
         self._peers_digest = peers_digest or self._peers_digest

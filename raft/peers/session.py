@@ -80,7 +80,7 @@ class LinkSession:
     def accept_hello(self, header: Header, *, own_session: int, is_forgotten: bool) -> AcceptedHello | DropReason:
         """Accept a peer's hello, or return the reason to drop it.
 
-        `is_forgotten` allows a replaced session to return, for example after the peer has long been unresponsive.
+        With `is_forgotten`, as after a long silence, the peer may return with a session that a newer one had replaced.
         """
         is_known = header.source == self.member and header.source_session == self.session
         if is_known:

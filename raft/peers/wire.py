@@ -68,7 +68,7 @@ def encode(message: Message) -> list[bytes | memoryview]:
 
 
 def decode(data: bytes | memoryview, *more: bytes | memoryview) -> Message:
-    """Decode and validate the message that consists of the fragments `data` and `more`. It keeps no view of them.
+    """Decode and validate a message from its fragments, `data` and `more`. The result holds no memoryview of them.
 
     Raises WireError with the invalid field, its value and the allowed values.
     """
@@ -97,7 +97,7 @@ def check_integer(field: str, value: int, low: int = 0, high: int = INTEGER_MAX)
 
 
 def check_integers(*fields: tuple[str, int, int, int]) -> None:
-    """Raise WireError unless each (name, value, minimum, maximum) is in range. Valid fields cost no Python call."""
+    """Raise WireError unless each (name, value, minimum, maximum) is in range. One call for all fields is faster."""
     for field, value, low, high in fields:
         if not low <= value <= high:
             check_integer(field, value, low, high)

@@ -18,7 +18,7 @@ logger = logging.getLogger(__name__)
 UNUSABLE_RETRY_S: Final = 1.0
 """Initial delay in seconds before fetching another snapshot after one turned out to be unusable."""
 UNUSABLE_RETRY_MAX_S: Final = 30.0
-"""Maximum delay in seconds after an unusable snapshot. The delay doubles, as the leader may have no better one."""
+"""The cap on the doubling retry delay after an unusable snapshot. The leader's next one may be no better."""
 
 MEMBER_IS_FULL: Final = "the disk of the requesting node is too full for it"
 

@@ -23,7 +23,7 @@ from .server import OpenSnapshot
 logger = logging.getLogger(__name__)
 
 COPY_FILE: Final = "data.mdb"
-"""Name of a snapshot's only file. The state machine's `copy` creates it, and its `prepare` reads it."""
+"""The name of the only file in a snapshot's directory. It must match the name that the store writes and reads."""
 
 OUTGOING_DIRECTORY: Final = "outgoing"
 INCOMING_DIRECTORY: Final = "incoming"
@@ -33,7 +33,7 @@ REMOVAL_THREAD: Final = "snapshot-removal"
 WRITE_OUT_BYTES: Final = 4 * 1024 * 1024
 """Number of received bytes after which asynchronous writeback to the disk is started.
 
-This shortens the fsync in `finish` (measured with 400 MB: 12 ms instead of 150 ms).
+This shortens the fsync at the end of the transfer (measured with 400 MB: 12 ms instead of 150 ms).
 """
 
 

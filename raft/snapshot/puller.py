@@ -38,7 +38,7 @@ All chunks are checked against the first one, so a faulty first chunk would othe
 DISK_RETRY_S: Final = 5.0
 """Initial delay in seconds before fetching a snapshot again after a disk error."""
 DISK_RETRY_MAX_S: Final = 60.0
-"""The maximum delay after a disk error. The delay doubles, because the leader copies its store for each attempt."""
+"""The cap on the doubling retry delay after a disk error. Each retry makes the leader create a snapshot."""
 
 assert CHUNK_BYTES <= CHUNK_MAX_BYTES
 
@@ -122,7 +122,7 @@ class SnapshotPuller:
         self._refusal = ""
         """The leader's last reason for refusing a snapshot. Only a change is logged, as refusals can last hours."""
         self._disk_error = ""
-        """The error that ended the last attempt, or empty if the leader has answered since."""
+        """The disk error that ended the last fetch, shown to operators until the leader answers a new request."""
         self._disk_failed_until = 0.0
         self._disk_retry_s = DISK_RETRY_S
 

@@ -26,11 +26,11 @@ REUSE_S: Final = 10.0
 IDLE_S: Final = 30.0
 """Time in seconds for which a snapshot, and the log after it, are kept after the last request.
 
-This is also the time that a member has to load a fetched snapshot, since it needs the following entries only then.
+A member must load the fetched snapshot within this time, or the entries that it needs next may be trimmed.
 """
 
 ABANDONED_S: Final = 3.0
-"""Time in seconds without a request after which a snapshot counts as unused. Members retry lost requests sooner."""
+"""Seconds without a request after which a snapshot may be deleted to free space. Fetching members retry sooner."""
 
 LOG_INTERVAL_S: Final = 30.0
 """Minimum interval in seconds between log lines about failed snapshot creation. Members retry every second."""
@@ -131,7 +131,7 @@ class SnapshotServer:
         return min(indexes, default=None)
 
     def set_log_start(self, index: int) -> None:
-        """Record that the log can only supply entries after `index`, and remove the snapshot if it is older."""
+        """Record that the log was trimmed up to `index`. A snapshot that ends before it is useless, and is removed."""
         self._first_index = max(index, 1)  # a snapshot of the empty state is useless
         if self._current is not None and self._current.snapshot.index < index:
             logger.info(
