@@ -1,6 +1,7 @@
 """The leader's registry of channels, which creates and deletes them and enforces the rules for new ones.
 
-Extensions influence the life of a channel through a `Copier` or a `Feed`.
+The JetStream bridge takes part through a `Copier`, whose hooks run when a channel is created, moved or deleted, and
+through *feeds*, each of which declares that a source fills a channel.
 """
 
 import logging
@@ -25,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 class Uncopied(NamedTuple):
-    """Where a channel is copied to, and the first sequence that is not known to have arrived there."""
+    """The stream that a channel is mirrored to, and the channel's first sequence not known to have arrived there."""
 
     destination: str = ""
     first_seq: int = 0
@@ -35,26 +36,26 @@ class Copier:
     """An extension that copies channels elsewhere. This base class copies nothing; the JetStream bridge extends it."""
 
     def creating(self, _name: str, _channel_id: int, /) -> None:
-        """Propose whatever must be in the log entry that creates a channel."""
+        """Propose the extension's own operations for a new channel, so that they share its creation's log entry."""
 
     def uncopied(self, _channel: Channel, /) -> Uncopied:
         return Uncopied()
 
     def is_behind(self, _channel: Channel, /) -> bool:
-        """Return whether messages may still have to be copied, so that `max_inactivity` must wait (O727)."""
+        """Return whether the channel's mirror may be lagging, which delays deletion for `max_inactivity` (O727)."""
         return False
 
     def drain(self, _channel: Channel, _last_seq: int, done: Callable[[], None], /) -> None:
-        """Check afresh that a channel is copied up to a sequence. Call `done` once it is, or on failure or timeout."""
+        """Call `done` once the channel is confirmed to be mirrored up to `_last_seq`, or on failure or timeout."""
         done()
 
     def deleting(self, _channel: Channel, _last_seq: int, /) -> None:
-        """Propose whatever must be in the log entry that deletes a channel."""
+        """Propose the extension's own operations for a channel's deletion, so that they share its log entry."""
 
     def settings_of(self, _name: str, /) -> Sequence[str]:
-        """Return the settings that another cluster group needs to copy a channel as this one does.
+        """Describe the channel's mirror or source settings, which the recipient of a channel move must have too.
 
-        Releases compare these texts with each other, so their wording must not change.
+        Nodes of different releases compare these strings, so their wording must not change.
         """
         return ()
 
@@ -63,7 +64,7 @@ class Copier:
         return ""
 
     async def mismatch(self, name: str, settings: Sequence[str], _identity: str, /) -> str:
-        """Return why this cluster group would not continue the copy that a donor describes, or "" if it would."""
+        """Return why a moving channel's mirror or source, with the donor's `settings`, cannot run here, or ""."""
         lacking = [setting for setting in settings if setting not in self.settings_of(name)]
         return f"lacks {lacking[0]}: configure its nodes like the donor's first" if lacking else ""
 
@@ -77,7 +78,7 @@ class Feed:
     """
 
     setting: str
-    """The setting that configures the feed, as errors name it."""
+    """The configuration setting that declares this source, worded for use in error messages."""
     position_key: str
     refuses_publishes: bool = False
 
@@ -133,7 +134,7 @@ class Channels:
             yield from clear_in_steps(known)
 
     def corrections(self, found: list[tuple[Channel, Limits]]) -> Iterator[None]:
-        """Add to `found` each channel whose replicated limits differ from the configured ones, with those, in steps."""
+        """Append `(channel, configured limits)` to `found` for each channel whose stored limits differ, in steps."""
         for channel in tuple(self.state.channels.values()):
             limits = self.stored_limits(channel.name)
             if channel.limits != limits:
@@ -157,7 +158,7 @@ class Channels:
         return self._limits[name]
 
     def expiry_limits_of(self, name: str) -> EffectiveLimits:
-        """Return the limits by which a known channel and its messages expire."""
+        """Return a channel's limits, with `max_age` or `max_inactivity` disabled if an extension needs its data."""
         limits = self._limits[name]
         if name in self.unexpiring:
             return replace(limits, max_age_ns=0, max_inactivity_ns=0)
@@ -231,9 +232,9 @@ class Channels:
         return channel
 
     def receive(self, name: str, first_seq: int, origin: str, epoch: int) -> int:
-        """Create an empty copy of a channel of the cluster group `origin`, and return its ID.
+        """Create an empty channel to receive a channel move from the cluster group `origin`, and return its ID.
 
-        The copy is frozen until `open` is called. Raises RequestError if it cannot be created.
+        The channel is frozen until `open` is called. Raises RequestError if it cannot be created.
         """
         channel = self._create(name, first_seq - 1)
         self.frozen.add(name)
@@ -293,7 +294,7 @@ class Channels:
         return RequestError(text, field="channel", value=name)
 
     def _deleted(self, channel: LiveChannel, keys: list[int], result: Result) -> None:
-        """Handle the result of a deletion. `keys` holds the IDs of the channel's subscriptions and queue groups."""
+        """Forget a channel and its subscriptions' redelivery counts (by `keys`), unless its deletion was refused."""
         name = channel.name
         self.frozen.discard(name)
         if isinstance(result, Refusal):

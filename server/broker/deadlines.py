@@ -67,7 +67,7 @@ class Deadlines(Generic[K]):
 
     def __init__(self) -> None:
         self._current: dict[K, tuple[int, K]] = {}
-        """The heap entry of each scheduled key. All other entries are stale, even if they are equal to it."""
+        """The valid heap entry of each scheduled key. Any other tuple in the heap is stale, even an equal one."""
         self._heap: PrunedHeap[tuple[int, K]] = PrunedHeap(partial(_is_current, self._current))
 
     def __contains__(self, key: K) -> bool:

@@ -34,7 +34,7 @@ async def until_loaded(shell: Shell, work: Callable[[], Awaitable[T]]) -> T:
 
 
 async def read_loaded(shell: Shell, read: Callable[[], T]) -> T:
-    """Do what `until_loaded` does, for a function that is not a coroutine."""
+    """Return the result of `read()`. Whenever it raises NotLoadedError, wait for the messages and call it again."""
 
     async def work() -> T:
         return read()

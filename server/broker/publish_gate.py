@@ -33,7 +33,7 @@ class PublishGate:
     parser: IngestParser
     channels: Channels
     publish_prefixes: Sequence[str]
-    """The prefixes of publish subjects: this server's own and, after an import, that of the previous server."""
+    """The accepted prefixes of publish subjects: this server's, and that of the server whose data it has imported."""
     unapplied: Unapplied
     refusal_log: RefusalLog
     refusal: str = ""
@@ -132,17 +132,17 @@ class ChannelList(Protocol):
 
 @dataclass(slots=True)
 class Destinations:
-    """Maps the target of a dead letter, a replay or a copy to the local channel to which it must be appended."""
+    """Decides where messages that the server publishes itself are stored: in their target channel, or in an outbox."""
 
     own_channels: ChannelList | None
     """The channels that this server owns. None without partitioning, when it owns all."""
     route: Callable[[str, int], str | None] | None = None
-    """Chooses the local channel for a target channel and a message size. The outbox extension sets it."""
+    """Given a target channel and a message size, returns that channel or its outbox, or None to retry later."""
     probe: Callable[[str], Awaitable[str]] | None = None
     """Returns why messages cannot reach a target channel, or "". The outbox extension sets it."""
 
     async def trouble(self, name: str) -> str:
-        """Return why messages cannot reach the channel `name` now, or "". This changes nothing."""
+        """Return why the server cannot publish its own messages, such as dead letters, to `name` now, or ""."""
         return self._refusal(name) if self.probe is None else await self.probe(name)
 
     def is_local(self, name: str) -> bool:
@@ -152,9 +152,9 @@ class Destinations:
         return "" if self.is_local(name) else f"channel {quote(name)} belongs to another server"
 
     def resolve(self, name: str, reply: str, data: bytes) -> str | None:
-        """Return the local channel for a message to the channel `name`, or None if the caller must ask again later.
+        """Return where to store the server's own message to `name`: that channel or an outbox. None means retry later.
 
-        The caller must append before it yields. Raises RequestError if the message cannot reach `name`.
+        Append the message before yielding to the event loop. Raises RequestError if it cannot reach `name`.
         """
         if self.route is not None:
             return self.route(name, len(reply.encode()) + len(data))

@@ -17,7 +17,7 @@ REFUSALS_MAX: Final = 100
 """The number of distinct refusals whose counts are kept. Clients choose the channel names, so there must be a limit."""
 
 CONSUMERS_MAX: Final = 10_000
-"""The number of consumers whose counts are kept. The one that has not given up a message for longest is forgotten."""
+"""The most consumers whose counts are kept. Beyond it, the least recently updated one is forgotten."""
 
 
 @dataclass(slots=True)
@@ -77,14 +77,14 @@ class GivenUp:
     dead_letters: RecentCount = field(default_factory=RecentCount)
     dropped: RecentCount = field(default_factory=RecentCount)
     lost: int = 0
-    """The total of messages that limits had removed when the consumer last disconnected."""
+    """The number of messages that channel limits removed before the consumer acked them, as of its last disconnect."""
 
 
 class GivenUpCounts(OrderedDict[int, GivenUp]):
-    """The counts by subscription ID or queue group ID, the most recently used last."""
+    """Each consumer's given-up and lost messages, by subscription or queue group ID, least recently updated first."""
 
     def of(self, key: int, channel: str, record: Subscription | Group) -> GivenUp:
-        """Return the counts of a consumer that is giving up a message, or is leaving with losses."""
+        """Return the counts of the consumer with the ID `key` for updating, and create them if necessary."""
         if key not in self:
             self[key] = GivenUp(Consumer.of(channel, record))
             if len(self) > CONSUMERS_MAX:

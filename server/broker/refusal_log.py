@@ -91,7 +91,7 @@ class RefusalLog(Observer):
             self._log(f"[Client:{request.clientID}] {description}", suppressed)
 
     def ending(self, message: Message, action: str, text: str) -> None:
-        """Log a refused unsubscribe or subscription close. `action` is the request's name in the original's log."""
+        """Log an unsubscribe or subscription close that was refused with `text`. `action` is "unsub" or "sub close"."""
         suppressed = self._admit(action, text)
         if suppressed is not None:
             self._log(_end_line(message, action, text), suppressed)
@@ -112,7 +112,7 @@ class RefusalLog(Observer):
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
 
     def beside_feed(self, message: PubMsg, setting: str) -> None:
-        """Warn that a client publishes to a channel that a JetStream source fills. The fast path does not call this."""
+        """Warn that a client publishes to a channel that a source fills, as its messages do not reach the stream."""
         if self._feed_limit.admit(message.subject, self._monotonic_ns()) is not None:
             logger.warning(
                 "[Client:%s] Publishing to channel %s, which is filled by %s: these messages do not reach the stream."

@@ -11,7 +11,7 @@ STEP_BYTES: Final = 16 * 1024 * 1024
 """The approximate size of the messages that one entry may remove. That is about 250 blocks, and takes 5 ms."""
 
 STEP_MESSAGES: Final = 20_000
-"""The most messages that one entry may remove. Messages that were published singly each take time, however small."""
+"""The most messages that one entry may remove. A byte limit is not enough, as each tiny message may be a block."""
 
 
 def first_seq_steps(channel: Channel, first_seq: int) -> Iterator[int]:

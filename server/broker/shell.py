@@ -35,7 +35,7 @@ class Shell(Protocol):
     is_suspended: bool
     """Whether the lease has lapsed. Only the result callbacks of operations run in that state."""
     resumed_ns: int
-    """The monotonic time at which the last suspension ended, or 0. Nothing is read from NATS during a suspension."""
+    """The monotonic time at which a lapsed lease was last renewed, and reading from NATS resumed, or 0."""
     is_stopping: bool
     """Whether a graceful shutdown has begun or the leadership has ended. No new work should be started then."""
 
@@ -60,7 +60,7 @@ class Shell(Protocol):
         """Call `callback` in the next loop iteration."""
 
     def follow_up(self, callback: Callable[[], object]) -> None:
-        """Call `callback` after the current event has been handled, in this loop iteration if it has been short.
+        """Call `callback` after the current event has been handled, in this loop iteration if there is time.
 
         Work that continues after a time slice must use `call_soon`, so that the sockets are read in between.
         """
@@ -69,9 +69,9 @@ class Shell(Protocol):
         """Call `callback` after `delay_s`."""
 
     def set_timeout(self, delay_s: float, callback: Callable[[], object]) -> Cancellable:
-        """Call `callback` once NATS has been read for `delay_s` without a suspension, which restarts the delay.
+        """Call `callback` after `delay_s`. If the lease lapses meanwhile, the delay restarts when it is renewed.
 
-        Use this to conclude something from the absence of a message.
+        Use this to time out a reply, because nothing is read from NATS while the lease has lapsed.
         """
 
     def schedule_in_slices(self, steps: Iterator[object]) -> None:
@@ -90,7 +90,7 @@ class Shell(Protocol):
         """Run all `steps` as part of a task. Shared state may change between any two steps."""
 
     def wait(self, begin: Callable[[Callable[[T], None]], object]) -> Awaitable[T]:
-        """Call `begin` with a callback, and return the first value that is passed to that callback."""
+        """Await a callback-style function: call `begin(callback)`, and return the first value passed to `callback`."""
 
     def report(self, error: Exception) -> None:
         """Log an unexpected error from which the caller recovers."""

@@ -32,8 +32,8 @@ class Unapplied:
     contested: set[str] = field(default_factory=set)
     """The client IDs that a second client is connecting with, while the first is checked for being alive (B50)."""
     unconfirmed: set[str] = field(default_factory=set)
-    """IDs of the clients that were registered on the word of another cluster group, until their own connect request
-    arrives. A close request with such an ID may be a late one of an earlier connection (O792)."""
+    """The IDs of the clients that were learned from another cluster group, and whose connect request has not arrived. A
+    close request with such an ID may be a delayed one from the client's previous connection (O792)."""
     accepted_ns: dict[str, int] = field(default_factory=dict)
     """In a cluster group, the monotonic time at which this leader first read each client's connect request (O786)."""
     heard_ns: dict[str, int] = field(default_factory=dict)
@@ -142,9 +142,9 @@ class Unapplied:
         return next((record for record in matches if not self.is_ending(record)), None)
 
     def known_in(self, channel_id: int) -> Iterator[AnySubscription | None]:
-        """Iterate over the channel's subscriptions, including unapplied and ending ones. The caller may pause.
+        """Iterate over the channel's subscriptions, including unapplied and ending ones. They may change meanwhile.
 
-        None stands for a subscription that is offline or removed when it is reached, so that every step is short.
+        An offline or removed subscription yields None instead of being skipped, so that no step takes long.
         """
         channel = self.state.channels_by_id.get(channel_id)
         applied = map(self.state.subscriptions.get, () if channel is None else tuple(channel.subscription_ids))
@@ -182,7 +182,7 @@ class Unapplied:
         )
 
     def will_exist(self, key: GroupKey) -> bool:
-        """Return whether the queue group is sure to exist for the next request, whose start is then ignored (B222)."""
+        """Return whether the queue group is sure to exist when a new member joins, who then needs no start (B222)."""
         group = self.state.groups_by_key.get(key)
         return group is not None and (self._keeps_members(group) if group.members else key not in self._by_key)
 
@@ -214,7 +214,7 @@ class Unapplied:
         return len(ids) + offline < max_subs
 
     def _offline_key(self, subscription: AnySubscription) -> DurableKey | GroupKey | None:
-        """Return the key of the offline durable or durable queue group that remains after it ends, if any (B330)."""
+        """Return the key of the durable or durable queue group that goes offline with `subscription`, if any (B330)."""
         if not subscription.durable_name:
             return None
         group = self.state.groups_by_key.get(group_key(subscription)) if subscription.queue_group else None

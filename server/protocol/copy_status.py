@@ -1,4 +1,4 @@
-"""The status of a JetStream mirror or source. Monitoring needs it without the data API's other models. Pure."""
+"""The status of a JetStream mirror or source. It is separate so that monitoring need not import all requests. Pure."""
 
 from typing import Annotated, TypeAlias
 
@@ -7,7 +7,7 @@ from pydantic import Strict
 from server.protocol.data_api import Reply
 
 Ranges: TypeAlias = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)]
-"""The first and last sequence of each range."""
+"""Inclusive ranges of sequences, as (first, last) pairs."""
 
 
 class CopyStatus(Reply):
@@ -26,14 +26,14 @@ class CopyStatus(Reply):
     offset: int = 0
     """A mirrored message's sequence in the stream minus its sequence in the channel. It is 0 for a source."""
     lost: int = 0
-    """The total of the following four kinds of losses, each of which lists only its most recent ranges."""
+    """The total number of messages lost in copying. The fields that list lost sequences hold only recent ranges."""
     lost_sequences: Ranges = ()
-    """The stream sequences that were lost in this direction."""
+    """The stream sequences of the messages that this mirror or source has lost instead of copying."""
     unmirrored: Ranges = ()
-    """The ranges of channel sequences that had not been mirrored when the stream became the channel's source."""
+    """The channel sequences that were still not mirrored when the channel's mirror was replaced by a source."""
     opposite_sequences: Ranges = ()
-    """The stream sequences that were lost while messages were copied in the other direction."""
+    """The stream sequences that were lost earlier, when this mirror was a source or this source was a mirror."""
     deleted_sequences: Ranges = ()
-    """The channel sequences that were lost or unconfirmed when a channel with this name was deleted."""
+    """The sequences of a deleted channel with the same name that are not known to have reached the stream."""
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""

@@ -62,11 +62,11 @@ class UnknownRequestError(ServerError):
     """The server does not know a request, because it is older than the tool."""
 
     PREFIX: Final = "unknown request "
-    """The start of that refusal in every release."""
+    """The start of the error text with which a server of any release answers a request that it does not know."""
 
 
 def allowed(description: str) -> WrapValidator:
-    """Return the annotation that describes a field's valid values, for the error when a value has another form."""
+    """Return a field annotation that makes validation errors cite `description` as the allowed values."""
 
     def check(value: object, validate: Callable[[object], object]) -> object:
         try:
@@ -120,7 +120,7 @@ class Request(BaseModel, Generic[Result]):
 
     @classmethod
     def destroys_data(cls) -> bool:
-        """Return whether an ambiguous request must be refused (O671)."""
+        """Return whether the request destroys data, in which case unknown or conflicting fields are refused (O671)."""
         return cls.verb.startswith("change.") and not cls.keeps_data
 
     @model_validator(mode="wrap")
@@ -152,7 +152,7 @@ class Request(BaseModel, Generic[Result]):
 
     @classmethod
     def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return the names of the fields that count as absent, as they did in release 0.2.0, and are not validated."""
+        """Return the names of the request's fields to drop without validation, for compatibility with release 0.2.0."""
         return ()
 
     def document(self) -> dict[str, Any]:

@@ -1,6 +1,8 @@
 """The requests of the data API and their results. Field names are JSON keys, and never change. Pure.
 
-Times are in Unix nanoseconds. With partitioning, only the server that has a request's `channel` replies.
+Times are in Unix nanoseconds. With partitioning, only the server that has a request's `channel` replies. A *purge*
+removes a channel's oldest messages. A *reset* changes a durable's position, and a *durable move* replaces it with a
+JetStream consumer. Read requests can *preview* these changes. A *comparison* checks a channel against its stream.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,15 +30,15 @@ class ServerInfo(Reply):
     """A leader or standalone server."""
 
     name: str
-    """The value by which a request's `server` field selects it. For a cluster group, it outlasts a leader change."""
+    """The name to put in a request's `server` field to address this server. A cluster group's survives a failover."""
     is_partitioned: bool
     group: str
-    """Its cluster group, or ""."""
+    """The name of the server's cluster group, or "" if it has none."""
     known_groups: list[str]
     """The cluster groups that this node has heard from since it started, or that channels have moved to."""
     has_jetstream: bool
     lists_names: bool = False
-    """Whether the server knows `ReadNames`, which release 0.5.0 lacks."""
+    """Whether the server supports the `ReadNames` request. Release 0.5.0 does not."""
 
 
 class ReadServer(Request[ServerInfo]):
@@ -46,7 +48,7 @@ class ReadServer(Request[ServerInfo]):
 
 
 class NamePage(Reply):
-    """A part of a list of names. Unless `after` is 0, a request with that value returns the next part."""
+    """One page of names. Pass `after` in the next request to get the next page. It is 0 on the last page."""
 
     names: list[str]
     after: int
@@ -74,14 +76,14 @@ class ReadLogTime(Request[list[StrictInt]]):
     verb = "read.log_time"
     channel: Text | None = None
     reading: Number
-    """The logged time, in seconds as if it were UTC."""
+    """The log line's date and time, converted to Unix seconds as if they were in UTC."""
 
 
 # ---- channels
 
 
 class ChannelInfo(Reply):
-    """A channel, and the preview of a purge."""
+    """A channel's size, sequences and subscription counts, and what the previewed purge would keep."""
 
     name: str
     id: int
@@ -124,7 +126,7 @@ class ReadChannels(Request[ChannelPage]):
 
 
 class Deleted(Reply):
-    """What a deleted channel held. Both numbers are 0 if it had already been deleted."""
+    """The numbers of messages and subscriptions deleted with a channel. Both are 0 if it was already deleted."""
 
     messages: int
     subscriptions: int
@@ -163,7 +165,7 @@ class MoveStatus(Reply):
     """The progress of a channel move. Only `state` is sent once the channel is in the requested cluster group."""
 
     state: str
-    """`moving` or `here`."""
+    """`moving` while the move is in progress, or `here` once the requested cluster group owns the channel."""
     first: int | None = None
     last: int | None = None
     copied: int | None = None
@@ -172,7 +174,7 @@ class MoveStatus(Reply):
 
 
 class MoveChannel(Request[MoveStatus]):
-    """Starts moving a channel to the cluster group `to`, or polls that move. Naming its own group cancels a move."""
+    """Starts or polls the move of a channel to the cluster group `to`. Naming the current owner cancels the move."""
 
     verb = "change.channels.move"
     keeps_data = True
@@ -208,7 +210,7 @@ class CloseClient(Request[ClientInfo]):
 
 
 class MessagePage(Reply):
-    """Messages `first` to just before `next`, of a range that ends at `end`."""
+    """One page of messages, with sequences from `first` to `next - 1`. The whole requested range ends at `end`."""
 
     end: int
     size: int = 0
@@ -236,11 +238,11 @@ class ReadMessages(Request[MessagePage]):
     to: Number = INTEGER_MAX
     count: Number | None = None
     offset: Number = 0
-    """The byte at which the fragment of a large message starts."""
+    """The byte offset at which to continue reading a message that is too large for one reply."""
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
-        """Return the fields that another start of the range overrides."""
+        """Return the start fields to ignore: `first` overrides `since`, and both override `last`."""
         return ("since", "last") if "first" in fields else ("last",) if "since" in fields else ()
 
 
@@ -255,13 +257,13 @@ class Republished(Reply):
     stopped: str = ""
     """The error that ended the request early."""
     uncertain: int = 0
-    """It is unknown whether the messages from `next` to just before this sequence were also republished."""
+    """If not 0, the messages from the sequence `next` to `uncertain - 1` may or may not have been republished."""
     outboxes: list[str] = Field(default_factory=list)
     """The outboxes that still hold republished messages for the channels of other cluster groups."""
 
 
 class CopyMessages(Request[Republished]):
-    """Republishes messages `first` to `last` to `target`, which may be the same channel, for a limited time."""
+    """Republishes messages `first` to `last` to `target`, which may be `channel`. A long range takes many requests."""
 
     verb = "change.messages.copy"
     keeps_data = True
@@ -272,14 +274,14 @@ class CopyMessages(Request[Republished]):
 
 
 class ReplayDeadLetters(Request[Republished]):
-    """Moves the dead letters up to the sequence `last` back to their original channels, for a limited time."""
+    """Moves the dead letters up to sequence `last` back to their original channels. It may take several requests."""
 
     verb = "change.dead_letters.replay"
     keeps_data = True
     is_idempotent = True
     channel: Text
     first: Number | None = None
-    """Ignored, because messages can be removed only from the start of a channel."""
+    """Ignored. A replay starts at the oldest dead letter, because only a channel's oldest messages can be removed."""
     last: Number | None = None
 
     @classmethod
@@ -310,11 +312,11 @@ class DeadLetterSettings(Reply):
     max_inactivity_ns: int = 0
     group: str = ""
     has_stream: bool | None = None
-    """Whether the channel would have a mirror or source. A release that does not compare streams (O798) omits it."""
+    """Whether the server's configuration gives the channel a mirror or source (O798). Older releases omit it."""
 
 
 class ReadDeadLetterSettings(Request[DeadLetterSettings]):
-    """Requests the settings for the channel `name`, which need not exist, from the owner of `channel` or `server`."""
+    """Requests the limits configured for channel `name`, existing or not. `channel` or `server` selects who replies."""
 
     verb = "read.dead_letters.settings"
     name: Text
@@ -326,7 +328,7 @@ class ReadDeadLetterSettings(Request[DeadLetterSettings]):
 
 
 class DurableInfo(Reply):
-    """A durable of a `client`, or a durable queue `group`. The other of the two names is empty."""
+    """A durable. `client` is set for a plain subscription, and `group` for a queue group."""
 
     id: int
     durable: str
@@ -335,9 +337,9 @@ class DurableInfo(Reply):
     unacked: int
     unsent: int
     offline_since_ns: int | None = None
-    """The time at which it went offline, or 0 if that is unknown."""
+    """The time at which the durable went offline, or 0 if that is unknown."""
     refused: str
-    """The error with which a change would be refused, or ""."""
+    """The error with which removing or resetting the durable would be refused now, or ""."""
     skipped: int | None = None
     """The number of unacknowledged or unsent messages that the previewed reset would skip."""
     repeated: int | None = None
@@ -345,16 +347,16 @@ class DurableInfo(Reply):
 
 
 class ReadDurables(Request[list[DurableInfo]]):
-    """Requests the durables named `durable` or, as monitoring shows queue groups, `durable:group`."""
+    """Requests a channel's durables with the name `durable`. A queue group also matches as `<durable>:<group>`."""
 
     verb = "read.durables"
     channel: Text
     durable: Text
     client: object = None
     group: object = None
-    """A filter that is not the name of a client or queue group matches nothing."""
+    """If set, only the queue group with this name is returned. A non-string is accepted, but matches nothing."""
     next: Number | None = None
-    """The sequence of a reset to preview."""
+    """If set, the reply previews how many messages a reset to this sequence would skip or repeat."""
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
@@ -391,7 +393,7 @@ class RemoveDurable(Request[Removed]):
     channel: Text
     id: Number
     offline_since_ns: Number | None = None
-    """The change is refused if the durable went offline at another time, because it was then used in the meantime."""
+    """If set, the removal is refused unless the durable went offline at this time, and so has not been used since."""
 
 
 class Repositioned(Reply):
@@ -412,9 +414,9 @@ class ResetDurable(Request[Repositioned]):
     id: Number
     to: Annotated[Position, allowed(", ".join(get_args(Position)))]
     value: Number | None = None
-    """The sequence or the time, if `to` names one of these."""
+    """The new position: a sequence if `to` is "sequence", or a time if it is "time". Otherwise it is ignored."""
     offline_since_ns: Number | None = None
-    """The reset is refused if the durable went offline at another time, because it was then used in the meantime."""
+    """If set, the reset is refused unless the durable went offline at this time, and so has not been used since."""
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
@@ -435,7 +437,7 @@ class CopyPage(Reply):
 
     copies: list[CopyStatus]
     unmatched: list[str]
-    """The entries of the `mirror` option, in the same range of names, that match no channel."""
+    """The names and patterns in the `mirror` option that match no channel, and that sort within this page."""
     is_cut: bool
     is_stalled: bool
     """Whether JetStream responds so slowly that it is pointless to check further pages."""
@@ -478,15 +480,15 @@ Finding = Literal[
     "equal", "stream_only", "channel_only", "removed", "missing", "not_copied", "purged",
     "placeholder", "foreign", "misplaced", "shifted", "payload", "timestamp", "unreadable",
 ]  # fmt: skip
-"""What a comparison found for a message. `server/admin/jetstream/verify.py` describes the values."""
+"""The result of comparing one message in a channel with its counterpart in the stream."""
 
 
 class CompareMessages(Request[list[Annotated[tuple[str, int, int], Strict(False)]]]):
-    """Compares the messages `first` to `last` of a channel with its stream, for a limited time.
+    """Compares the messages `first` to `last` of a channel with its stream. It stops early if time runs out.
 
     The result holds the `Finding` and the first and last sequence of consecutive ranges, which start at `first`. The
-    request is refused unless `id` and `offset` are still as they were at the start of the comparison. If the
-    mirror has not reached `first` yet, the server waits briefly for it.
+    request is refused unless `id` and `offset` are still as they were at the start of the comparison. If the mirror has
+    not reached `first` yet, the server waits briefly for it.
     """
 
     verb = "read.jetstream.compare"
@@ -510,19 +512,19 @@ class ConsumerInfo(Reply):
 
 
 class ConsumerPlan(ConsumerInfo):
-    """The consumer that a move would create or accept, with its JetStream settings."""
+    """The preview of a durable move: the JetStream consumer that it would create or reuse, with its settings."""
 
     unique_name: str
-    """The name that the consumer gets if another durable's consumer has the usual one."""
+    """The fallback name for the consumer, used if its default name is taken by another durable's consumer."""
     pending: int
     """The number of messages that were delivered but not acknowledged."""
     ack_wait_ns: int
     max_ack_pending: int
     max_deliver: int
-    """-1 means unlimited."""
+    """The most times that the consumer delivers a message, or -1 for no limit."""
     backoff_ns: list[int]
     deliver_subject: str = ""
-    """Empty for a pull consumer."""
+    """The subject to which a push consumer delivers, or "" for a pull consumer."""
     deliver_group: str = ""
     notes: list[str]
     """The ways in which the consumer behaves differently from the durable."""
@@ -532,7 +534,7 @@ PendingLimit = Annotated[int, Field(ge=1, le=2**31 - 1), allowed(f"1 to {2**31 -
 
 
 class PlanDurableMove(Request[ConsumerPlan]):
-    """Previews MoveDurable, which describes the fields."""
+    """Previews the JetStream consumer that a `MoveDurable` request with the same fields would create."""
 
     verb = "read.jetstream.move"
     channel: Text
@@ -545,7 +547,7 @@ class PlanDurableMove(Request[ConsumerPlan]):
 class MoveDurable(Request[ConsumerInfo | None]):
     """Replaces an offline durable with a JetStream consumer at the same position.
 
-    The durable is kept if `keep` is set, or if the result has `missing` messages.
+    The durable is kept if `keep` is set, or if the stream lacks some of its unacknowledged messages.
     """
 
     verb = "change.jetstream.move"
@@ -553,14 +555,14 @@ class MoveDurable(Request[ConsumerInfo | None]):
     channel: Text
     id: Number
     keep: Annotated[Flag, BeforeValidator(lambda value: value if value == "" else bool(value))] = False
-    """Any value counts by its truth, as in release 0.2.0, except that an empty string is refused as ambiguous."""
+    """Whether to keep the durable after the move. As in release 0.2.0, any value is cast to bool, but "" is refused."""
     consumer: Text | None = None
     """The name of the consumer, instead of one derived from the durable's."""
     deliver_subject: Text | None = None
     """The subject of a push consumer, in which `{consumer}` stands for its name. The default is a pull consumer."""
     max_ack_pending: PendingLimit | None = None
     poll: Flag = False
-    """Whether a long move is answered with null after a few seconds. Repeating the request waits for it again."""
+    """Whether to reply with null if the move takes over a few seconds. The caller then repeats the request to poll."""
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:

@@ -23,7 +23,7 @@ class GroupInfo(Reply):
     channels: int
     """The number of channels that the cluster group serves, without internal ones."""
     configured: list[str]
-    """The first entries of the configured channel list, which has `configured_count` entries."""
+    """The channel names and patterns configured for this cluster group. A long list is truncated."""
     configured_count: int
     moves: list[MoveInfo]
     """The moves from or to this cluster group. A long list is truncated, and `moves_count` is its full length."""
@@ -33,7 +33,7 @@ class GroupInfo(Reply):
     stale: list[str]
     """The channels of which this cluster group keeps a stale copy. A long list is truncated."""
     checks_moves: bool = False
-    """Whether the leader knows `ReadMoveOffer` and `CheckMoveOffer`, which release 0.4.0 lacks."""
+    """Whether the leader supports the requests for a dry run of a channel move. Release 0.4.0 does not."""
 
 
 class ReadGroup(Request[GroupInfo]):
@@ -77,12 +77,12 @@ class MeasureTraffic(Request[Traffic]):
 
 
 class MoveCheck(Reply):
-    """One side's result of the dry check of a channel move."""
+    """The donor's or the recipient's result of a dry run of a channel move."""
 
     refusal: str = ""
     """The error with which the move would be refused now, or ""."""
     offer: str = ""
-    """The donor's description of the channel, for `CheckMoveOffer`."""
+    """The donor's description of the channel, which the caller passes on to the recipient for its part of the check."""
 
 
 class ReadMoveOffer(Request[MoveCheck]):
@@ -94,7 +94,7 @@ class ReadMoveOffer(Request[MoveCheck]):
 
 
 class CheckMoveOffer(Request[MoveCheck]):
-    """Asks the cluster group `server` whether it would accept a `MoveCheck.offer`. This changes nothing."""
+    """Asks the cluster group `server` whether it would accept the channel that a donor's `offer` describes."""
 
     verb = "read.channels.offer.check"
     server: Text
@@ -102,14 +102,14 @@ class CheckMoveOffer(Request[MoveCheck]):
 
 
 class CopyRequest(Request[Result]):
-    """Base class of the requests about a channel that go to the cluster group `server`, which does not serve it."""
+    """Base class of the requests that ask the cluster group `server` about a channel that it does not serve."""
 
     channel: Text
     server: Text
 
 
 class StoredCopy(Reply):
-    """The sequences in a cluster group's copy of a channel."""
+    """The first and last sequence that a cluster group has stored of a channel that it does not serve."""
 
     first: int
     last: int
@@ -123,13 +123,13 @@ class Assignment(Reply):
     """The cluster group that owned the channel last, or empty if no running group knows."""
     is_last_owner_running: bool
     kept: StoredCopy | None
-    """The copy from which the new owner resumes. Without one, the channel restarts at sequence 1."""
+    """The range of messages that the new owner still has, and continues from. If None, it restarts at sequence 1."""
     other_copies: list[str]
     """The other cluster groups that have a stale copy."""
 
 
 class PlanAssignment(CopyRequest[Assignment]):
-    """Checks that a channel can be assigned, and describes the effect."""
+    """Previews making a cluster group the owner of a channel that no cluster group serves. This changes nothing."""
 
     verb = "read.channels.assignment"
 

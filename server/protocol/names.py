@@ -11,8 +11,7 @@ NAME_MAX_BYTES: Final = 255
 """Maximum length of a channel, durable or queue group name, in bytes of UTF-8 (B62, B66)."""
 
 SUBJECT_MAX_BYTES: Final = 1024
-"""Maximum length of an inbox, in bytes. A NATS control line is limited to 4096 bytes and carries at most two subjects
-and two numbers."""
+"""The maximum length of an inbox, in bytes. Two subjects of this length fit NATS's 4096-byte control line."""
 
 JETSTREAM_NAME_ALLOWED: Final = f"1 to {NAME_MAX_BYTES} bytes without whitespace or any of . * > / \\"
 

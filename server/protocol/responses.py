@@ -55,7 +55,7 @@ FULL_STORE: Final = "stan: publish refused, the store is nearly full"
 
 
 def read_only(setting: str) -> str:
-    """Return the error for a publish to a channel that only `setting` may fill. The original has no such error."""
+    """Return the error for a publish to a channel that only the source configured by `setting` may write to."""
     return f"stan: publish refused, the channel is filled only by {setting}"
 
 
@@ -63,7 +63,7 @@ OUTBOX_IS_READ_ONLY = "stan: publish refused, the channel is filled only by the 
 
 
 def no_owner(name: str) -> str:
-    """Return the error for a channel that a restore has left without a cluster group (O783)."""
+    """Return the error for a channel that no cluster group owns after a restore from a backup (O783)."""
     return f'stan: channel "{name}" has no owner: an operator must assign it to a cluster group'
 
 

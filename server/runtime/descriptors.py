@@ -12,7 +12,7 @@ from typing import Final
 if sys.platform == "win32":
 
     def _read_soft_limit() -> int:
-        """Return 0, because Windows has no relevant limit."""
+        """Return 0 for "unlimited", because Windows has no relevant limit on file descriptors."""
         return 0
 
 else:
@@ -33,7 +33,7 @@ _HOW_TO_RAISE: Final = "raise it with ulimit -n, or LimitNOFILE= in a systemd un
 
 
 def open_count(directory: Path = OPEN_DIRECTORY) -> int:
-    """Return the number of open file descriptors, without nats-server's, or 0 if `directory` does not exist."""
+    """Count this process's open file descriptors, which `directory` lists. Return 0 if it does not exist."""
     try:
         # The listing itself uses one descriptor.
         return len(os.listdir(directory)) - 1  # noqa: PTH208  only the names are needed

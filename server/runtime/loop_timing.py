@@ -28,17 +28,11 @@ REPORT_INTERVAL_NS: Final = 10_000_000_000
 """The minimum interval between two log lines of the same kind about slow iterations, in nanoseconds."""
 
 MARK_INTERVAL_S: Final = 0.002
-"""The minimum interval between two readings of the thread's CPU time, in seconds.
-
-A reading costs a microsecond, so it is not taken in every iteration. Up to this much CPU time from earlier iterations
-may therefore be attributed to a slow one.
-"""
+"""The minimum interval between two readings of the thread's CPU time, which are too slow to take in every iteration. Up
+to this much CPU time from earlier iterations may therefore be attributed to a slow one."""
 
 SPAN_S: Final = 60.0
-"""The period after which tracking of the longest loop iteration starts over, in seconds.
-
-`longest_s` reports the maximum of the current and the previous period.
-"""
+"""The period for which the longest loop iteration is tracked. Monitoring reports the maximum of the last two."""
 
 BLOCKED_TEXT: Final = "The event loop was blocked by a long computation"
 """The start of the log line for an iteration that used too much CPU time, which is a bug. Tests fail on this line."""
@@ -51,7 +45,7 @@ LOAD_SPAN_S: Final = 60.0
 
 
 class EventLoop(asyncio.SelectorEventLoop):
-    """The server's event loop. Its clock is read about 20 times for each log entry, so it has no Python wrapper."""
+    """An event loop whose `time` is `time.monotonic` itself, which saves about 20 Python calls per log entry."""
 
     time = staticmethod(time.monotonic)
 
@@ -118,7 +112,7 @@ class TimedSelector(selectors.DefaultSelector):
 
 @dataclass(frozen=True, slots=True)
 class LoadMeter:
-    """Reads the load of an event loop. The default describes a loop that is always idle."""
+    """The functions that report an event loop's busy time and load. By default, both return 0."""
 
     busy_s: Callable[[], float] = float
     """Returns the total time for which the loop has been busy, in seconds."""

@@ -46,13 +46,11 @@ OPERATOR_SETTINGS: Final = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_")
 CHECK_S: Final = 2.0
 
 IDLE_MAX_S: Final = 0.15
-"""The event loop counts as idle if it was busy for less than this time within `CHECK_S`.
-
-The limit allows for heartbeats, which cost the leader of an idle cluster about 0.03 s.
-"""
+"""The event loop counts as idle, so that memory may be released, if it was busy for less than this between two checks.
+The limit allows for heartbeats, which cost the leader of an idle cluster about 0.03 s."""
 
 WORK_MIN_S: Final = 0.5
-"""The time that the event loop must have spent on work since free memory was last released, before the next release."""
+"""The minimum busy time of the event loop between two releases of free memory to the kernel."""
 
 
 def pause_gc() -> None:

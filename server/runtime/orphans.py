@@ -1,8 +1,8 @@
 """Reaps orphaned zombie processes when the server runs as PID 1 of a container.
 
 The kernel makes PID 1 the parent of every process whose parent has exited. When such a process exits, it remains a
-zombie until PID 1 waits for it. Here, orphans are the processes around a nats-server that has exited, and those left by
-`docker exec`.
+zombie until PID 1 waits for it. Here, orphans are the processes left behind by an embedded nats-server that has exited,
+or by `docker exec`.
 
 The server's own children must be left to the code that started them, which waits for them promptly. A zombie is
 therefore treated as an orphan only if it is found by two consecutive checks.

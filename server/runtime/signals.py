@@ -37,7 +37,7 @@ if sys.platform == "win32":
     _STOPS: Final = {signal.SIGINT: EXIT_INTERRUPTED, signal.SIGBREAK: EXIT_INTERRUPTED}
 
     def _mask(*, is_held: bool) -> None:
-        """Do nothing, because Windows has no signal mask."""
+        """Do nothing, because Windows cannot block and unblock signals."""
 
     def _install_wakeup_pipe(_loop: asyncio.AbstractEventLoop) -> None:
         """Do nothing, because the Windows event loop wakes up for signals by itself."""

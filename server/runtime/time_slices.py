@@ -12,10 +12,8 @@ TIME_SLICE_NS: Final = 5_000_000
 """The length of a time slice, in nanoseconds. The default lease (`raft_lease_timeout`) is 100 times as long."""
 
 TIME_SLICE_MAX_NS: Final = 20_000_000
-"""The maximum length of a time slice for work that clients wait for, in nanoseconds.
-
-Such a slice grows beyond `TIME_SLICE_NS` when the other work in each loop iteration takes longer than that.
-"""
+"""The maximum length of a time slice for work that clients wait for. To get a fair share of a busy event loop, such a
+slice grows to match the time that other work takes in each loop iteration."""
 
 
 def run_slice(steps: Iterator[object], monotonic_ns: Callable[[], int], slice_ns: int = 0) -> bool:

@@ -339,7 +339,8 @@ class GroupProgress:
     first: int
     """The sequence of the first newly delivered message."""
     sent: bytes
-    """The slot that holds each message from `first` on, or 0 if it is acknowledged, as two bytes, little-endian."""
+    """One little-endian uint16 for each newly delivered message, in sequence order: the slot of the queue member at
+    which the message is pending, or 0 if it is already acknowledged."""
     tallies: tuple[tuple[int, int], ...] = ()
     """The changed delivery counts of pending messages, as (sequence, value) pairs. A value of 0 removes the count."""
     lost: int = 0

@@ -66,7 +66,7 @@ class Alarms:
             self._arm()
 
     def ended(self) -> None:
-        """Record that a scheduled alarm was cancelled, and stop the timer if it was the last one."""
+        """Record that a scheduled alarm was cancelled, and stop the shared timer if no alarm remains scheduled."""
         self._active_count -= 1
         if not self._active_count:
             self.stop()

@@ -1,8 +1,8 @@
 """Counts the attempts and interruptions of each pending message, for `triage` (B453, B454). Pure.
 
 The two counts are replicated as one integer, the *tally*. A message gets a `History`, which starts from the replicated
-tally, when it is first due or interrupted, so messages that are acknowledged in time cost nothing. It is *idle* from
-the time that a delivery is known to have failed until it is redelivered.
+tally, when it is first due or interrupted, so messages that are acknowledged in time cost nothing. A message is *in
+flight* until its latest delivery is known to have failed, and then *idle* until it is redelivered.
 """
 
 from collections import Counter
@@ -15,7 +15,7 @@ SUSPECT_AT: Final = 2
 """The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
 
 TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
-"""The most attempts that fit into a tally, beside 2 bits of interruptions. A failover reduces larger counts to it."""
+"""The most attempts that a 16-bit tally can hold. Larger counts are replicated as this value."""
 
 IN_FLIGHT: Final = -1
 """Sentinel for `History.idle_at`: the message was sent, and it is not yet known whether that delivery failed."""
@@ -28,17 +28,17 @@ class History:
     attempts: int
     """The number of deliveries that a subscriber could have processed but did not acknowledge."""
     interruptions: int
-    """The number of interruptions, up to SUSPECT_AT. It is reset when a subscriber survives a whole ack wait."""
+    """The message's interruptions, up to SUSPECT_AT. Reset if a subscriber holds it for an ack wait and survives."""
     sent_ns: int
     followed_by: int
-    """The lowest sequence that was first sent after the latest delivery. A subscriber that acknowledges it, or a higher
-    one, has got past this delivery in its buffer."""
+    """The sequence of the first new message sent after this message's latest delivery. Subscribers process deliveries
+    in order, so an ack of that sequence or a higher one shows that this delivery was processed."""
     excused: int = 0
-    """The number of deliveries that did not count because they may have been in a stalled subscriber's buffer."""
+    """The deliveries not counted as attempts, because a stalled subscriber may not have got to them yet."""
     idle_at: int = IN_FLIGHT
     """The slot that holds the message while it is idle, and otherwise IN_FLIGHT."""
     is_parked: bool = False
-    """True while `Triage` holds the message back. It then has no redelivery deadline."""
+    """Whether redelivery waits for a probe, a trial or a free subscriber. The message then has no deadline."""
 
     @property
     def is_suspect(self) -> bool:
@@ -46,7 +46,7 @@ class History:
 
 
 class Attempts:
-    """The histories of one dispatcher's pending messages. `idle` and `idle_suspects` count the idle ones."""
+    """The attempts and interruptions of one dispatcher's pending messages."""
 
     __slots__ = ("_changed", "_counts", "_tally_of", "histories", "idle", "idle_suspects")
 
@@ -92,7 +92,7 @@ class Attempts:
             self._changed[seq] = None
 
     def sent(self, seq: int, next_seq: int, now_ns: int) -> None:
-        """Record that the message was redelivered, ahead of the new message `next_seq`."""
+        """Mark the redelivered message `seq` as in flight. `next_seq` is the lowest sequence not yet sent at all."""
         history = self.history_of(seq, now_ns)
         self._uncount(history)
         history.idle_at, history.sent_ns, history.is_parked = IN_FLIGHT, now_ns, False

@@ -25,7 +25,7 @@ GIVE_UP_RETRY_NS: Final = 1_000_000_000
 
 
 class DeadLetterOrigin(Protocol):
-    """The part of `Dispatcher` that dead-lettering uses. The methods are documented there."""
+    """The methods of `Dispatcher` with which dead-lettering reads, postpones and acknowledges pending messages."""
 
     key: int
     record: Subscription | Group
@@ -56,8 +56,8 @@ class DeadLettering:
     def give_up(self, seqs: list[int], due_ns: int, now_ns: int) -> list[int]:
         """Drop or dead-letter `seqs` (B276), and return the sequences that must be redelivered instead (B278).
 
-        `seqs` must be in ascending order and must not be scheduled for redelivery. `due_ns` is their earliest
-        deadline. Messages beyond GIVE_UP_MAX are due then again, so that no later message overtakes them.
+        `seqs` must be in ascending order and must not be scheduled for redelivery. `due_ns` is their earliest deadline.
+        Messages beyond GIVE_UP_MAX are rescheduled for `due_ns`, so that no later message overtakes them.
         """
         done, found, messages = self.dispatcher.read_pending(seqs[:GIVE_UP_MAX])
         moved: list[int] = []

@@ -38,11 +38,11 @@ STEP_MAX_MESSAGES: Final = 2048
 """The maximum number of new messages that a dispatcher sends before it lets other dispatchers run."""
 
 READ_MIN_BYTES: Final = 16 * 1024
-"""The least that a store read for redelivery counts towards STEP_MAX_BYTES, because it may read a whole block."""
+"""The minimum that each store read for redelivery uses of a step's byte limit, because it may load a whole block."""
 
 UNREPORTED_MAX: Final = 4096
-"""The maximum number of dropped or reassigned messages that may await replication. At this number a dispatcher pauses
-redelivery until the Raft log has recorded them, because they are encoded and applied without yielding (B442)."""
+"""The number of dropped or reassigned messages awaiting replication at which a dispatcher pauses redelivery. It bounds
+the size of one progress operation, which is encoded and applied without yielding (B442)."""
 
 TALLIES_MAX: Final = 1024
 """The maximum number of messages whose attempts one operation replicates. Applying that many takes about 2 ms."""
@@ -73,13 +73,13 @@ class Dispatcher(ABC):
         self.has_acks = False
         """Whether any subscriber has sent an ack while the channel had `max_deliveries`."""
         self.in_first_pass = False
-        """True after a durable resumes (B284) or a restart (B363), while new messages wait for redeliveries."""
+        """Whether new messages wait for the redeliveries that follow a durable's resume (B284) or a restart (B363)."""
         self.resent = 0
         self.lost = self._reported_lost = lost
         """The number of messages that channel limits removed before they were acknowledged."""
         self.replicated_last = last_sent
-        """The sequence of the last message whose delivery is committed. Actual delivery may be ahead, and so may
-        `record`, because an SQL store applies an entry before the database has committed it (O522)."""
+        """The last sent sequence that is committed, which limits how far delivery may run ahead. It is not read from
+        the store, because an SQL store shows an entry's effects before the database has committed them (O522)."""
         self.last_inherited_seq = 0
         """The last sequence that was sent before this dispatcher began to count delivery attempts. Those earlier
         deliveries do not count towards `max_deliveries` (B279)."""
@@ -123,7 +123,7 @@ class Dispatcher(ABC):
         """Return whether messages may be sent to at least one subscriber."""
 
     def refresh(self, subscriber: Subscriber) -> None:  # noqa: B027  only a queue group has such a record
-        """Update any cached record of which subscribers can receive messages, after this one may have changed."""
+        """Update a queue group's set of members that may be sent messages, after `subscriber` changed state."""
 
     @abstractmethod
     def postpone(self, seqs: list[int], due_ns: int) -> None:
@@ -204,7 +204,7 @@ class Dispatcher(ABC):
         return not (contact.is_absent or (contact.is_silent and self.limits.max_deliveries))
 
     def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        """Return how many messages the subscriber may still be processing: 0 once it has been idle for an ack wait."""
+        """Count the subscriber's pending messages not known to have failed, or 0 after an ack wait without traffic."""
         if now_ns + SLACK_NS >= subscriber.busy_until_ns:
             return 0
         slot = subscriber.record.slot
@@ -261,7 +261,7 @@ class Dispatcher(ABC):
         return self.triage
 
     def _take_report_fields(self) -> tuple[tuple[tuple[int, int], ...], int]:
-        """Return the changed failure counts, and the total lost to limits (0 if unchanged), for `progress`."""
+        """Return what to replicate: changed attempt counts by sequence, and the total lost to limits (0 if same)."""
         lost, self._reported_lost = (self.lost if self.lost != self._reported_lost else 0), self.lost
         if self.triage is None:
             return (), lost
@@ -328,7 +328,7 @@ class Dispatcher(ABC):
         return False
 
     def _wait_for_log(self) -> None:
-        """Request immediate replication of the deliveries and acks so far, which this dispatcher must wait for."""
+        """Have this dispatcher's progress replicated at once, because delivery is blocked until it is applied."""
         self.context.scheduler.note_change(self)
         self.context.batches.want_progress(at_once=True)
 
@@ -474,7 +474,10 @@ class Dispatcher(ABC):
         return done, seqs, found
 
     def redelivery_frames(self, pending: list[int], now_ns: int) -> tuple[int, list[int], list[bytes]]:
-        """Read messages for redelivery, like `read_pending`, and set their redelivered flag and count (B271)."""
+        """Read as many `pending` messages as one step allows, and set their redelivered flag and count (B271).
+
+        Return the number of sequences processed, the sequences found, and their encoded messages.
+        """
         done, seqs, messages = self.read_pending(pending)
         if self.triage is not None:
             for seq in seqs:
@@ -489,14 +492,14 @@ class Dispatcher(ABC):
         return done, seqs, frames
 
     def next_periodic_deadline(self, due_ns: int, ack_wait_ns: int, now_ns: int) -> int:
-        """Return the next redelivery time: one ack wait after `due_ns` (B260), or after paused redelivery resumed."""
+        """Return the next redelivery time: one ack wait after `due_ns` (B260) or, if later, after a pause ended."""
         return next_periodic_deadline(max(due_ns, min(self._paused_until_ns, now_ns)), ack_wait_ns, now_ns)
 
     def own_wait_ns(self, seq: int, ack_wait_ns: int) -> int:
-        """Return the ack timeout of the just redelivered message `seq`, or 0 for the usual fixed period (B260, B275).
+        """Return the delay from now until the just redelivered message `seq` is due again (B260, B275).
 
-        With `max_deliveries`, the timeout always starts now. A configured backoff then never shortens the wait of the
-        last attempt, and does not apply to a message that is suspected of crashing subscribers.
+        That is the configured backoff. Without one, 0 means one ack wait after the previous deadline. With
+        `max_deliveries`, a full ack wait replaces that 0 and a suspect's backoff, and is the last attempt's minimum.
         """
         wait_ns = backoff_ns(self.limits.redelivery_backoff_ns, self.counts.get(seq, 0))
         if not self.limits.max_deliveries or (history := self._triage().attempts.histories.get(seq)) is None:
@@ -557,7 +560,7 @@ class Dispatcher(ABC):
     # ---- failures
 
     def lost_total(self) -> int:
-        """Return the number of messages lost to limits, including those that delivery has not skipped yet."""
+        """Return how many messages channel limits removed before they were acknowledged, including unsent ones."""
         return self.lost + max(self.channel.first_seq - self.next_seq, 0)
 
     def note_lost(self, count: int) -> None:
@@ -579,5 +582,5 @@ class Dispatcher(ABC):
 
 
 def _span(pending: list[int], index: int) -> int:
-    """Return how many messages one store read from `pending[index]` needs to cover the pending ones in RANGE_MAX."""
+    """Return the length of the longest range of up to RANGE_MAX sequences from `pending[index]` to a pending one."""
     return pending[bisect_left(pending, pending[index] + RANGE_MAX, index) - 1] - pending[index] + 1

@@ -5,7 +5,7 @@ heartbeats. Ties go to the first member in the queue group's order, and a member
 to the end. Equally loaded members therefore receive messages round robin.
 
 Members with free capacity are kept in a heap, so a choice does not examine the other members (B441). A small queue
-group whose members keep up is usually *balanced*, and then needs no heap (see `MemberChoice._is_balanced`).
+group needs no heap while it is *balanced*: its members are so evenly loaded that round robin chooses correctly.
 """
 
 from collections import OrderedDict
@@ -17,22 +17,22 @@ from typing import Final, Generic, TypeVar
 from store.entries.holders import SLOT_MAX
 
 FAILING_LEVEL: Final = 2**32
-"""The pending count that makes members that miss heartbeats the last choice. It exceeds any MaxInflight, an int32."""
+"""The pending count assumed for a member that misses heartbeats. It exceeds any MaxInflight, so that it sorts last."""
 
 NO_KEY: Final = -1
 
 LEVEL_SHIFT: Final = 80
 RANK_SHIFT: Final = 16
-"""The bit positions of the pending count and the rank in `Candidate.key`."""
+"""The bit offset of a member's round-robin position in its integer heap key, between the slot and the pending count."""
 
 ROUNDS_MIN: Final = 4
-"""The number of messages per queue member above which it is faster to assign whole rounds than single messages."""
+"""Above this many messages per queue member, they are assigned in bulk, which is then faster than one by one."""
 
 BALANCED_MAX: Final = 32
 """The most members for which a queue group is checked for being balanced. The check examines every member."""
 
 STALE_MIN: Final = 32
-"""The number of stale entries that the heap may hold however small the queue group is."""
+"""The number of outdated heap entries tolerated before a rebuild, in addition to an allowance per queue member."""
 
 
 @dataclass(slots=True, eq=False)
@@ -46,7 +46,7 @@ class Candidate:
     capacity: int = field(default=0, init=False)
     is_failing: bool = field(default=False, init=False)
     key: int = field(default=NO_KEY, init=False)
-    """The member's heap entry: its pending count, rank and slot in one integer. It is NO_KEY at MaxInflight."""
+    """The heap entry: pending count, round-robin position and slot in one integer. NO_KEY if the member is full."""
 
 
 C = TypeVar("C", bound=Candidate)
@@ -69,15 +69,14 @@ class MemberChoice(Generic[C]):
         self._heap: list[int] = []
         self._rank = 0
         self._capacity = [0, 0]
-        """The sum of `Candidate.capacity` for the healthy members, and for those that miss heartbeats."""
+        """How many more messages the members can accept: [those that answer heartbeats, those that miss them]."""
         self._common_max = 0
-        """The MaxInflight of all members, or 0 if it differs, one misses heartbeats, or they exceed BALANCED_MAX."""
+        """The members' shared MaxInflight. It is 0, which forces the use of the heap, if their limits differ, a member
+        misses heartbeats, or there are more than BALANCED_MAX members."""
         self._is_balanced = False
-        """True if the pending counts ascend in round-robin order, differ by at most 1 and are within `_common_max`.
-
-        The first member is then always the right choice, and moving it to the end preserves the condition. Meanwhile
-        the heap and the members' `rank`, `capacity` and `key` are not maintained.
-        """
+        """Whether the pending counts ascend in round-robin order, differ by at most 1 and are within MaxInflight. The
+        first member is then always the right choice, and moving it to the end preserves the condition. Meanwhile the
+        heap and the members' `rank`, `capacity` and `key` are not maintained."""
 
     def add(self, member: C) -> None:
         self._use_heap()
@@ -233,7 +232,7 @@ class MemberChoice(Generic[C]):
             self._rank = member.rank = self._rank + 1
 
     def _refresh(self) -> None:
-        """Update the queue members whose pending counts other code has changed."""
+        """Recompute the members' free capacity and order, after acks or reassignments changed their pending counts."""
         if self._common_max:
             held = self._held
             counts = [held[slot] for slot in self.members]

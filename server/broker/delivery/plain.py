@@ -19,7 +19,7 @@ from store.machine.state import Channel, Subscription
 logger = logging.getLogger(__name__)
 
 ENTRY_MIN: Final = 4
-"""The least number of messages that a redelivered range counts as in a step, because each needs a store read."""
+"""The minimum that a redelivered range counts towards a step's message limit, because each range needs a store read."""
 
 
 class PlainDispatcher(Dispatcher):

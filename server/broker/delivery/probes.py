@@ -29,16 +29,16 @@ TICK_NS: Final = 100_000_000
 """The interval between checks for subscribers that need a probe. No check runs while idle."""
 
 REPEATS_PER_TICK: Final = 200
-"""The most unanswered probes that are repeated per TICK_NS. Beyond 1000 unreachable clients, probes become rarer."""
+"""The most unanswered probes resent per timer tick. With over 1000 unreachable clients, each is probed less often."""
 
 ANSWER_COST: Final = 2
 """The work budget that one reply to a probe uses. It is small, so that 10,000 replies do not delay publishes."""
 
 CHECKS_PER_STEP: Final = 128
-"""The most subscriptions of a client that one call of `Probes.reserve` checks for messages in flight."""
+"""The most subscriptions that one step examines when checking that a client is idle before a trial."""
 
 PROBE, RECEIPT = b"p", b"d"
-"""The first letter of a reply subject's last token, for a probe and for a delivered message respectively."""
+"""The letters in a reply subject that show whether the reply belongs to a probe or to a delivered message."""
 
 
 class Dispatchers(Protocol):
@@ -65,7 +65,7 @@ class Probes:
     dispatchers: Dispatchers
     timeout_ns: int
     inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
-    """The inbox for all replies to this leader. It is new for each leadership, so no earlier one's replies arrive."""
+    """The prefix of reply subjects. It is random, so that late replies to an earlier leadership are not received."""
     reconnected_ns: int = LONG_AGO_NS
     """The time at which this server last reconnected to NATS. Earlier deliveries may have been lost."""
     subscribers: dict[int, Subscriber] = field(default_factory=dict)
@@ -73,7 +73,7 @@ class Probes:
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
     _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
-    """The subscribers to probe unless they ack in time, by the end of the TICK_NS interval of their delivery."""
+    """The subscribers to probe unless they ack, grouped by delivery time as (end of time interval, subscribers)."""
     _unanswered: OrderedDict[int, tuple[Contact, int]] = field(default_factory=OrderedDict)
     """The clients with unanswered probes by `Contact.number`, each with the time of its next probe, earliest first."""
     _notices: deque[Subscriber] = field(default_factory=deque)
@@ -234,8 +234,8 @@ class Probes:
     def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None:
         """Update the client's reachability according to whether it answered a regular heartbeat.
 
-        If a probe is outstanding, an answer only triggers another, because only a skipped probe reveals lost
-        deliveries.
+        If a probe is outstanding, an answered heartbeat only causes a new probe. Unlike heartbeats, probes are
+        numbered, so the answer shows whether the client missed one, and may have missed deliveries too.
         """
         contact = self._contacts.get(client_id)
         if contact is None or self._is_stopped:

@@ -37,7 +37,7 @@ REASSIGNED_MAX: Final = 40_000
 several members in a queue group. Reassigning that many takes about 50 ms (B445)."""
 
 PAGES_PER_REPORT: Final = 256
-"""The most pages of 256 sequences that one step searches for departed members' messages. They take about 3 ms."""
+"""The most ranges of 256 sequences that one step searches for departed members' messages. That takes about 3 ms."""
 
 SetDeadlines = Callable[[list[int], list[int]], Iterator[None]]
 """A generator function that schedules the messages pending at a dispatcher's start, given their sequences and slots."""
@@ -68,19 +68,19 @@ class QueueGroupDispatcher(Dispatcher):
         self.window = GroupWindow(live_channel, record.holders.copy())
         self._schedule = QueueGroupSchedule(self.window.holders)
         self._members: dict[int, QueueMember] = {}
-        """The active members by slot, with the same keys as `subscribers` and none of those in `_joining`. They include
-        the reachable members (`_present`), which include those that can be sent messages (`_choice`)."""
+        """The online members by slot, reachable or not, with the same keys as `subscribers`. A new member is added only
+        once the messages of its slot's previous owner are reassigned."""
         self._choice: MemberChoice[QueueMember] = MemberChoice(self.window.held, self.window.changed)
         self._present: set[int] = set()
         """The slots of the reachable members, including any in a trial. Redelivery pauses while there are none."""
         self._recalled: dict[int, range] = {}
-        """For each slot whose deliveries NATS could not deliver, the sequences still to be searched for them."""
+        """For each slot that NATS could not deliver to, the sequences to search for its messages, to resend them."""
         self._ack_waits: Counter[int] = Counter()
         """For each ack wait in use, in nanoseconds, the number of active queue members that have it."""
         self._owners = {slot: member.subscription_id for slot, member in record.members.items()}
         """The subscription ID of the member in each slot. A departed member stays until its messages are reassigned."""
         self._transfer_due_ns: int | None = None
-        """When the messages of removed members are to be redelivered. It is set until their reassignment starts."""
+        """The time at which to redeliver removed members' messages, or None if none are waiting to be reassigned."""
         self._vacating: set[int] = set()
         """The slots of the removed members whose messages are being reassigned."""
         self._joining: dict[int, QueueMember] = {}
@@ -146,7 +146,7 @@ class QueueGroupDispatcher(Dispatcher):
     def _count_and_schedule(self, pending: Holders, schedule: SetDeadlines) -> Iterator[None]:
         """On starting, count each queue member's pending messages and schedule their redelivery, in steps.
 
-        `pending` must be a copy, because acks that arrive between the steps are subtracted from the counts.
+        `pending` must be a copy that acks do not change, or an ack between two steps would lower a count twice.
         """
         for base, page in pending.pages():
             slots = list(filter(None, page))
@@ -270,7 +270,7 @@ class QueueGroupDispatcher(Dispatcher):
     def _successors(self, closing: Collection[str]) -> list[int]:
         """Return the slots that should take over the pending messages of departing members.
 
-        So that no message moves twice, these are the members of clients not in `closing`, or else of the last to close.
+        So that no message moves twice, the `closing` clients are skipped. If all are closing, the last one takes over.
         """
         order = {client_id: number for number, client_id in enumerate(closing)}
         ranks = {
@@ -433,10 +433,10 @@ class QueueGroupDispatcher(Dispatcher):
         super().reconsider(subscriber)
 
     def _recall(self, subscriber: Subscriber) -> None:
-        """Redeliver what a member was sent since its last sign of life, as NATS found no responder for any (B452).
+        """Redeliver at once what a member was sent since its last sign of life, because none of it arrived (B452).
 
-        A failed probe alone is no reason to do so, because the member may have received them and be processing them.
-        Members that fail at the same time share one scan of the pending messages.
+        NATS must have reported "no responders" for each delivery. After only a failed probe, the member may still be
+        processing the messages. Members that fail at the same time share one scan of the pending messages.
         """
         slot = subscriber.record.slot
         if self.subscribers.get(slot) is not subscriber:
@@ -559,7 +559,7 @@ class QueueGroupDispatcher(Dispatcher):
         return self.record.durable_name, self.record.name
 
     def statistics(self) -> tuple[int, int]:
-        """Return the number of messages pending at the active members, and the number of stalled members."""
+        """Return the number of messages pending at the online members, and the number of members at MaxInflight."""
         held, members = self.window.held, self._members
         stalled = sum(held[slot] >= member.max_in_flight for slot, member in members.items())
         return max(sum(held[slot] for slot in members), 0), stalled

@@ -47,7 +47,7 @@ class QueueGroupSchedule:
         self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, holders))
         self._number = 0
         self.floor = 0
-        """The ack floor at which `forget_below` last dropped all that it could, so that callers can skip a repeat."""
+        """The ack floor at the last complete cleanup of acknowledged entries. None is needed until the floor rises."""
         self._epoch = FIRST_EPOCH
         self._valid_from: dict[int, int] = {}
         """For each slot whose member has left, the first epoch whose deadlines are valid."""

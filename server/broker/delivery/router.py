@@ -135,7 +135,7 @@ class DeliveryRouter:
     def attach_channel(
         self, channel: Channel, live: LiveChannel, is_ending: Callable[[Subscription], bool]
     ) -> Iterator[None]:
-        """Start delivering an adopted channel, one subscription per step.
+        """Start delivering a channel that has moved to this cluster group, one subscription per step.
 
         Pending messages are treated as if they had just been sent. Subscriptions for which `is_ending` is true are
         skipped, because their client was closed in the meantime.
@@ -373,7 +373,7 @@ class DeliveryRouter:
         return bool(self._reporting or self._losing_members or self.context.scheduler.changed)
 
     def progress_applied(self, operations: Iterable[AnyProgress]) -> None:
-        """Notify dispatchers that their progress is applied, because they may send only so far beyond it (B394)."""
+        """Notify dispatchers that their progress is applied, which lifts their limit on unreplicated sends (B394)."""
         for operation in operations:
             key = operation.group_id if isinstance(operation, GroupProgress) else operation.subscription_id
             dispatcher = self.dispatchers.get(key)

@@ -17,7 +17,7 @@ SLACK_NS: Final = 15_000_000
 """Messages that are due within this many nanoseconds are redelivered together, slightly early (B261)."""
 
 MERGE_NS: Final = 5_000_000
-"""Messages sent within this time share the later deadline, so a schedule has at most 200 entries per second."""
+"""Messages sent within this time share one entry, with the last one's deadline. That caps entries at 200 per second."""
 
 RANGE_MAX: Final = 256
 """The maximum number of messages redelivered to one subscription before other work may run. They take about 2 ms."""
@@ -79,7 +79,7 @@ class Schedule:
         self.extend(first, last, now_ns + self.ack_wait_ns)
 
     def extend(self, first: int, last: int, due_ns: int) -> None:
-        """Schedule `first..last` for `due_ns`, as part of the newest entry if possible. Ranges must ascend."""
+        """Schedule `first..last` for `due_ns`, merging it into the last entry if possible. Call in sequence order."""
         if self._entries:
             newest = self._entries[-1]
             if newest.due_ns <= due_ns < self._merge_end_ns and newest.last + 1 == first:
@@ -120,7 +120,7 @@ class Schedule:
         return Due(entry.due_ns, entry.first, end - 1)
 
     def _earliest(self) -> list[Due]:
-        """Return the sorted list or the heap, whichever has the next deadline. The lower sequence wins a tie (B262)."""
+        """Return whichever of the two lists of entries has the next deadline. The lower sequence wins a tie (B262)."""
         entries, others = self._entries, self._others
         return others if others and not (entries and entries[0] < others[0]) else entries
 

@@ -18,14 +18,12 @@ from server.runtime.time_slices import TIME_SLICE_NS, run_jobs, run_slice
 from store.errors import Load
 
 BACKLOG_MIN_NS: Final = 1_000_000
-"""The shortest time slice of the backlog queue, which otherwise gets as long as the rest of the loop iteration took.
-
-Short slices keep commits fast, as they need several loop iterations, while under load the queue still gets its share.
-"""
+"""The minimum time slice of the backlog queue, whose slice otherwise matches the time spent on other work since its
+last one. Short slices keep commits fast, as those need several loop iterations, and matching avoids starvation."""
 
 
 class Schedulable(Protocol):
-    """The part of `Dispatcher` that the scheduler uses. Each call is one step, and requeues it if work remains."""
+    """A dispatcher, as the scheduler sees it. Each call runs one step, and requeues the dispatcher if work remains."""
 
     key: int
 
@@ -52,7 +50,7 @@ class Scheduler(Generic[S]):
     _jobs: deque[Iterator[None]] = field(default_factory=deque)
     """The jobs of applied entries, in log order. They run even if sending is blocked."""
     _acked: OrderedDict[int, S] = field(default_factory=OrderedDict)
-    """The priority queue. It has no dispatcher that is also in the backlog queue."""
+    """The priority queue, by subscription or queue group ID. No dispatcher is both here and in the backlog queue."""
     _backlog: OrderedDict[int, S] = field(default_factory=OrderedDict)
     """The backlog queue, which is served round robin."""
     _loading: dict[int, S] = field(default_factory=dict)
@@ -61,7 +59,7 @@ class Scheduler(Generic[S]):
     _backlog_paused_ns: int = 0
     """When the backlog queue was last served. The time since then is the length of its next time slice."""
     _serve_now_until_ns: int | None = None
-    """The end of the time slice that all calls of `serve_now` share until the next `run`."""
+    """The end of the time slice in which new subscriptions are served without queueing, or None if none has begun."""
 
     def __post_init__(self) -> None:
         self.alarms = Alarms(self.shell)
@@ -88,7 +86,7 @@ class Scheduler(Generic[S]):
             self._run_soon()
 
     def wake_after(self, load: Load, dispatcher: S) -> None:
-        """Keep the dispatcher out of the queues until `load`, which it needs to continue, is done."""
+        """Suspend the dispatcher until the SQL store's background read `load` is done, and then queue it again."""
 
         def wake() -> None:
             if self._loading.get(dispatcher.key) is dispatcher:
@@ -104,7 +102,6 @@ class Scheduler(Generic[S]):
         self.changed[dispatcher.key] = dispatcher
 
     def forget(self, dispatcher: S) -> None:
-        """Remove a dispatcher from all queues, because its subscription or queue group no longer receives messages."""
         for waiting in (self.changed, self._acked, self._backlog, self._loading):
             waiting.pop(dispatcher.key, None)
 

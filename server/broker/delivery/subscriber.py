@@ -1,6 +1,7 @@
 """The leader's records of whether online subscriptions and their clients are reachable. Pure.
 
-All times are on the monotonic clock.
+All times are on the monotonic clock. A subscriber processes deliveries in order from a *buffer* in its client. With
+`max_deliveries`, its acks are tracked so that a message still waiting there is not counted as a failed attempt.
 """
 
 from bisect import bisect_left
@@ -12,7 +13,7 @@ from store.machine.state import Subscription
 LONG_AGO_NS: Final = -(2**62)
 
 ACK_SLOTS: Final = 16
-"""The number of periods into which an ack wait is divided. One record of a subscriber's acks is kept per period."""
+"""The number of periods per ack wait in a subscriber's ack history, which keeps only one item per period."""
 
 
 @dataclass(slots=True, eq=False)
@@ -42,7 +43,8 @@ class Contact:
     """The subscribers to notify when the client answers a probe, by subscription ID."""
 
     reserved_by: "Subscriber | None" = None
-    """The subscriber in a trial. The client's others on channels with `max_deliveries` receive nothing (B455)."""
+    """The client's subscriber that is chosen for a trial, if any. Meanwhile, the client's other subscriptions on
+    channels with `max_deliveries` receive nothing (B455)."""
     unchecked: "list[Subscriber]" = field(default_factory=list)
     """The client's subscribers that may still have messages in flight. A trial begins only once there are none."""
 
@@ -64,12 +66,13 @@ class Subscriber:
     subscribed_ns: int = LONG_AGO_NS
     """The time of the subscribe request, if that was during this leadership."""
     highest_acked: int = 0
-    """The highest sequence that the subscriber has acknowledged since its attempts have been counted, or 0."""
+    """The highest sequence that the subscriber has acknowledged while its channel had `max_deliveries`, or 0."""
     recent_acks: tuple[tuple[int, int], ...] = ()
-    """For each recent sixteenth of an ack wait, the lowest acked sequence and the time of the last ack. Both ascend."""
+    """The recent ack history, which shows whether the subscriber is still working through its buffer. Each item is
+    (lowest sequence acked, time of the last ack) for 1/16 of an ack wait. Both values ascend."""
     stalled_before: int = 0
-    """The next new sequence when the subscriber was last found stalled. Until it acknowledges that one, its buffer may
-    start with duplicates, so the server does not know which message it is processing."""
+    """The lowest unsent sequence when the subscriber was last found to have stopped acking. Until it acks that far, its
+    buffer may start with redelivered duplicates, so the server does not know which message it is processing."""
     has_limit: bool = False
     bounced_ns: int = LONG_AGO_NS
     """The time at which NATS last reported no responders for a delivery to the subscriber."""
@@ -78,7 +81,7 @@ class Subscriber:
     quiet_from_seq: int = 0
     """The sequence of the first new message sent since the subscriber's last sign of life."""
     quiet_tick_ns: int = LONG_AGO_NS
-    """Until this time the subscriber is already queued for a probe, so that further deliveries need not queue it."""
+    """Deliveries before this time need not schedule a check for missing acks, as an earlier delivery's covers them."""
     unbounced: int = 0
     """The number of deliveries to a queue member since its last sign of life for which NATS did not report "no
     responders". If it is 0, the member has missed all of them."""
@@ -87,7 +90,7 @@ class Subscriber:
     frame_head: bytes = b""
 
     def note_acks(self, seqs: list[int], next_seq: int, now_ns: int) -> None:
-        """Record how far the subscriber has got in its buffer. Sequences that were never sent are ignored."""
+        """Add `seqs` to the subscriber's ack history. Those from `next_seq` on were never sent, and are ignored."""
         if not (seqs := [seq for seq in seqs if 0 < seq < next_seq]):
             return
         self.highest_acked = max(self.highest_acked, *seqs)
@@ -97,7 +100,7 @@ class Subscriber:
         self.recent_acks = (*recent[: bisect_left(recent, (lowest,))][-ACK_SLOTS:], (lowest, now_ns))
 
     def acked_below_ns(self, seq: int) -> int:
-        """Return when the subscriber last acked a sequence below `seq`, up to a sixteenth of an ack wait too late."""
+        """Return when the subscriber last acked a sequence below `seq`. The result may be 1/16 ack wait too high."""
         index = bisect_left(self.recent_acks, (seq,))
         return self.recent_acks[index - 1][1] if index else LONG_AGO_NS
 

@@ -4,7 +4,7 @@ A delivery is a failed *attempt* only if it has left the subscriber's buffer, an
 after the deadline. If the subscriber is lost instead, the delivery was *interrupted*, and any of the messages in flight
 may be to blame. Repeated interruptions make a message a *suspect*. While suspects are waiting, the dispatcher sends
 nothing else. Each suspect is sent to a client that has nothing in flight, and losing the client during such a *trial*
-also counts as an attempt.
+also counts as an attempt. While no client is lost, more and more suspects are sent at a time, to finish sooner.
 
 Invariant: a pending message either has a deadline in its dispatcher's schedule, or is *parked* in one of the queues
 here. The queues may also contain stale entries, which are skipped.
@@ -30,20 +30,18 @@ DRAIN_POLL_NS: Final = 50_000_000
 """The interval between checks of whether a client's other subscriptions are idle, so that a trial can begin."""
 
 UNPROVEN_ROUNDS: Final = 10
-"""If no subscriber has ever sent an ack, the most ack waits before a delivery counts as having left the buffer."""
+"""The most ack waits for which a message is presumed to be still buffered, if no subscriber has ever sent an ack."""
 
 ROUNDS_PER_COPY: Final = 5
-"""The number of ack waits that a subscriber may spend on each delivery of a message on which it is stuck.
-
-Until all those have passed, the messages behind it in the subscriber's buffer collect no attempts.
-"""
+"""The number of ack waits that a stalled subscriber is allowed for each delivery of the message that blocks it. The
+later messages in its buffer collect no attempts for at least `max_deliveries` times this many ack waits."""
 
 WIDTH_MAX: Final = 2**31
 """A value above every possible MaxInflight, which lifts the limit on the number of suspects in flight."""
 
 
 class TriageTarget(DeadLetterOrigin, Protocol):
-    """The part of `Dispatcher` that `Triage` needs to enforce `max_deliveries`. The methods are documented there."""
+    """The methods of `Dispatcher` with which `Triage` inspects subscribers and sends them suspects."""
 
     subscribers: dict[int, Subscriber]
     has_acks: bool
@@ -141,8 +139,8 @@ class Triage:
     def _is_passed(self, seq: int, history: History, subscriber: Subscriber) -> bool:
         """Return whether the subscriber has acknowledged a message that was behind this one in its buffer.
 
-        If no delivery of the message has counted as an attempt, its first copy is the one that matters, unless another
-        queue member may have received that copy.
+        A redelivered message is in the buffer several times. Its latest delivery is compared, or its first if none has
+        counted as an attempt and there is no other queue member, which might have received the first.
         """
         has_first_copy = history.excused and not history.attempts and len(self._dispatcher.subscribers) == 1
         return subscriber.highest_acked >= (seq + 1 if has_first_copy else history.followed_by)
@@ -150,8 +148,8 @@ class Triage:
     def _is_attempted(self, seq: int, history: History, subscriber: Subscriber) -> bool:
         """Return whether an overdue message can be assumed to have reached the handler of its live subscriber.
 
-        That holds for the first message in the buffer of a subscriber that has stopped acknowledging. It may be failing
-        on all the others too, or be stuck on the first. The two look alike, so the others have a grace period.
+        If the subscriber has stopped acknowledging, this is assumed at once for the first message in its buffer. Later
+        messages get a grace period, because the handler may be blocked on the first and never have seen them.
         """
         if self._is_passed(seq, history, subscriber):
             return True
@@ -220,8 +218,8 @@ class Triage:
     def _has_arrived(self, history: History, subscriber: Subscriber) -> bool:
         """Return whether the message's latest delivery can be assumed to have reached the subscriber.
 
-        It cannot if a connection outage or a NATS "no responders" status followed it. The check allows for the send
-        time of a first delivery being accurate only to MERGE_NS.
+        The result is False if a connection outage or a NATS "no responders" status followed the delivery. A status up
+        to MERGE_NS before the recorded send time counts too, because send times are rounded up by that much.
         """
         restored_ns = max(subscriber.contact.returned_ns, self._probes.reconnected_ns)
         return history.sent_ns >= restored_ns and history.sent_ns - MERGE_NS > subscriber.bounced_ns
@@ -284,13 +282,13 @@ class Triage:
         self.consider(subscriber)
 
     def consider(self, subscriber: Subscriber) -> bool:
-        """Make `step` check the subscriber for a trial, if one is needed. Return whether `step` has work to do."""
+        """Queue the subscriber as a candidate if a trial is needed. Return whether the dispatcher should be woken."""
         if self._suspects or subscriber.contact.reserved_by is subscriber:
             self._candidates[subscriber] = None
         return bool(self._candidates or self._deferred)
 
     def acked(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Handle acks from a subscriber, which may now be ready for a suspect. Return whether `step` has work to do."""
+        """Note an ack, which may free the subscriber for a suspect. Return whether the dispatcher should be woken."""
         if now_ns >= self._widen_ns and self._suspects:
             self._width, self._widen_ns = min(2 * self._width, WIDTH_MAX), now_ns + WIDEN_INTERVAL_NS
         return self.consider(subscriber)
@@ -361,8 +359,9 @@ class Triage:
     def _is_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
         """Return whether a trial can begin on the subscriber. If not, schedule another check.
 
-        Its client must have nothing in flight on channels with `max_deliveries`, and must have responded recently.
-        Other channels are never paused, so a new subscriber must first have survived their initial redeliveries.
+        Its client must have nothing in flight on channels with `max_deliveries`, and must have responded recently. A
+        new subscriber also waits QUIET_NS, so that a crash from another channel's messages is not blamed on the
+        suspect.
         """
         if not self._probes.reserve(subscriber, now_ns) or now_ns < subscriber.subscribed_ns + QUIET_NS:
             self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)

@@ -18,7 +18,7 @@ STUCK_TEXT: Final = "Delivery to a subscription is stuck although it has capacit
 """The start of the log line about a stuck dispatcher. Tests search the logs of their servers for it."""
 
 INTERVAL_S: Final = 1.0
-"""The interval between checks. It is longer than any normal delay in delivery, so that none is reported."""
+"""The interval between checks. It exceeds any normal delay in delivery, to avoid false alarms."""
 
 CHECK_MAX: Final = 2000
 
@@ -40,9 +40,9 @@ class Watchdog:
     _keys: list[int] = field(default_factory=list)
     """The IDs of the dispatchers that the current pass has yet to examine."""
     _suspects: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The next sequence and the number of redeliveries of each dispatcher that seemed stuck in the last check."""
+    """(next sequence, redelivery total) by ID of each dispatcher that seemed stuck. No change confirms it next time."""
     _sums: tuple[int, int, int] = (0, 0, 0)
-    """The totals of `pending`, `stalled` and `waiting` so far in the current pass."""
+    """The current pass's running totals of pending messages, subscriptions at MaxInflight and stuck dispatchers."""
 
     def start(self) -> None:
         self.shell.set_timeout(INTERVAL_S, self._check)
@@ -75,7 +75,7 @@ class Watchdog:
                 self._suspects[key] = position
 
     def _count(self, seen: list[Dispatcher], *, is_behind: bool) -> None:
-        """Add the statistics of `seen` to the totals, and publish the totals if the pass is complete (O311)."""
+        """Add `seen` to the pass's statistics (O311). If the scheduler `is_behind`, none of them counts as stuck."""
         pending, stalled, waiting = self._sums
         for dispatcher in seen:
             held, full = dispatcher.statistics()

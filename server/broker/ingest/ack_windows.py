@@ -1,7 +1,7 @@
 """The leader's in-memory record of which messages are sent and acked, ahead of the replicated state. Pure.
 
 The hot path (`server.broker.ingest.parser`) updates these objects for every message, so their fields hold sentinels
-instead of None.
+instead of None. `AckWindow.floor` is the oldest pending sequence, which is one above the ack floor.
 """
 
 from collections import defaultdict
@@ -13,7 +13,7 @@ from store.entries.holders import Holders
 
 
 def forget_nothing(_seq: int) -> None:
-    """Stand in for `Triage.forget` in an ack window whose messages have no counts of failed attempts."""
+    """Do nothing. This is an ack window's default callback for discarding the attempt counts of an acked message."""
 
 
 class AckWindow:
@@ -26,17 +26,16 @@ class AckWindow:
         self.floor: int = next_seq
         """The oldest pending sequence, or `next_seq` if none is pending. It never decreases."""
         self.next_seq: int = next_seq
-        """The next sequence to send. It never decreases, and base <= floor <= next_seq."""
+        """The next sequence to send. It never decreases, and is at least `floor`."""
         self.base: int = next_seq
         self.is_acked: bytearray = bytearray()
-        """One flag for each sequence from `base` to just below `next_seq`. From `floor` on, it is 1 if the sequence was
-        acked out of order. Flags below `floor` have no meaning."""
+        """Byte `i` is 1 if the sent sequence `base + i` was acked out of order. Bytes below `floor` are unused."""
         self.ahead: int = 0
         """The number of sequences above `floor` that are acked."""
         self.counts: dict[int, int] = {}
         """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
-        """Drops the failure counts of an acked sequence. To keep acks cheap, it is not called if `counts` is empty."""
+        """Called with an acked sequence to drop its attempt counts. Skipped if no message has a redelivery count."""
         self.acked_ahead: list[int] = []
         """The out-of-order acks that have yet to be written to the Raft log."""
         self.skipped: list[tuple[int, int]] = []
@@ -111,7 +110,7 @@ class AckWindow:
         self.floor = self.base + end
 
     def trim(self) -> None:
-        """Drop the ack flags below `floor`, once they are so many that the cost of moving the others is amortized."""
+        """Free the per-message ack flags below `floor`, once they are enough to justify copying the remaining ones."""
         dead = self.floor - self.base
         if dead > 4096 and dead * 2 > len(self.is_acked):
             del self.is_acked[:dead]
@@ -137,7 +136,7 @@ class AckWindow:
 
 
 class MemberWindow(AckWindow):
-    """The ack window of a queue member. It records acks in the shared `GroupWindow`, and leaves `is_acked` empty."""
+    """The ack window of a queue member. It only passes acks on to the window that its queue group shares."""
 
     def __init__(
         self,
@@ -187,24 +186,24 @@ class GroupWindow:
         self.channel: LiveChannel = channel
         self.holders: Holders = holders
         self.held: defaultdict[int, int] = defaultdict(int)
-        """The number of pending messages of each slot, including slots whose member has left. It agrees with `holders`,
-        except that it may be too low, even negative, while a new dispatcher is still counting."""
+        """The number of pending messages of each slot, including slots whose member has left. A count may be too low,
+        even negative, while a new dispatcher is still counting the messages that were pending at its start."""
         self.changed: set[int] = set()
-        """The slots whose count has changed since the dispatcher last updated its choice of member."""
+        """The slots whose number of pending messages has changed since the dispatcher last ranked members by load."""
         self.counts: dict[int, int] = {}
         self.forget: Callable[[int], None] = forget_nothing
         """Callback that drops the redelivery history of a sequence that is no longer pending."""
         self.reported_last: int = holders.last
-        """The last sent sequence that was proposed to the Raft log. It is at most `holders.last`."""
+        """The last sent sequence, as last proposed to the Raft log. The actual one may be higher."""
         self.reported_floor: int = holders.floor
-        """The ack floor that was proposed to the Raft log. It is at most `holders.floor`."""
+        """The ack floor, as last proposed to the Raft log. The actual one may be higher."""
         self.acked: list[int] = []
         """The sequences that were acked since the last proposal."""
         self.moved: set[int] = set()
         """The sequences that were reassigned to another queue member after their holder was proposed to the log."""
 
     def gone(self, seq: int) -> bool:
-        """Treat `seq` as acked, because it was removed (B267) or given up. Return whether it was pending."""
+        """Treat `seq` as acked, because a limit (B267) or `max_deliveries` ended it. Return whether it was pending."""
         if slot := self.holders.take(seq):
             self.count(slot, -1)
             self.counts.pop(seq, None)

@@ -1,8 +1,8 @@
 """Collects messages and operations into batches, each of which becomes one log entry.
 
 New input goes into the open batch, the one being filled. Full batches wait ahead of it in a queue. The messages and
-PubAcks of the open batch are in `IngestParser.batch`, within reach of `scan`, until that batch is full or is taken to
-be proposed to Raft.
+PubAcks of the open batch are in `IngestParser.batch`, where the fast path adds them, until that batch is full or is
+taken to be proposed to Raft.
 """
 
 import math
@@ -33,19 +33,17 @@ CHANNELS_MAX: Final = 1024
 """The most channels that receive messages in one entry. Each adds to the time for which applying it blocks the loop."""
 
 REQUESTS_MAX: Final = 125
-"""The total cost of operations and channel creations at which a batch is full. They apply more slowly than messages."""
+"""The total cost of operations at which a batch is full. They have their own limit because they are slow to apply."""
 
 OPERATION_BYTES: Final = 2048
 """The estimated size of a connect or subscribe operation. server/protocol/names.py bounds its inboxes and names."""
 
 SMALL_OPERATION_BYTES: Final = 256
-"""The estimated size of most operations. It is low because limits and expiry add one for each of many channels."""
+"""The size that most operations count as in a batch. It is low because a reload or expiry can add one per channel."""
 
 REQUESTS_MAX_BYTES: Final = 16 * 1024 * 1024
-"""How far the backlog may exceed WAITING_MAX_BYTES before connects and subscribes are refused like publishes.
-
-Other requests are bounded by the number of existing clients and subscriptions.
-"""
+"""The bytes by which the backlog may exceed its limit for publishes before connects and subscribes are refused too.
+Other requests need no limit, because the number of existing clients and subscriptions bounds them."""
 
 Done = Callable[[Result], None]
 """Receives an operation's result, exactly once. It is a Refusal if the operation is rejected or the leadership ends."""
@@ -56,7 +54,7 @@ Creation = CreateChannel | ReceiveChannel
 
 
 class LevelClaims(Protocol):
-    """The part of `server.cluster.feature_level.FeatureLevel` that the broker uses."""
+    """Decides whether the cluster's feature level allows an operation. `FeatureLevel` implements it."""
 
     def claim(self, level: int) -> str:
         """Return "" if operations of this feature level may be proposed from now on, and otherwise the refusal."""
@@ -74,7 +72,7 @@ class PendingOperation:
 
 @dataclass(slots=True)
 class EntryBatch:
-    """A closed batch. Its messages already have their sequences, so batches must be proposed in order."""
+    """A batch that takes no more input. Its messages are already numbered, so batches must be proposed in order."""
 
     size: int
     creations: list[Creation]
@@ -98,10 +96,10 @@ class Batches:
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
     _confirmed_acks: int = 0
-    """The number of leading items in the open batch's PubAcks whose publishes arrived under a valid lease."""
+    """How many items at the start of the open batch's PubAck list are for publishes received under a valid lease."""
     is_stopped: bool = False
     is_failed: bool = False
-    """Whether a fatal error stopped the batches. If so, no callback is called any more."""
+    """Whether a fatal error has stopped batching. Operations are then dropped without a call of their callback."""
 
     # ---- adding
 
@@ -117,7 +115,7 @@ class Batches:
             self.shell.finish_soon()
 
     def append(self, channel: LiveChannel, messages: list[bytes]) -> None:
-        """Like `publish`, but for encoded messages that already have timestamps and the channel's next sequences."""
+        """Add encoded messages that already have timestamps and the channel's next sequences. No PubAck is sent."""
         if not self.is_stopped:
             channel.timestamp_ns = max(channel.timestamp_ns, timestamp_ns(messages[-1]))
             self.parser.batch.append(channel, messages, sum(map(len, messages)))
@@ -231,7 +229,7 @@ class Batches:
         return self.full.popleft() if self.full else self._close()
 
     def includes_progress(self, batch: EntryBatch) -> bool:
-        """Return whether the entry for `batch` should also carry progress, and if so, clear the request for it.
+        """Return whether the entry for `batch` should also carry progress, which then stops being due.
 
         It should if progress is due, or if the batch needs an entry anyway and no timer for progress is running.
         """

@@ -1,8 +1,9 @@
 """Classifies the MSG and HMSG control lines of the NATS protocol, and caches decisions about them. Pure.
 
-Whether a publish is accepted depends on its channel and on its client, but normally not on the combination. The two
-decisions are therefore cached separately, and the cache grows with the sum of channels and clients instead of their
-product. The exception is a diverted channel, such as one that is being moved, which keeps its own set of clients.
+The fast path (`scan`) handles only frames with a cached decision, whose *key* is `MSG <subject> <sid>`. Whether a
+publish is accepted depends on its channel and on its client, but normally not on the combination. The two decisions are
+therefore cached separately, and the cache grows with the sum of channels and clients instead of their product. The
+exception is a diverted channel, such as one that is being moved, which keeps its own set of clients.
 
 A change of state drops only the decisions that it affects. Refusals are never cached, so a change that allows more
 publishes, such as a new client or channel, drops nothing.
@@ -23,7 +24,7 @@ IGNORED_MAX: Final = 16384
 decisions belong to an existing channel, client or subscription. The cache is cleared when this limit is reached."""
 
 REPLY_HEADS_MAX: Final = 4096
-"""The number of reply subjects whose PubAck head is cached. A miss only repeats the check of the subject."""
+"""The maximum number of cached `PUB <reply subject>` prefixes for PubAcks. A miss only revalidates the subject."""
 
 KIND_OTHER: Final = 0
 KIND_PUBLISH: Final = 1
@@ -54,18 +55,18 @@ class Routes(NamedTuple):
     """
 
     channels: dict[bytes, tuple[LiveChannel, set[bytes]]]
-    """The channels that have accepted a publish with this key, each with the clients whose publishes need no check. A
-    client is represented by the encoded PubMsg field that identifies it."""
+    """For each key of an accepted publish: its channel, and the clients that may publish there without further checks.
+    A client is represented by the encoded PubMsg field that identifies it."""
     windows: dict[bytes, AckWindow]
-    """The windows of the online subscriptions that have received an ack with this key."""
+    """For each key on which an ack has arrived, the ack window of its subscription."""
     ignored: set[bytes]
     """The keys of publishes that belong to another server, or that also arrive through another NATS subscription."""
     reply_head: Callable[[bytes], bytes]
-    """Returns the head of a PubAck frame for a reply subject, or b"" if nothing can be sent to it."""
+    """Returns the `PUB <subject>` prefix of a PubAck frame for a reply subject, or b"" if the subject is invalid."""
 
 
 class _ReplyHeads(dict[bytes, bytes]):
-    """Caches the PubAck heads by reply subject. A hit costs half as much as with `functools.lru_cache`."""
+    """Caches each reply subject's `PUB <subject>` prefix for PubAcks. A hit is twice as fast as with `lru_cache`."""
 
     def __missing__(self, reply: bytes) -> bytes:
         if len(self) >= REPLY_HEADS_MAX:
@@ -88,13 +89,13 @@ class LineParser:
         self._diverted_publishers: dict[str, set[bytes]] = {}
         """The clients that have had a publish to a diverted channel accepted, by channel name."""
         self._channel_keys: dict[str, tuple[bytes, ...]] = {}
-        """The keys in `_routes.channels` and `_routes.ignored`, by channel name."""
+        """The cached keys of each channel's publishes, so that they can be dropped when the channel changes."""
         self._inbox_keys: dict[bytes, tuple[bytes, ...]] = {}
-        """The keys in `_routes.windows`, by ack inbox."""
+        """The cached keys of each ack inbox, so that they can be dropped when its subscription ends."""
         self._invalidations: int = 0
-        """Counts the changes that may make the server refuse a publish that it accepted before."""
+        """Counts cache invalidations. A publish's acceptance is not cached if one happened while it was checked."""
         self.ack_subjects: Final[Mapping[bytes, AckWindow]] = MappingProxyType(self._windows)
-        """The windows of the online subscriptions, by ack inbox."""
+        """The ack windows of the online subscriptions, by ack inbox."""
         self.forwarded_acks: Final[Mapping[bytes, str]] = MappingProxyType(self._forwarded_acks)
         """The channel names of the subscriptions whose acks are diverted, by ack inbox."""
 
@@ -119,7 +120,7 @@ class LineParser:
         self._forget_inbox(inbox)
 
     def forward_acks(self, inboxes: Iterable[bytes], channel: str) -> None:
-        """Pass the acks on those of `inboxes` that have no window to the diversion of `channel`."""
+        """Pass acks that arrive on `inboxes` to the diversion of `channel`, unless a subscription here expects them."""
         self._forwarded_acks.update(dict.fromkeys(inboxes, channel))
 
     def stop_forwarding_acks(self, inboxes: Iterable[bytes]) -> None:
@@ -127,13 +128,13 @@ class LineParser:
             self._forwarded_acks.pop(inbox, None)
 
     def client_closed(self, client_id: str, conn_id: bytes) -> None:
-        """Check the next publishes with this client ID or connection ID again (B91, B345)."""
+        """Drop the cached acceptance of a closed client, so that its next publish is checked in full (B91, B345)."""
         self._invalidations += 1
         for publishers in (self._publishers, *self._diverted_publishers.values()):
             publishers.difference_update((_publisher(client_id, b""), _publisher(client_id, conn_id)))
 
     def channel_changed(self, name: str) -> None:
-        """Check the next publishes to a channel again, because it became unavailable or its owner may have changed."""
+        """Drop the cached decisions about a channel, because it became unavailable or its owner may have changed."""
         self._invalidations += 1
         self._diverted_publishers.pop(name, None)
         for key in self._channel_keys.pop(name, ()):

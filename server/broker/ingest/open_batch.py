@@ -1,6 +1,6 @@
 """Numbers, timestamps and encodes new messages, and collects them with their PubAcks for the next log entry. Pure.
 
-`scan` updates these objects for every message. Its C implementation reads their attributes by name.
+The fast path, `scan`, updates these objects for every message. Its C implementation reads their attributes by name.
 """
 
 from collections.abc import Set as AbstractSet
@@ -10,7 +10,7 @@ from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint
 
 ENCODING_MARGIN_BYTES: Final = 40
-"""The most by which a MsgProto, with its sequence, timestamp and redelivery fields, is longer than its PubMsg."""
+"""The most bytes by which a delivered message (MsgProto) can be longer than the publish (PubMsg) that it came from."""
 
 TIMESTAMP_FIELD_BYTES: Final = 10
 
@@ -33,9 +33,9 @@ class LiveChannel:
         self.messages: list[bytes] = []
         self.seq: int = last_seq
         self.timestamp_ns: int = timestamp_ns
-        """The timestamp of the message `seq`, in Unix nanoseconds. No later message gets an earlier one (B203)."""
+        """The timestamp of the newest message, in Unix nanoseconds. No later message gets an earlier one (B203)."""
         self.settled_guids: AbstractSet[bytes] = frozenset()
-        """The guids of publishes that a channel move has handled, but that may arrive again. `scan` stops at them."""
+        """The guids of publishes that a channel move has handled. If one arrives again, the general path drops it."""
 
     def fields(self, reply: str, data: bytes) -> tuple[bytes, bytes]:
         """Encode the fields of a MsgProto that lie between its sequence and its timestamp, as a head and a body.
@@ -73,7 +73,7 @@ class OpenBatch:
         self.size: int = 0
         """The approximate size of the messages, the PubAcks and the operations for the same entry, in bytes."""
         self.timestamp_ns: int = 0
-        """The wall clock in Unix nanoseconds. New messages get this timestamp, unless their channel is ahead."""
+        """The wall clock in Unix nanoseconds, for new messages. A channel's last timestamp is used if it is later."""
         self.timestamp_field: bytes = b"(\0"
 
     def set_clock(self, now_ns: int) -> None:
@@ -89,7 +89,7 @@ class OpenBatch:
         self.size += size
 
     def publish(self, channel: LiveChannel, head: bytes, body: bytes, size: int) -> None:
-        """Append a message with the next sequence and the current timestamp, given its `LiveChannel.fields`."""
+        """Add a message with the next sequence and the current time. `head + body` encodes its other fields."""
         if channel.timestamp_ns > self.timestamp_ns:
             timestamp = b"(" + varint(channel.timestamp_ns)
         else:

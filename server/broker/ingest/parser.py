@@ -34,7 +34,7 @@ else:
 CRLF: Final = b"\r\n"
 
 WORK_BUDGET: Final = 1536
-"""The work budget of one socket read. One unit is about 20 µs, the cost of one channel in a batch."""
+"""The work budget of one socket read, in units of about 20 µs: the time that each further channel adds to a batch."""
 
 REQUEST_WORK: Final = 24
 """The work budget that one client request uses, or one publish on the general path."""
@@ -51,7 +51,7 @@ class Observer:
 
 
 class PublishCheck(Protocol):
-    """Decides about each publish on the general path. It is `PublishGate` or, with partitioning, `Partition`."""
+    """Accepts or refuses each publish on the general path. `PublishGate` and `Partition` implement it."""
 
     def admit(self, message: PubMsg, line: Line, payload: bytes, /) -> LiveChannel:
         """Return the channel to store the message in, or NO_CHANNEL to skip it without replying or counting it.
@@ -195,7 +195,7 @@ class IngestParser(LineParser):
         self._parse(data, missing)
 
     def _parse(self, data: bytes, pos: int) -> None:
-        """Process the frames from `pos` on, and keep what is incomplete or exceeds the work budget."""
+        """Process the frames from `pos` on. Input that is incomplete or over the work budget is saved for later."""
         batch, end = self.batch, len(data)
         while pos < end:
             if not self._is_traced:

@@ -20,10 +20,10 @@ from server.broker.ingest.open_batch import OpenBatch
 from store.entries.message import varint
 
 _SEQUENCE_START: Final = [bytes((0x08, byte)) for byte in range(256)]
-"""The tag of a MsgProto's sequence, followed by each possible first byte of its varint."""
+"""The precomputed first two bytes of a stored message (the sequence's tag and first varint byte), by that byte."""
 
 _BEFORE_GUID: Final = [b"%d\r\n\n%c" % (2 + length, length) for length in range(128)]
-"""The part of a PubAck frame between its head and its guid, by the length of the guid."""
+"""The precomputed bytes between a PubAck frame's subject and its guid (payload size, tag, length), by guid length."""
 
 _cached_varint: Final = lru_cache(4096)(varint)
 
@@ -99,10 +99,10 @@ def scan(
 
 
 def _publish_fields(data: bytes, start: int, stop: int, before_data: bytes) -> tuple[bytes, bytes, bytes] | None:
-    """Split the PubMsg at `start..stop` into the field that identifies its client, its guid, and its data with length.
+    """Split the PubMsg in `data[start:stop]` into its client's ID field, its guid, and its length-prefixed data.
 
-    Returns None unless it has the usual encoding, with `before_data` after the guid. Whatever follows the data is
-    returned as the identifying field; the caller's lookup proves that it is one. Two more bytes follow `stop`.
+    Return None unless it has the usual encoding, with `before_data` (channel field and data tag) after the guid. The ID
+    field is not validated, as the caller looks it up among known ones. `data` must extend two bytes past `stop`.
     """
     guid_at = start + 2 + data[start + 1] if data[start] == 0x0A else start
     if guid_at + 2 > stop or data[guid_at] != 0x12:

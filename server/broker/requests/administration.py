@@ -115,11 +115,11 @@ class Administration:
         self._channels.copier.drain(channel, now, lambda: self._shell.schedule_in_slices(steps()))
 
     def purge(self, channel: Channel, ends: Iterator[int], done: Done) -> None:
-        """Remove a channel's oldest messages. `ends` yields its new first sequence for each log entry."""
+        """Remove a channel's oldest messages, with one log entry for each new first sequence that `ends` yields."""
         self._sweeper.remove(channel, ends, done)
 
     def remove_before(self, channel: Channel, first: int, done: Done) -> None:
-        """Remove a few messages, those below `first`, in the same log entry as whatever was just appended."""
+        """Remove the messages below `first`, which must be few, in the log entry of the caller's preceding appends."""
 
         def applied(result: Result) -> None:
             if first and not isinstance(result, Refusal):

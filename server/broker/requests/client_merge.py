@@ -1,7 +1,8 @@
 """Merges another cluster group's view of client connections into that of this cluster group (O791).
 
-After a merge, each connection of the view is either registered here or recorded as closed, so a connect request that is
-still in flight cannot register it later.
+A *view* lists the connections that a cluster group has registered, and those that it has closed. After a merge, each
+connection of the view is either registered here or recorded as closed, so a connect request that is still in flight
+cannot register it later.
 """
 
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from store.machine.state import Client, Refusal, Result, State
 DIGESTS_PER_ENTRY: Final = 2048
 
 CONTEST_S: Final = 4.0
-"""Time in which one of two connections with the same client ID must reply to a heartbeat."""
+"""The heartbeat timeout when deciding which of two connections with the same client ID is the live one."""
 
 CONNECT_POLL_S: Final = 0.01
 
@@ -33,14 +34,12 @@ class ClientMerge:
     _shell: Shell
     _clients: Clients
     is_move: bool = True
-    """Whether the merge is part of a channel move, as opposed to a lookup of one client.
-
-    If two connections have one client ID and the local one wins, only a move records the other as closed, because that
-    uses feature level 4 and prevents a rollback. Only a move can bring connections from before the last restore.
-    """
+    """Whether the merge is part of a channel move, rather than a query for one client. Only a move records a remote
+    connection as closed when a local one keeps its client ID, because that uses feature level 4 and prevents a
+    rollback. Only a move can bring connections that are older than this cluster group's last restore from a backup."""
 
     def merge(self, view: bytes, done: Done) -> None:
-        """Merge a view from `subscribers.encode_view`. `done` receives the first Refusal. A merge may be repeated."""
+        """Merge an encoded view, and call `done` with the first Refusal, or None on success. This is idempotent."""
         closed, live = subscribers.decode_view(view)
 
         def recorded(result: Result) -> None:
@@ -69,7 +68,7 @@ class ClientMerge:
         self._register_next(live, done)
 
     def _register_next(self, live: Iterator[Client], done: Done) -> None:
-        """Register as many of the other cluster group's connections as fit into one entry, and then the rest."""
+        """Register the other cluster group's `live` connections, one log entry's worth at a time. Then call `done`."""
         clients = list(islice(live, REQUESTS_MAX))
         results: list[Result] = []
 

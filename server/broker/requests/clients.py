@@ -41,10 +41,8 @@ DUPLICATE_PROBE_S: Final = 0.5
 """Time in which a registered client must reply when another client connects with its ID (B50)."""
 
 LATE_CONNECT_S: Final = 5.0
-"""The delay before a client is checked for being alive, after a close that may be an earlier connection's (O792).
-
-Until then, the connection's subscription to heartbeats may not have reached this server's NATS server.
-"""
+"""The delay before a heartbeat decides whether a close request meant the registered connection or an earlier one with
+its client ID (O792). It gives a new connection's heartbeat subscription time to reach this server's NATS server."""
 
 SERVER_PROTOCOL: Final = 1
 """The protocol version that every ConnectResponse reports (B21)."""
@@ -88,7 +86,7 @@ class Clients:
         self.heartbeat_sender = HeartbeatSender(self, disconnects.heartbeats, requests, options.hb_timeout_ns / 1e9)
         self.early_requests = EarlyRequests(requests.shell) if options.partitioning else None
         self.connecting: dict[str, bytes] = {}
-        """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
+        """The reply subject of each connect request in progress, by client ID."""
         self._probing: dict[str, bytes] = {}
         """The reply subjects of the connects that wait to learn whether their client ID's current owner is alive."""
         self.marks = Marks(self.unapplied.state, self.batches)
@@ -139,7 +137,7 @@ class Clients:
         return self.disconnects.is_recording
 
     def is_closed(self, connection: bytes, client_id: str) -> bool:
-        """Return whether this cluster group has closed the connection with this digest, or is closing it (O790)."""
+        """Return whether this cluster group has closed or is closing the connection with this hash (O790)."""
         if not self._is_grouped:
             return False
         state = self.unapplied.state
@@ -149,7 +147,7 @@ class Clients:
     def _connect_next(self, message: Message, request: ConnectRequest) -> None:
         """Handle a connect request whose client ID is that of a connect in progress.
 
-        In a cluster group it waits, because the earlier connection may have been opened and closed through another one.
+        It is refused, except in a cluster group, where it waits: another cluster group may have closed the earlier one.
         """
 
         def refuse() -> None:
@@ -172,8 +170,8 @@ class Clients:
     def register_known(self, client: Client, done: Done, *, may_predate_restore: bool) -> None:
         """Register a connection that another cluster group has accepted, in place of any with the same client ID.
 
-        If this cluster group may have lost subscriptions of that connection, its first ping closes it, unless its
-        connect request arrives first. That request precedes all its subscribe requests and pings (O786).
+        If its subscriptions here may be lost, for example in a restore from a backup, it is closed at its first ping so
+        that the client notices. If its connect request arrives first, it had not subscribed yet, and stays open (O786).
         """
         client_id = client.client_id
         assert client_id not in self.connecting
@@ -215,8 +213,8 @@ class Clients:
     def _replay_connect(self, message: Message) -> None:
         """Handle a missed connect request, unless its connection is registered or the client is connecting.
 
-        It is also dropped if an earlier leader may have attached this connection's subscription to the client's
-        previous connection (O786).
+        The request is also dropped if a subscription of the new connection may have been registered under the client's
+        previous one. Replacing that connection would end the subscription without the client noticing (O786).
         """
         try:
             request = ConnectRequest.FromString(message.payload)
@@ -279,7 +277,7 @@ class Clients:
             self.refuse_ping(message)
 
     def ping_if_registered(self, message: Message) -> bytes | None:
-        """Reply to a ping, or ignore it if it is malformed. If its connection is unknown, return that ID instead."""
+        """Answer a registered connection's ping. If the connection is unknown, return its ID without replying."""
         try:
             conn_id = Ping.FromString(message.payload).connID
         except DecodeError:
@@ -343,7 +341,7 @@ class Clients:
     ) -> None:
         """Propose the registration of a client. `log_text` describes the event in the debug log.
 
-        `read_ns` is the value for `Unapplied.accepted_ns`. It is None for a replayed request, whose age is unknown.
+        `read_ns` is the monotonic time at which the request arrived. It is None if replayed, or without cluster groups.
         """
         assert request.clientID in self.connecting
         assert request.clientID not in self._probing
@@ -407,7 +405,10 @@ class Clients:
         self.output.send(reply, response.SerializeToString())
 
     def note_heard(self, client_id: str, *, is_assumed: bool = False) -> None:
-        """Note that the registered connection with this client ID is alive now, or only that it is assumed to be."""
+        """Record that the client is alive, so that its next subscribe requests need not wait for a heartbeat.
+
+        With `is_assumed`, it has not answered, so a cluster group also records that it may have reconnected (O786).
+        """
         if self.early_requests is not None and self.unapplied.client(client_id) is not None:
             self.unapplied.heard_ns[client_id] = self.requests.shell.monotonic_ns()
             if self._is_grouped:

@@ -27,7 +27,7 @@ from store.machine.state import Client, Refusal, Result, State, group_key
 logger = logging.getLogger(__name__)
 
 SUBSCRIPTIONS_PER_REQUEST: Final = 20
-"""The number of subscriptions whose removal takes as long to apply as one request. Removing 2500 fills an entry."""
+"""The number of subscriptions whose removal takes as long to apply as one ordinary client request."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -41,7 +41,7 @@ class Disconnects:
     unapplied: Unapplied
     shell: Shell
     is_recording: bool = False
-    """Whether closed connections are recorded, which is the case in a cluster group (O790)."""
+    """Whether closed connections are stored, so that a late connect cannot revive them. Cluster groups do so (O790)."""
     steps: Iterator[None] = field(default=iter(()))
     """The remaining steps of stopping the queued clients' subscriptions and proposing their closes."""
     _waiting: dict[str, Callable[[Result], None]] = field(default_factory=dict)

@@ -99,7 +99,7 @@ class EarlyRequests:
     def retry_channel(self, channel: str) -> None:
         """Retry the buffered requests for one channel in order, although their clients are not registered.
 
-        This cannot be spread over loop iterations, because later requests would overtake. HELD_MAX_BYTES bounds it.
+        This is for a channel that is moving away. All are retried at once, so that later requests cannot overtake them.
         """
         for number in [number for number, held in self._held.items() if held.channel == channel]:
             held = self._take(number)

@@ -1,7 +1,8 @@
 """Marks the clients whose subscriptions a cluster group may have lost, so that their pings fail (O786).
 
-The marks are replicated, because the leader may change before the client pings. A mark is proposed before the operation
-that makes it necessary, so no log has that operation without the mark.
+A *mark* is a hash of a client ID or connection ID in a set. The set is replicated, because the leader may change before
+the client pings. A mark is proposed before the operation that makes it necessary, so no log has that operation without
+the mark.
 """
 
 from dataclasses import dataclass, field
@@ -15,9 +16,10 @@ from store.machine.state import Result, State
 
 
 def unproven(client_id: str) -> bytes:
-    """Return the mark of a client ID with a subscription that may belong to a later connection than the registered one.
+    """Return the mark for a client ID whose subscribe request was accepted while its connection did not respond.
 
-    It outlasts the registered connection, and ends with that connection's next answer or with a connect request.
+    The client may have reconnected unnoticed, so the subscription may be registered under its old connection. The mark
+    is removed when that connection answers a heartbeat or a connect request is accepted, but not by a close.
     """
     return _mark(b"unproven " + client_id.encode())
 
@@ -38,7 +40,7 @@ class Marks:
     _state: State
     _batches: Batches
     _unapplied: dict[bytes, SetMark] = field(default_factory=dict)
-    """The latest unapplied operation of each mark."""
+    """For each mark, the latest operation that sets or clears it and is not applied yet."""
 
     def __contains__(self, mark: bytes) -> bool:
         latest = self._unapplied.get(mark)

@@ -4,7 +4,7 @@ The server subscribes to publishes once for each entry in its channel list. If t
 arrives twice, and only the copy from the subscription of the channel's own entry is accepted.
 
 Requests for other channels get no reply, because another server replies to them. Requests from unknown clients wait for
-the client's connect.
+the client's connect. A diversion may *hand back* a request that it has taken, which is then served here after all.
 """
 
 import logging
@@ -35,7 +35,7 @@ ACK: Final = "ack"
 """PUBLISH, SUBSCRIBE, UNSUBSCRIBE, CLOSE and ACK are the kinds of client request that concern one channel."""
 
 KEPT_MAX: Final = 65_536
-"""Maximum number of entries in `AbandonedInboxes`. The oldest are dropped."""
+"""The most subscribe requests that are remembered as given up by their clients. The oldest are forgotten first."""
 
 
 @dataclass(slots=True)
@@ -97,13 +97,13 @@ class Partition:
         self.abandoned = AbandonedInboxes()
         self._diversions: dict[str, Diversion] = {}
         self._sids: dict[str, int] = {}
-        """The NATS subscription IDs for publishes, by entry of the channel list or channel that `open_one` added."""
+        """The IDs of the NATS subscriptions for publishes, by the channel name or pattern that each covers."""
         self._settled: dict[str, set[bytes]] = {}
         """For each channel that has moved here, the guids of the publishes that the move has already handled."""
         self._is_handed_back: bool = False
         """Whether the current request comes from a diversion, so that it must not be diverted again."""
         self.was_registered: bool = False
-        """Whether the diversion knows that the current request's client was registered when it sent the request."""
+        """Whether the request being handed back skips the client check, as its sender was registered at the time."""
 
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
@@ -143,15 +143,15 @@ class Partition:
         self.parser.channel_changed(channel)
 
     def drop_settled(self, channel: str, guids: set[bytes]) -> None:
-        """Drop the next publish with each of `guids`, because the move that brings the channel here has handled it."""
+        """Drop the next publish with each of `guids` as a duplicate: it was handled while the channel moved here."""
         self._settled[channel] = guids
 
     def has_arrived(self, channel: str) -> bool:
-        """Return whether the channel has moved here under this leader, so that the donor may have served a request."""
+        """Return whether the channel moved here during this leadership, so that requests for it may be duplicates."""
         return channel in self._settled
 
     def close_one(self, channel: str, unsubscribe: Callable[[int], None]) -> None:
-        """Unsubscribe from the publishes of a channel that is not served here. Those from a wildcard are ignored."""
+        """Cancel the channel's own NATS subscription for publishes, if any. Wildcard subscriptions remain."""
         self._settled.pop(channel, None)
         sid = self._sids.pop(channel, 0)
         if sid:
@@ -159,7 +159,7 @@ class Partition:
             unsubscribe(sid)
 
     def publish(self, channel: str, channel_request: ChannelRequest, *, was_registered: bool) -> None:
-        """Handle a publish that a diversion hands back. With `was_registered`, its client may have closed since."""
+        """Handle a publish that a diversion hands back. `was_registered` skips the check that its client is known."""
         subject = f"{self.publish_gate.publish_prefixes[0]}.{channel}".encode()
         line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
         self._as_handed_back(lambda: self.parser.general_publish(line, channel_request.payload), was_registered)

@@ -1,9 +1,9 @@
 """With partitioning, detects and repairs registrations that are out of date (O793, O794).
 
 A server can miss a client's close and connect requests while another server answers them. A subscribe request names
-only the client ID, so its subscription would then belong to the earlier connection, and end silently with that one.
-The request therefore waits until the registered connection has answered a heartbeat. Meanwhile, a cluster group asks
-the others for the client's current connection.
+only the client ID, so its subscription would then belong to the earlier connection, and end silently with that one. The
+request therefore waits until the registered connection has answered a heartbeat. Meanwhile, a cluster group asks the
+others for the client's current connection, which is called a *lookup*.
 
 A server that does not know a connection fails its pings, which is how the client learns of lost subscriptions. A lookup
 therefore never registers a connection whose subscriptions this cluster group may have lost (O786).
@@ -26,10 +26,8 @@ from store.machine import subscribers_pb2 as pb
 from store.machine.state import Client
 
 FRESH_NS: Final = 1_000_000_000
-"""How long a connection that has connected or answered a heartbeat counts as current.
-
-A NATS server waits at least this long before it restores a route, which is an outage that this server cannot see.
-"""
+"""How long after a connect or a heartbeat reply a client's subscribe requests need no new heartbeat. A broken route
+between NATS servers, which could hide a reconnect of the client from this server, stays down at least this long."""
 
 SILENCE_S: Final = 0.5
 """The time after which a client that has not answered the heartbeat is assumed to be busy, and still connected."""
@@ -55,19 +53,19 @@ class RegistrationCheck:
         self._shell = clients.requests.shell
         self._merge = ClientMerge(clients.unapplied.state, self._shell, clients, is_move=False)
         self.subject_prefix = subject_prefix
-        """The beginning of a lookup's subject. The name of the asking cluster group follows it, and, if that has ever
-        been restored, a token with the milliseconds since then. Only a younger connection is then returned."""
+        """The prefix of lookup subjects. The asking cluster group appends its name and, if it was restored from a
+        backup, the milliseconds since then. The others then report only connections made after that restore."""
         self.group = group
         """The name of this cluster group. If it is empty, no lookups are sent."""
         self._probing: set[int] = set()
-        """The registration numbers of the clients whose heartbeat reply is awaited."""
+        """The `Client.number` of each connection whose heartbeat reply is awaited, so that it is sent only one."""
         self._wanted: set[Key] = set()
 
     def is_current(self, client: Client) -> bool:
-        """Return whether a connection is known to be current. If not, send it a heartbeat.
+        """Return whether the registered connection was recently seen alive. If not, send it a heartbeat.
 
-        The requests that wait for the client ID are retried when it replies. Silence, as opposed to "no responders",
-        is accepted too, but only from a connection that has been heard since this leader last connected to NATS.
+        The client's waiting requests are retried when it replies. They are also retried after SILENCE_S without a reply
+        or a "no responders" status, provided that the client was seen since this leader last connected to NATS.
         """
         clients, shell = self.clients, self._shell
         heard_ns = clients.unapplied.heard_ns.get(client.client_id)
@@ -109,7 +107,7 @@ class RegistrationCheck:
     # ---- lookups
 
     def look_up_soon(self, key: Key) -> None:
-        """Ask the other cluster groups for a client ID or connection ID, unless its requests are served soon."""
+        """Start a lookup of a client ID or connection ID after LOOKUP_DELAY_S, unless its requests are served first."""
         if self.group and key not in self._wanted and len(key) <= REFUSED_KEY_MAX and len(self._wanted) < LOOKUPS_MAX:
             self._wanted.add(key)
             self._shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))

@@ -28,7 +28,7 @@ from store.machine.state import DurableKey, Refusal, Result, State
 logger = logging.getLogger(__name__)
 
 SEARCHED_PER_WORK: Final = 200
-"""Number of subscriptions that a search by delivery inbox examines in one unit of a socket read's work budget."""
+"""The number of subscriptions that can be searched for an inbox in one unit of the work budget."""
 
 WAIT_MAX_S: Final = 2.0
 """Maximum time that a subscribe request waits to be proposed. By then its client has timed out (B81)."""
@@ -77,7 +77,7 @@ class Subscriptions:
             self._refuse(message, error.wire_text)
 
     def _repeat_after(self, load: Load, message: Message, received_ns: int) -> None:
-        """Handle a subscribe request again when `load` is done, or refuse it after WAIT_MAX_S (B81)."""
+        """Retry a subscribe request after the SQL store's background read, or refuse it after WAIT_MAX_S (B81)."""
         shell, request = self.batches.shell, SubscriptionRequest.FromString(message.payload)
         key = (request.clientID, request.inbox)
 
@@ -112,7 +112,7 @@ class Subscriptions:
     def _subscribe_in(
         self, partition: Partition, message: Message, request: SubscriptionRequest, received_ns: int
     ) -> None:
-        """With partitioning, serve a request if its channel is here, once its client's registration is current."""
+        """With partitioning, serve a subscribe request for a local channel once its client is confirmed connected."""
         if not partition.handles_locally(request.subject, ChannelRequest(SUBSCRIBE, message.reply, message.payload)):
             return
         if partition.abandoned.has(request.clientID, request.inbox):
@@ -156,7 +156,7 @@ class Subscriptions:
         self._register(request, message, channel, durable, last_sent)
 
     def _with_fixed_start(self, message: Message, request: SubscriptionRequest) -> Message:
-        """Return a request that starts where `request` would start now, although later publishes overtake it (B126)."""
+        """Pin a request's "new only" or "last" start to a sequence, so that it misses nothing while it waits (B126)."""
         if request.startPosition not in (stan_pb2.NewOnly, stan_pb2.LastReceived):
             return message
         channel, fixed = self.channels.by_name.get(request.subject), SubscriptionRequest.FromString(message.payload)
@@ -226,8 +226,8 @@ class Subscriptions:
     def resolve_start(self, request: SubscriptionRequest, channel: LiveChannel, now_ns: int = 0) -> int:
         """Return the sequence before a new subscription's first message (B220).
 
-        Messages that are accepted but not yet applied count as part of the channel (B126). A time delta counts from
-        `now_ns`, by default the current time, and can raise NotLoadedError.
+        Messages that are accepted but not yet applied count as part of the channel (B126). A start by time counts back
+        from `now_ns` (0 means now), and raises NotLoadedError if an SQL store must first read messages.
         """
         record = self.store.state.channels_by_id.get(channel.channel_id)
 
@@ -321,7 +321,7 @@ class Subscriptions:
         return found
 
     def close_abandoned(self, channel_id: int, abandoned: AbandonedInboxes) -> Iterator[None]:
-        """Close the subscriptions of an adopted channel that their clients gave up while it was moving (O787)."""
+        """After a channel has moved here, close the subscriptions whose clients timed out while subscribing (O787)."""
         for subscription in self.unapplied.known_in(channel_id):
             is_abandoned = subscription is not None and abandoned.has(subscription.client_id, subscription.inbox)
             if (
@@ -371,7 +371,7 @@ class Subscriptions:
 
 
 def _exists(request: SubscriptionRequest, state: State) -> bool:
-    """Return whether the requested durable or queue group exists. If it was imported, its name may be too long."""
+    """Return whether the requested durable or queue group exists, which exempts its name from the length limit."""
     channel = state.channels.get(request.subject)
     if channel is None:
         return False

@@ -2,7 +2,8 @@
 
 The broker does not know where the channel goes, or when each operation is safe. It knows only that a channel can be
 *frozen*, which means that it is stored here but not served, and that its client requests can be *diverted* to a
-handler.
+handler. In a channel move, the donor *releases* the channel by logging its new owner. The recipient collects the
+messages in a frozen channel, and then *adopts* it by logging that it owns the channel and its subscriptions.
 """
 
 from collections.abc import Callable, Container, Iterator, Mapping
@@ -42,7 +43,7 @@ class Sender(NamedTuple):
     connection: str = ""
     """A name for the client's connection that is the same in all cluster groups. Empty if it is not registered."""
     number: int = 0
-    """The client's registration number in this cluster group."""
+    """The serial number that this cluster group gave the client when it connected, or 0 if it is not registered."""
     heartbeat_inbox: str = ""
     guid: bytes = b""
 
@@ -80,9 +81,9 @@ class ChannelTransfer:
         self._channels = subscriptions.channels
         self._delivery = subscriptions.delivery
         self._diverted_acks: dict[str, list[bytes]] = {}
-        """The ack inboxes that `release` has diverted, by channel name."""
+        """The ack inboxes of each released channel's subscriptions, whose acks go to the channel's diversion."""
         self._ack_sids: dict[str, dict[str, int]] = {}
-        """The NATS subscriptions that `listen_for_acks` has made for frozen channels, by channel name and ack inbox."""
+        """The IDs of the NATS subscriptions for acks of channels that are moving here, by channel and ack inbox."""
 
     def is_frozen(self, name: str) -> bool:
         """Return whether clients cannot use the channel, because it is incomplete, released or being deleted."""
@@ -117,7 +118,7 @@ class ChannelTransfer:
         self._partition.divert(name, diversion)
 
     def sender_of(self, request: ChannelRequest) -> Sender:
-        """Identify the client of a request other than an ack. It is unknown while two connections claim its ID."""
+        """Identify the client of a request other than an ack. The result is empty if two connections claim its ID."""
         unapplied = self._subscriptions.unapplied
         try:
             if request.kind != PUBLISH:
@@ -136,7 +137,7 @@ class ChannelTransfer:
         return self._clients.is_closed(bytes.fromhex(connection), PubMsg.FromString(publish.payload).clientID)
 
     def senders(self, numbers: Container[int]) -> Iterator[Sender]:
-        """Return the registered clients with these registration numbers, even if their close is being applied."""
+        """Return the registered clients whose `Client.number` is in `numbers`, including those being closed."""
         return map(_sender, [client for client in self._state.clients.values() if client.number in numbers])
 
     def refuse(self, publish: ChannelRequest) -> None:
@@ -158,11 +159,11 @@ class ChannelTransfer:
         self._partition.open_one(name, partial(self._listener.subscribe, only_new=True))
 
     def drop_settled(self, name: str, guids: set[bytes]) -> None:
-        """Drop the next publish with each of `guids`, because the move that brings the channel here has handled it."""
+        """Drop the next publish with each of `guids` as a duplicate: it was handled while the channel moved here."""
         self._partition.drop_settled(name, guids)
 
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
-        """Receive the acks of serialized subscriptions. Inboxes that this broker created are already covered."""
+        """Subscribe to the ack inboxes of an arriving channel's `subscriptions`, unless they are already received."""
         known, own = self._ack_sids.setdefault(name, {}), f"{self._subscriptions.ack_inbox_prefix}."
         for subscription in channel_moves.online_subscriptions_of(subscriptions):
             inbox = subscription.ack_inbox
@@ -219,7 +220,7 @@ class ChannelTransfer:
         self._partition.early_requests.retry_channel(channel.name)  # they must precede their clients' later requests
 
     def encode(self, channel: Channel) -> tuple[int, bytes]:
-        """Serialize a channel's subscriptions for a move. Return the number of IDs that they need, and the bytes.
+        """Serialize a channel's subscriptions. Return how many subscription IDs the recipient needs, and the bytes.
 
         The redelivery counts are included once the channel is released.
         """
@@ -240,7 +241,6 @@ class ChannelTransfer:
     # ---- taking a channel over
 
     def creation_refusal(self, name: str) -> str:
-        """Return the error with which the creation of the channel would be refused, or ""."""
         return self._channels.creation_refusal(name)
 
     def create(self, name: str, first_seq: int, origin: str, epoch: int) -> int:
@@ -248,16 +248,16 @@ class ChannelTransfer:
         return self._channels.receive(name, first_seq, origin, epoch)
 
     def append(self, name: str, messages: list[bytes]) -> None:
-        """Append encoded messages to an arriving copy, unchanged. They must have the channel's next sequences.
+        """Append the donor's encoded messages to a channel that is moving here. They must have its next sequences.
 
-        Raises RequestError if an assignment has ended the move.
+        Raises RequestError if an operator has ended the move by assigning the channel an owner.
         """
         if name not in self._state.arriving:
             raise RequestError("the channel has been assigned", field="channel", value=name)
         self._batches.append(self._channels.by_name[name], messages)
 
     def merge_clients(self, view: bytes, done: Done) -> None:
-        """Take over the donor's view of clients, so that each of its connections is registered or closed here."""
+        """Register or close client connections here to match `view`, the donor's list of open and closed ones."""
         ClientMerge(self._state, self._batches.shell, self._clients).merge(view, done)
 
     def adopt(self, channel: Channel, epoch: int, ids: int, subscriptions: bytes, done: Done) -> None:

@@ -27,10 +27,10 @@ AHEAD_MAX_NS: Final = 10 * SECOND_NS
 """How far a timestamp may be ahead of the clock before it counts as lying in the future. Node clocks always differ."""
 
 MARKS_MAX: Final = 256
-"""The most records of a time and a sequence that are kept per channel. Beyond it, their resolution is halved."""
+"""The most marks that are kept per channel. Beyond it, marks are thinned out to twice the interval."""
 
 WARNING_INTERVAL_NS: Final = 60 * SECOND_NS
-"""The minimum interval between two warnings, because a clock that steps back affects all channels at once."""
+"""The minimum interval between warnings about future timestamps. A clock that is set back affects every channel."""
 
 
 class _Mark(NamedTuple):
@@ -52,7 +52,7 @@ class _History:
     step_ns: int = SECOND_NS
 
     def add(self, mark: _Mark, first_seq: int) -> bool:
-        """Add `mark`, drop the marks of messages before `first_seq`, and return whether a new period has begun."""
+        """Add `mark` and drop those below `first_seq`. Return False if it only replaced a mark of the same period."""
         if self.marks and self.marks[-1].seen_ns // self.step_ns == mark.seen_ns // self.step_ns:
             self.marks[-1] = mark
             return False
@@ -110,8 +110,8 @@ class Arrivals:
     def first_at_or_after(self, channel: Channel, time_ns: int) -> int:
         """Return the sequence at which a subscription that starts at `time_ns` begins (B221). Reads from the store.
 
-        The marks apply only between a time in the past and a message in the future. Otherwise the subscriber may be
-        resuming from a timestamp that it has received, and must not miss what follows it.
+        Marks override timestamps only if `time_ns` is in the past and the message found is dated in the future.
+        Otherwise the subscriber may be resuming from a timestamp that it has received, and must miss nothing after it.
         """
         found, now_ns = self.store.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
         if time_ns > now_ns or (younger := self.first_younger(channel, now_ns - time_ns + 1)) <= found:

@@ -15,7 +15,7 @@ from store.machine.state import Channel
 
 @dataclass(slots=True)
 class LimitWarnings:
-    """Decides when to warn that size limits drop messages. It tracks first sequences to tell that from expiry."""
+    """Decides when to warn that `max_msgs` or `max_bytes` drops a channel's messages. Expiry causes no warning."""
 
     _first_seqs: dict[int, int] = field(default_factory=dict)
     _warned: set[int] = field(default_factory=set)

@@ -29,7 +29,7 @@ from store.store import Store
 logger = logging.getLogger(__name__)
 
 ROUND_S: Final = 0.1
-"""The interval between sweeps. Messages that expire within it share a log entry, as removal may be late (B328)."""
+"""The interval between checks for expiry. Removal may be late (B328), so messages that expire in it share an entry."""
 
 RETRY_NS: Final = 10_000_000_000
 """Delay before a channel is checked again after a message could not be read."""
@@ -40,7 +40,7 @@ RECOVERY_WAIT_NS: Final = 5_000_000_000
 
 SEARCH_MAX_COUNT: Final = 500
 SEARCH_MAX_BYTES: Final = 256 * 1024
-"""One step of the search for dead letters reads at most SEARCH_MAX_COUNT messages and this many bytes."""
+"""The most bytes read per step when checking an inactive channel for dead letters, which prevent its deletion."""
 
 _PREFIX: Final = PREFIX.encode()
 
@@ -120,7 +120,7 @@ class Sweeper:
         yield from self._sweep_ages()
 
     async def wait_for_reads(self) -> None:
-        """After `recover`, wait up to RECOVERY_WAIT_NS for an SQL store to find the messages that have expired."""
+        """On a new leader, wait up to RECOVERY_WAIT_NS for an SQL store to find the messages that have expired."""
 
         def pause(done: Callable[[None], None]) -> None:
             self.shell.call_later(RECOVERY_POLL_S, partial(done, None))
@@ -320,11 +320,11 @@ class Sweeper:
             self._inactive.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
 
     def has_consumers(self, channel: Channel) -> bool:
-        """Return whether the channel has a subscription that is online or being created, or an unfinished copy."""
+        """Return whether the channel has a subscription that is online or being created, or a lagging mirror."""
         return self.unapplied.has_online(channel) or self.channels.copier.is_behind(channel)
 
     def _activity_of(self, channel: Channel) -> tuple[int | None, ...]:
-        """Return what must not change between the decision to delete a channel and its deletion."""
+        """Return the channel's last sequence, time of last use and `max_inactivity`. A change cancels its deletion."""
         view = self.channels.get(channel.name)
         if view is None or view.channel_id != channel.channel_id:
             return ()

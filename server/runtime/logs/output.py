@@ -29,7 +29,7 @@ from server.runtime.logs.syslog import (
 )
 
 TRACE: Final = 5
-"""The log level for per-message lines, below DEBUG. Call `logger.isEnabledFor(TRACE)` once per batch."""
+"""The log level for per-message lines, below DEBUG. For speed, check that it is enabled per batch, not per message."""
 
 CHILD_LOGGER: Final = "nats-server"
 """The name of the logger for the embedded NATS server's output, whose own options set its verbosity (O197)."""

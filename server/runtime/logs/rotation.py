@@ -83,7 +83,6 @@ class LogFile(logging.Handler):
             self.release()
 
     def close(self) -> None:
-        """Close the file. The handler must not be used afterwards."""
         self.acquire()
         try:
             # Invalidate the descriptor, because its number may be reused and a late line would go to another file.

@@ -36,7 +36,7 @@ CONNECT_TIMEOUT_S: Final = 5
 """The timeout for connecting to one address, in seconds. After startup, it delays only the writer thread."""
 
 UNACKED_MAX_MS: Final = 60_000
-"""The time without a TCP acknowledgement after which the receiver counts as down. The default is 15 minutes."""
+"""The time without a TCP acknowledgement after which the receiver counts as down. The kernel would wait 15 minutes."""
 
 BACKOFF_MIN_S: Final = 0.1
 BACKOFF_MAX_S: Final = 5.0
