@@ -34,9 +34,9 @@ KEEPING_DATA: Final = frozenset(
         "restore",
     )
 )
-"""The commands with `--yes` that destroy no data. Their arguments are not checked, as in release 0.2.0.
+"""The commands that accept `--yes` but destroy no data, so empty or ambiguous arguments stay allowed, as in 0.2.0.
 
-Every other command with `--yes` is checked, so that a new one cannot omit the check.
+Listing the exemptions means that a new command with `--yes` is checked by default.
 """
 
 UNCHECKED: Final = frozenset(
@@ -55,7 +55,7 @@ UNCHECKED: Final = frozenset(
 """The options that may be empty or repeated, because they do not select which data is destroyed."""
 
 _OWNERS: Final = frozenset(("--client", "--group"))
-"""The options that name a durable's owner. One may be empty, so that scripts can pass on both fields of `--json`."""
+"""The options that name a durable's owner. One may be empty if the other is set, so scripts can always pass both."""
 
 USAGE_STATUS: Final = 2
 """Exit status for an ambiguous number. The parser uses the same status for a number that is out of range."""

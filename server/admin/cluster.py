@@ -164,7 +164,7 @@ class Members:
     leader: str
     term: int
     members: Sequence[dict[str, Any]] = field(compare=False)
-    """The `node_id`, `state` and `lag` of each cluster member, as defined in server/cluster/members.py."""
+    """Each member's `node_id`, `state` (such as `follower` or `unreachable`) and `lag` in log entries."""
 
     @property
     def states(self) -> dict[str, str]:

@@ -21,13 +21,10 @@ from server.admin.output import clean
 GAP: Final = "  "
 WRAPPED_WIDTH_MIN: Final = 8
 TRUNCATED_WIDTH_MIN: Final = 18
-"""Preferred minimum width of a truncated text column, in terminal cells.
-
-Truncation loses information, so other columns are dropped before a column becomes narrower than this.
-"""
+"""The width below which a text column is truncated only after other columns have been dropped, in terminal cells."""
 
 ALIGNED_WIDTH_MAX: Final = 80
-"""Width above which a cell does not widen its column in output of unlimited width, but shifts the rest of its row."""
+"""The maximum column width when lines are unlimited, as in a pipe. A longer cell pushes the rest of its row right."""
 
 HEADING: Final = Style(bold=True)
 ALARMING: Final = Style(color="red")
@@ -39,10 +36,7 @@ EXACT_MAX: Final = 99_999
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A table column. A numeric column is right-aligned and never narrowed.
-
-    If the table is too wide, columns are dropped, highest `rank` first. A column of rank 0 is never dropped.
-    """
+    """A table column. Numbers are right-aligned and never narrowed. A column with `rank` 0 is never dropped."""
 
     heading: str
     is_number: bool = False
@@ -99,7 +93,10 @@ class Columns:
 
 
 def fit(columns: Sequence[tuple[Column, int]], available_width: int, *, narrowest: int) -> list[int]:
-    """Return the width of each column, given the width of its longest cell. A width of 0 drops the column."""
+    """Return column widths that fit `available_width`, given each column with the width of its longest cell.
+
+    Text columns shrink to `narrowest` before any column is dropped. A dropped column has the width 0.
+    """
     widths = [width for _, width in columns]
     while (excess := sum(widths) + len(GAP) * (sum(map(bool, widths)) - 1) - available_width) > 0:
         texts = [n for n, (column, _) in enumerate(columns) if not column.is_number and widths[n] > narrowest]

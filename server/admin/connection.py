@@ -43,10 +43,7 @@ def _option(name: str, text: str, *, metavar: str = "TEXT", variable: str | None
 
 @dataclass(frozen=True, slots=True)
 class ClusterAddress:
-    """A cluster and the settings for connecting to it.
-
-    Each field is a command-line option, with the same name as the server's option where there is one.
-    """
+    """The command-line options that select a cluster and connect to it. They are named as the server's options are."""
 
     server: Annotated[
         str,

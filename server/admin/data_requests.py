@@ -22,10 +22,10 @@ REPLY_TIMEOUT_S: Final = 15.0
 """Seconds to wait for the leader of one particular cluster group to reply."""
 
 ROUND_S: Final = 1.0
-"""The time for which replies are collected after asking all servers to identify themselves."""
+"""The seconds for which replies are collected after broadcasting a request that discovers the servers."""
 
 ROUNDS_MAX: Final = 5
-"""How often the servers are asked before a cluster group counts as not responding. This outlasts an election."""
+"""The number of discovery broadcasts before a cluster group counts as not responding. They outlast an election."""
 
 
 class DataLink:
@@ -75,10 +75,7 @@ class DataLink:
         return None if found.get("error") in responses.LOST else _result_of(request, found)
 
     async def gather(self, request: Request[Result], duration_s: float, *, skips_old: bool = False) -> list[Result]:
-        """Send a request once, and return the results of all servers that reply within `duration_s`.
-
-        With `skips_old`, a server that does not know the request is ignored.
-        """
+        """Broadcast a request and return all results within `duration_s`. `skips_old` ignores outdated servers."""
         replies = await self._request_all(request, duration_s, lambda _replies: False)
         return [
             _result_of(request, reply) for reply in map(json.loads, replies) if not (skips_old and _is_unknown(reply))
@@ -87,7 +84,7 @@ class DataLink:
     async def request_named(self, request: Request[Result], timeout_s: float) -> Result:
         """Send a request once, and return the result of the server that its `server` field names.
 
-        Servers of earlier releases refuse the request whichever server it names, so their replies are ignored.
+        All servers receive it. One that is too old to know it replies with an error even if not named, and is ignored.
         """
         try:
             return _result_of(request, await self._exchange_named(request, timeout_s))

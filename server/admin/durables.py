@@ -163,7 +163,7 @@ def describe_durable(found: DurableInfo, channel: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Criteria:
-    """The selection arguments of `durables rm`. An empty `client` or `group`, or an `age_ns` of 0, is not set."""
+    """The arguments by which `durables rm` selects. An empty `client` or `group`, or an `age_ns` of 0, matches all."""
 
     channel: str
     durable: str
@@ -221,7 +221,7 @@ async def durable_pages(data: DataLink, channel: str) -> AsyncIterator[DurablePa
 
 
 def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Selection:
-    """Decide which of `durables` to remove. A name may contain `*`, so an existing name is never read as a pattern."""
+    """Decide which `durables` to remove. `criteria.durable` is a pattern only if no durable has exactly that name."""
     named = [
         (channel, durable)
         for channel, durable in durables
@@ -244,10 +244,7 @@ def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Select
 
 
 def _name(durable: DurableInfo, criteria: Criteria) -> str:
-    """Return the name of the durable that is compared with the user's pattern.
-
-    It is `durable:group` for a queue group if the pattern contains a colon, and otherwise just the durable name.
-    """
+    """Return the name to match against the pattern: `durable:group` for a queue group if the pattern has a colon."""
     return f"{durable.durable}:{durable.group}" if durable.group and ":" in criteria.durable else durable.durable
 
 

@@ -20,7 +20,7 @@ KeyOption = Annotated[
 
 
 def operator_key(key: str, *, encrypt: bool | None = None, cipher: str = "") -> OperatorKey | None:
-    """Return the key from the options and the environment, or None if there is none. Raises OptionError."""
+    """Return the encryption key from `key` or the environment, or None if there is none. Raises OptionError."""
     fields = {"key": key, "encrypt": encrypt, "cipher": cipher}
     options = EncryptionOptions.from_fields(fields, os.environ)
     options.check()

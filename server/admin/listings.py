@@ -1,6 +1,6 @@
 """The listings that need only a monitoring port: `channels ls`, `channels info`, `subs ls`, `clients ls`, `pending`.
 
-They are kept apart from the other commands of their nouns, so that they start without importing the NATS client.
+They are kept apart from the other `channels` and `clients` commands, to avoid importing the NATS client.
 
 Each row is the endpoint's JSON object. Subscriptions get two additional fields: `channel`, and `lag`, the number of
 stored messages that have not been sent yet.
@@ -131,10 +131,7 @@ def _read(urls: list[str], read: Callable[[Monitor], Result]) -> Result:
 
 
 def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
-    """Call `read` with the monitoring client of the leader, or else of a ready node, and return the result.
-
-    If that node fails, the call is retried on the best remaining one.
-    """
+    """Return `read` applied to the leader, or else to a ready node. If that node fails, try the best remaining one."""
     remaining = list(monitors)
     while True:
         monitor = best(remaining)
@@ -212,7 +209,7 @@ def subscriptions_of(channel: Entry) -> list[Entry]:
 
 
 def pending_of(channels: Iterable[Entry]) -> list[Entry]:
-    """Return the subscriptions that have unacknowledged, unsent or lost messages, largest backlog first.
+    """Return the subscriptions that have unacknowledged, unsent or lost messages, furthest behind first.
 
     The members of a queue group are combined into one row, because they share its messages.
     """

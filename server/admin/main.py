@@ -75,11 +75,11 @@ SUMMARIES: Final = {
     "groups": "List the cluster groups and balance their load.",
     "jetstream": "Monitor and complete a migration to JetStream.",
 }
-"""The texts that `stan-admin --help` lists. For a one-word command, it is the first sentence of its docstring."""
+"""The one-line description of each top-level command in `--help`. A command's docstring must begin with the same."""
 
 
 class LazyCommands(Mapping[str, Any]):
-    """The commands whose names begin with `prefix`, by their next word. Each is built when it is first looked up."""
+    """Maps each subcommand of `prefix`, such as `ls` for "channels ", to a command that is loaded on first use."""
 
     def __init__(self, prefix: str = "") -> None:
         self._prefix = prefix
@@ -110,7 +110,7 @@ class LazyCommands(Mapping[str, Any]):
 
 
 class RootCommand(TyperGroup):
-    """The root of the command tree. It checks the arguments of all commands, so that none can omit the check."""
+    """The top-level command. It rejects empty or ambiguous arguments on behalf of all commands that destroy data."""
 
     def __init__(self, **settings: Any) -> None:
         settings["commands"] = LazyCommands()
@@ -131,7 +131,7 @@ class RootCommand(TyperGroup):
         return name, self.commands.get(args[0]), remaining
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command, and report an argument that the model of a data API request rejects."""
+        """Run the command. If an argument is invalid for a data API request, print the error and exit."""
         try:
             return super().invoke(ctx)
         except RequestError as error:

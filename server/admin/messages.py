@@ -254,7 +254,7 @@ def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[
 def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
     """Yield at most `count` messages, and the gaps between them, up to the current end of the channel.
 
-    `start` holds the `first`, `since` or `last` field of the `read.messages` request.
+    `start` says where to begin: at the sequence `first`, at the time `since`, or with the newest `last` messages.
     """
     expected = start.get("first", 0)
     while True:
@@ -350,8 +350,8 @@ def republish(
 
     Returns the number of messages published, and whether all were readable.
 
-    After a leader change, an idempotent request continues with the new leader, as does any request whose position is
-    certain.
+    After a leader change, republishing continues if the request is idempotent, or if it is known exactly which messages
+    were published.
 
     If the command stops early, its error includes `describe_progress(count, next_sequence, is_certain=...)`: `count`
     messages before `next_sequence` were published, and possibly more if `is_certain` is false.
@@ -406,10 +406,7 @@ def _warn_of_leftovers(reply: Republished) -> None:
 
 @contextmanager
 def _interruptible() -> Iterator[Callable[[], bool]]:
-    """Defer the first Ctrl-C, so that the reply in flight is still processed. A second one exits immediately.
-
-    Yields a function that returns whether Ctrl-C was pressed.
-    """
+    """Yield a function that says whether Ctrl-C was pressed, so a pending reply is not lost. A second Ctrl-C exits."""
     seen: list[int] = []
 
     def on_sigint(number: int, _frame: object) -> None:

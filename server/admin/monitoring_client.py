@@ -126,10 +126,7 @@ class Monitor:
             offset += size
 
     def samples(self, names: Collection[str]) -> Mapping[str, Sample]:
-        """Return the named metrics from `/metrics`, each of which has one sample. Missing ones are omitted.
-
-        Reading stops once all are found, because they come first in a response that may be long.
-        """
+        """Return those of the single-sample metrics `names` that exist. `/metrics` is long, so reading stops early."""
         found: dict[str, Sample] = {}
         with self._response("/metrics", {"subs": 0}) as response:
             while response.status == HTTPStatus.OK and len(found) < len(names) and (line := response.readline()):

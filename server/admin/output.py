@@ -96,7 +96,7 @@ def _json_default(value: object) -> object:
 
 
 def confirm(question: str, *, yes: bool, changed: str = "stored data") -> None:
-    """Prompt unless `yes` is set. Exit with an error if the user declines or stdin is not a terminal."""
+    """Ask `question` unless `yes` is set. Exit with an error if the user declines or stdin is not a terminal."""
     if yes:
         return
     if not sys.stdin.isatty():
@@ -122,10 +122,7 @@ def counted(number: int, noun: str) -> str:
 
 
 def counted_range(first: int, last: int, noun: str = "message") -> str:
-    """Format a range, such as "4,210 messages, sequences 1 to 4210".
-
-    Sequences have no thousands separators, so that they can be pasted into options.
-    """
+    """Format a range as "4,210 messages, sequences 1 to 4210". Sequences have no commas, so they can be pasted."""
     if last < first:
         return f"no {noun}s"
     sequences = f"sequence {first}" if first == last else f"sequences {first} to {last}"

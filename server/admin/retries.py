@@ -36,7 +36,7 @@ RETRY_INTERVAL_S: Final = 0.2
 
 
 class Effect(Enum):
-    """The effect of a request that is delivered twice, which determines whether it may be retried."""
+    """Whether a request only reads, is an idempotent change, or is a change that must not be applied twice."""
 
     READ = auto()
     IDEMPOTENT = auto()
@@ -143,10 +143,7 @@ class Retries(Generic[Leader]):
             await _cancel(sending, watching)
 
     async def _find(self, is_wanted: Callable[[Leader], bool]) -> Leader:
-        """Send probes until a leader that satisfies `is_wanted` answers, and return its identity.
-
-        Earlier probes stay pending, since a busy leader replies late.
-        """
+        """Probe until a leader that `is_wanted` answers, and return it. Late answers count, as a leader may be busy."""
         loop = asyncio.get_running_loop()
         probes: list[asyncio.Future[Leader]] = []
         give_up_s = loop.time() + NO_RESPONDERS_TIMEOUT_S

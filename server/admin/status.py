@@ -110,7 +110,7 @@ class NodeRow:
     feature_level: int | None = None
     """The feature level that is in effect in the node's cluster."""
     feature_level_used: int | None = None
-    """The feature level below which no node can be rolled back, or 0."""
+    """The highest feature level used in the log, or 0. No node can be downgraded to a release that lacks it."""
     uptime: str | None = None
     channels: int | None = None
     clients: int | None = None
@@ -299,8 +299,8 @@ def read_problems(
 ) -> tuple[list[Problem], int]:
     """Return the problems that a node knows of, and the number that did not fit in the list. Raises MonitorError.
 
-    The problems that the arguments reveal are added to the node's own list. The arguments were read a moment earlier
-    and decide the exit status, so the command could otherwise fail without showing why.
+    The list from `/streaming/statusz` is merged with problems derived from `serverz`, `health` and `metrics`. These
+    were fetched earlier and decide the exit status, so a problem that has cleared since then must still be shown.
     """
     status = monitor.get_optional_json(STATUS_PATH)
     peers = monitor.series(PEER_UP) if status is None and role == "leader" else []
@@ -332,7 +332,7 @@ def read_problems(
 
 
 def distinct(problems: Iterable[Problem]) -> list[Problem]:
-    """Return one problem for each kind and place, worst first. Of equally severe ones, the first is kept."""
+    """Return the most severe problem of each kind for each node, channel or other location, worst first."""
     found: dict[tuple[str, str], Problem] = {}
     for problem in sorted(problems, key=severity_rank):
         found.setdefault((problem.kind, problem.place), problem)

@@ -19,7 +19,7 @@ from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import ReadLogTime
 
 Zone = Callable[[int], Sequence[int]]
-"""A time zone: maps a wall-clock reading to the Unix times at which it occurred, as `local_to_unix_times` does."""
+"""A time zone: maps a local time, in seconds as if it were UTC, to the zero, one or two Unix times it can mean."""
 
 _TIME: Final = re.compile(
     r"(?P<date>\d{4}(?:-\d\d-\d\d|/\d\d/\d\d|-W\d\d-\d|\d{4}(?=.)))"
@@ -47,8 +47,9 @@ def parse_time_ns(
 ) -> int | None:
     """Return `text` in Unix nanoseconds, or None if it is neither a time nor a duration. Raises AmbiguousError.
 
-    A duration counts back from `now_ns`. A time without an offset is local, except that one in the format of the text
-    log is in `log_zone`. Without `is_strict`, an ambiguous value has the meaning that Python and Go give it.
+    A duration counts back from `now_ns`. A time without an offset is local, but one in the server log's format
+    (`2026/01/31 ...`) is in `log_zone`. `is_strict` rejects values that are easily misread, such as `+5m` or a local
+    time that occurred twice.
     """
     with suppress(ValueError):
         span_ns = parse_duration(text)
@@ -97,7 +98,7 @@ def parse_sequence(text: str) -> int | None:
 
 
 def _unique_instant(reading_s: int, found: Sequence[int]) -> int:
-    """Return the only Unix time in `found`. Raises AmbiguousError if a clock change skipped or repeated the time."""
+    """Return the one Unix time `found` for the local time `reading_s`. Raises AmbiguousError for none or several."""
     if len(found) == 1:
         return found[0]
     if not found:

@@ -51,7 +51,7 @@ def top(
 
 @dataclass(frozen=True, slots=True)
 class ChannelRate:
-    """A channel's totals, and its publish and first-delivery rates per second. The rates are None at first."""
+    """A channel's totals, and its publishes and first deliveries per second, which are None until a second sample."""
 
     name: str
     in_per_s: float | None
@@ -109,7 +109,7 @@ class RateSampler:
     monitors: Sequence[Monitor]
     _sampled_s: float = 0.0
     _sent: dict[str, tuple[int, Sent]] = field(default_factory=dict)
-    """The last sequence and the delivery positions of each channel in the previous sample."""
+    """For each channel at the previous sample: its last sequence, and the last one sent to each subscription."""
 
     def sample(self) -> View:
         nodes = start_in_thread(lambda: read_nodes(self.monitors))
@@ -147,10 +147,7 @@ class RateSampler:
 
 
 def print_views(sampler: RateSampler, *, interval_s: float, count: int, as_json: bool) -> None:
-    """Print a view after each interval until interrupted, or `count` times if that is not 0.
-
-    An initial sample is discarded, so that even the first view has rates.
-    """
+    """Print the tables after each interval, `count` times or forever if 0. Sample once beforehand, to have rates."""
     shown = 0
     sampler.sample()
     while not count or shown < count:

@@ -38,7 +38,7 @@ Handlers: TypeAlias = dict[type[Request[Any]], Callable[[Any, Respond[Any]], Non
 
 
 def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
-    """Return a callback for the result of an operation, which passes on a refusal, and otherwise `reply()`."""
+    """Return a callback for a proposed operation. It calls `done` with the refusal, or with `reply()` on success."""
     return lambda result: done(result if isinstance(result, Refusal) else reply())
 
 
@@ -129,12 +129,12 @@ class BrokerPort:
 
     @property
     def feeds(self) -> dict[str, Feed]:
-        """The channels that extensions fill from elsewhere, by name. An extension adds its own when it is built."""
+        """The channels that JetStream sources write to, by name. An extension adds its entries in its constructor."""
         return self._channels.feeds
 
     @property
     def unexpiring(self) -> set[str]:
-        """The names of the channels that are exempt from max_age and max_inactivity. Add to it as to `feeds`."""
+        """The channels exempt from max_age and max_inactivity. An extension adds names in its constructor."""
         return self._channels.unexpiring
 
     @property
@@ -142,13 +142,13 @@ class BrokerPort:
         return self._channels.copier
 
     def set_copier(self, copier: Copier) -> None:
-        """Make the broker consult `copier` about its channels. An extension calls this when it is built."""
+        """Register the extension that mirrors channels, which the broker calls as it creates or deletes one."""
         self._channels.copier = copier
 
     # ---- writing
 
     def claim_level(self, level: int) -> str:
-        """Keep a feature level in effect and return "", or return what it is waiting for.
+        """Return "" if feature `level` is in effect, and keep it so. Otherwise return the reason why it is not.
 
         Call this before appending messages that must not be stored without an operation of that level.
         """

@@ -1,8 +1,8 @@
 """`stan-admin channels move`: requests channel moves, and shows their progress until they are complete (O803).
 
 The recipient applies its own configuration, so the command warns if a move tightens a limit, or changes when or where
-messages become dead letters (O799). Such a move is not refused, because an entry for the channel can be added to the
-recipient's list only after the move.
+messages become dead letters (O799). Such a move is not refused, because the channel's own limits can be added to the
+recipient's configuration only after the move.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ LIMITS: Final = {
     "max_inactivity_ns": "once it is idle for that long, it is deleted with its messages and durables",
     "max_subs": "further subscriptions are refused",
 }
-"""The effect of lowering each limit, by its field in `DeadLetterSettings`."""
+"""For each channel limit, the consequence that the warning states if the recipient's limit is the lower one."""
 
 LINE_INTERVAL_S: Final = 10
 """Seconds before each line of progress if stderr is not a terminal. A quick move therefore prints nothing."""
@@ -110,7 +110,7 @@ async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, l
 async def move_all(data: DataLink, names: Sequence[str], group: str) -> list[str]:
     """Move channels one at a time, and return the names of those that were in `group` already.
 
-    Raises ServerError, which names the channels that have moved. If a name is wrong, none has.
+    All names are checked before the first move. A later ServerError names the channels that have already moved.
     """
     for name in names if len(names) > 1 else ():
         try:
@@ -170,7 +170,7 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
 
 
 def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLetterSettings) -> Iterator[str]:
-    """Describe how the settings that `group` has for the channel, `after`, differ from those of the donor."""
+    """Yield warnings on how the limits and dead-letter settings of channel `name` change when it moves to `group`."""
     subject, channel = f"group {quote(group)} has", f"for channel {quote(name)}"
     for field, effect in LIMITS.items():
         new, old, show = getattr(after, field), getattr(before, field), format_duration if "_ns" in field else str
@@ -251,7 +251,7 @@ def _line_printer(title: str) -> Callable[[MoveStatus], None]:
 
 
 def _counts(status: MoveStatus) -> tuple[int, int] | None:
-    """Return the number of messages that are copied and their total, or None if the report lacks them."""
+    """Return how many messages a move has copied and how many it must copy, or None if `status` does not say."""
     if status.first is None or status.last is None or status.copied is None:
         return None
     total = max(status.last + 1 - status.first, 0)

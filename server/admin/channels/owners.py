@@ -1,4 +1,4 @@
-"""`stan-admin channels assign` and `discard`: repair what restoring a cluster group leaves behind."""
+"""`stan-admin channels assign` and `discard`: give a channel without an owner a new one, and delete a stale copy."""
 
 from typing import Annotated
 

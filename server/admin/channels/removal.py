@@ -189,7 +189,7 @@ def unconfirmed(channel: ChannelInfo, end: int) -> range:
 
 
 def mirror_fields(channel: ChannelInfo, end: int) -> dict[str, Any]:
-    """Return a dry run's JSON fields for a mirrored channel: its stream, and the unconfirmed messages below `end`."""
+    """Return a dry run's JSON fields: the channel's stream, if any, and how many messages below `end` it may lack."""
     return {"stream": channel.stream, "unconfirmed": len(unconfirmed(channel, end))} if channel.stream else {}
 
 
@@ -242,7 +242,7 @@ async def find(
 async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_shown: bool) -> list[Outcome]:
     """Delete the channels, and return the number of messages and subscriptions that each held.
 
-    With `only_as_shown`, a channel that has received messages since `find` is not deleted.
+    With `only_as_shown`, a channel that has received messages since `channels` was read is not deleted.
     """
 
     async def delete_channel(channel: ChannelInfo) -> Outcome:
@@ -258,10 +258,7 @@ async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_sho
 
 
 async def purge(data: DataLink, channels: Iterable[ChannelInfo]) -> list[Outcome]:
-    """Purge the channels, and return the number of messages removed from each.
-
-    A channel's `first_kept` field is the sequence of the oldest message to keep.
-    """
+    """Remove each channel's messages below its `first_kept` sequence, and return how many were removed from each."""
 
     async def purge_channel(channel: ChannelInfo) -> Outcome:
         wanted, first = channel.first_kept, 0

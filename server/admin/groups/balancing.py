@@ -1,6 +1,6 @@
-"""The `stan-admin groups` commands, which list the cluster groups and balance their load.
+"""`stan-admin groups balance`: measures the cluster groups' load, and evens it out.
 
-Their dependencies are imported only when a command runs, so that `--help` is fast.
+It prints and executes a *plan*, whose *steps* are leadership transfers and channel moves.
 """
 
 import asyncio
@@ -220,7 +220,7 @@ async def _check(data: DataLink, step: Move) -> str:
 def propose(
     groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int, refused: Mapping[Move, str]
 ) -> Balancing:
-    """Return the plan for cluster groups that all have a leader. `refused` has the reason for each move to avoid."""
+    """Plan the transfers and at most `moves_max` moves. The `refused` moves are left out, with their errors noted."""
     loads = {name: measured.load for name, measured in traffic.items()}
     channels = [channel for name in traffic for channel in channel_loads(name, traffic[name])]
     plan = plan_moves(loads, channels, moves_max, refused)
@@ -307,7 +307,7 @@ async def carry_out(link: Link, cluster_id: str, balancing: Balancing, report: C
 
 
 async def _try_move(data: DataLink, step: Move) -> str:
-    """Move a channel and return "", or return the refusal if the donor still has it. Raises ServerError otherwise."""
+    """Move a channel. Return "" on success, or the error if it stayed with the donor. Otherwise raise ServerError."""
     name = step.channel.name
 
     async def is_at_donor() -> bool:

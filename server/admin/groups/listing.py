@@ -65,9 +65,9 @@ class GroupStatus:
     name: str
     leader: str | None = None
     states: dict[str, str] = field(default_factory=dict)
-    """The state of each node by its ID, as in `cluster peers`."""
+    """The state of each node, such as `leader`, `follower` or `unreachable`, by node ID."""
     machines: dict[str, str] = field(default_factory=dict)
-    """The machine of each node for which it is known."""
+    """The name of the machine on which each node runs, by node ID. Nodes on unknown machines are omitted."""
     refuses_transfers: bool = False
     info: GroupInfo | None = None
     """The group's load and channels, or None if its leader is too old to report them or accepts no data requests."""
@@ -114,7 +114,8 @@ def run_survey(address: ClusterAddress, groups: str, machines: list[str] | None)
 async def survey(link: Link, cluster_id: str, expected: Collection[str], stated: Collection[str]) -> list[GroupStatus]:
     """Return the status of each cluster group, in the order of their names. Raises ServerError if there is none.
 
-    `expected` holds the names in `--groups`, and `stated` the values of `--machine`.
+    `expected` names the cluster groups that must respond; if it is empty, they are discovered. `stated` holds the
+    `MACHINE=NODE,...` values of `--machine`, which replace the machines that the nodes report.
     """
     data = DataLink(link, cluster_id)
     names, current = await _find_groups(link, data, cluster_id, expected)
@@ -253,7 +254,7 @@ def _row(group: GroupStatus) -> tuple[str, ...]:
 
 
 class MachineReport(BaseModel):
-    """A node's description of its machine, as defined in server/cluster/node.py."""
+    """A node's reply that identifies the machine on which it runs, by host name and kernel boot ID."""
 
     group: str
     node_id: str

@@ -20,7 +20,6 @@ GAP_MIN: Final = 0.15
 """The difference in load below which two cluster groups count as even."""
 
 GAIN_MIN: Final = 0.005
-"""The smallest gain for which a channel is moved."""
 
 GAIN_SHARE_MIN: Final = 0.25
 """The smallest gain that justifies a move, as a fraction of the channel's load: a busy channel must gain more."""
@@ -29,10 +28,10 @@ NEARLY_BEST: Final = 0.8
 """Moves that reach this fraction of the best gain count as equal, and the channel with the fewest bytes is chosen."""
 
 DOMINANT_SHARE: Final = 0.7
-"""If one channel causes more than this fraction of a leader's load, the plan's notes name that channel."""
+"""If one channel causes more than this fraction of a leader's load, the operator is told which one."""
 
 MESSAGE_COST_MAX_S: Final = 0.002
-"""The most busy time that one message is assumed to cause. Further load has other causes, such as heartbeats."""
+"""The most leader time, in seconds, that is attributed to one message when a channel's load is estimated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,8 +110,8 @@ def plan_transfers(placements: Sequence[Placement]) -> list[Transfer]:
 def _find_chain(placements: Sequence[Placement], leaders: Mapping[str, str]) -> list[tuple[str, str]]:
     """Return transfers, as (cluster group, new leader), that spread the leaders more evenly, or an empty list.
 
-    Together they take one leader from a machine, and add one to a machine that has at least two fewer. A cluster group
-    may have no node on that machine, so the search also passes through machines that gain one leader and lose another.
+    The net effect is that machine A loses a leader, and a machine C with at least two fewer gains one. If no cluster
+    group can make that transfer directly, one moves its leader from A to B, another from B to C, and so on.
     """
     counts = Counter(placement.machines[leaders[placement.group]] for placement in placements)
     for start, count in counts.most_common():

@@ -92,7 +92,7 @@ class Options:
 
 @dataclass(slots=True)
 class _Move:
-    """The move of one durable. It has a `plan` or an `error`, and a `result` once it has succeeded."""
+    """The replacement of one durable by a consumer, with the planned consumer and the eventual result or error."""
 
     durable: DurableInfo
     options: Options

@@ -1,4 +1,8 @@
-"""Collects the status of the mirrors and sources of all servers that share a cluster ID (`jetstream status`)."""
+"""Collects the status of the mirrors and sources of all servers that share a cluster ID (`jetstream status`).
+
+A *row* is the status of one mirror or source. `has_old` means that some servers are too old to know a request, so their
+error replies must be ignored.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterator, Sequence
@@ -159,11 +163,11 @@ async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_
 def not_running(
     inventories: Sequence[Inventory], rows: Sequence[CopyStatus]
 ) -> tuple[list[CopyStatus], list[CopyStatus]]:
-    """Return rows that explain why configured mirrors and sources are not among the running ones, `rows`.
+    """Return two lists of rows, errors and warnings, for configured mirrors and sources that are missing from `rows`.
 
-    Only a channel's owner copies it. Other cluster groups may have the same entry, so that the channel can move. The
-    first list has the errors. The second has the channels that only a wildcard entry of another cluster group matches:
-    they get just a warning, because that entry may be meant for the group's own channels.
+    Only a channel's owner runs its mirror or source, so the same setting in other cluster groups is not an error. A
+    channel that only another cluster group's `mirror` wildcard matches gets a warning, because that pattern may be
+    meant for that group's own channels.
     """
     running = {row.channel: row for row in rows}
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
@@ -204,7 +208,7 @@ def not_running(
 
 
 def _summed_up(rows: Sequence[CopyStatus]) -> Iterator[str]:
-    """Yield one warning for all mirrors that are not running for the same reason."""
+    """Group the `rows` of mirrors that are not running by their reason, and yield one warning per reason."""
     for trouble in dict.fromkeys(row.trouble for row in rows):
         first, *others = sorted({row.channel for row in rows if row.trouble == trouble})
         more = f". The same applies to {counted(len(others), 'other channel')}" if others else ""

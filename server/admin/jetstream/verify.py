@@ -73,7 +73,7 @@ def verify(
 
 @dataclass(slots=True)
 class Summary:
-    """The result of a comparison so far, for the channel sequences from `start.first` to just before `next`."""
+    """The accumulated findings of a comparison. `next` is the first channel sequence that has not been compared."""
 
     start: ComparisonStart
     next: int

@@ -76,11 +76,7 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
 
 
 def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:
-    """Return the channels that may match `name`, which is a channel name or a wildcard pattern.
-
-    For a name, this is the one channel. For a pattern, it is the channels with IDs above `after`, and the caller does
-    the matching.
-    """
+    """Return the channel `name`. For a wildcard pattern, return all channels with IDs above `after`, unfiltered."""
     channels = port.store.state.channels
     if name not in channels and not is_pattern(name):
         raise InvalidValueError("channel", name, PATTERN_ALLOWED)

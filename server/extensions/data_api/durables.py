@@ -160,7 +160,7 @@ def _reset(port: BrokerPort, request: ResetDurable, done: Respond[Repositioned])
 
 
 def _start_position(port: BrokerPort, request: ResetDurable) -> SubscriptionRequest:
-    """Convert the position of a reset into a subscription's start position. One beyond the end is not clamped."""
+    """Convert the target of a durable's reset into a subscription's start position, even if it is past the end."""
     value = request.value
     if request.to in START_POSITIONS:
         return SubscriptionRequest(startPosition=START_POSITIONS[request.to])

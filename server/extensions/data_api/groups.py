@@ -1,6 +1,6 @@
 """Handles the data API's requests that describe a cluster group and measure its traffic (O800, O801).
 
-Traffic is the difference between two readings of sequences that the state has anyway, so it costs nothing per message.
+Traffic is measured by reading the last stored and sent sequences twice, which adds no work per message.
 """
 
 import heapq
@@ -18,7 +18,7 @@ from server.runtime.loop_timing import LoadMeter
 from store.machine.state import Channel, Refusal, State
 
 LISTED_MAX: Final = 200
-"""Maximum length of each list in a reply. A channel that is omitted has at most 0.5 % of the traffic."""
+"""Maximum length of each list in a reply. The busiest channels come first, so others have at most 0.5 % of traffic."""
 
 MEASUREMENTS_MAX: Final = 4
 """Maximum number of concurrent measurements. Each keeps a number for every channel and subscription."""
@@ -33,7 +33,7 @@ def handlers(port: BrokerPort, meter: LoadMeter) -> Handlers:
 
 
 def _is_served(port: BrokerPort, name: str) -> bool:
-    """Return whether clients use the channel here, unlike an internal one or the second copy during a move."""
+    """Return whether this cluster group serves the channel to clients: it is not internal, incoming or given away."""
     is_copy = name in port.store.state.arriving or not port.serves(name)
     return not is_copy and not name.startswith(INTERNAL_CHANNEL_PREFIX)
 
@@ -63,7 +63,7 @@ def _describe(port: BrokerPort, meter: LoadMeter, done: Respond[GroupInfo]) -> I
 
 
 def _list_names(port: BrokerPort, request: ReadNames, done: Respond[NamePage]) -> Iterator[None]:
-    """Reply with names that fill at most half of `max_payload`. `after` is a channel ID or the number of an entry."""
+    """Reply with a page of channel names, or of `mirror` or `source` settings, of at most half of `max_payload`."""
     numbered: Iterator[tuple[int, str]]
     if request.kind == "channels":
         channels = dict(port.store.state.channels_by_id)

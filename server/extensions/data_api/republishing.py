@@ -36,7 +36,7 @@ REQUEST_BUDGET_NS: Final = 1_000_000_000
 """Time after which a request stops adding chunks, in nanoseconds."""
 
 FORWARDING_WAIT_NS: Final = 5_000_000_000
-"""Time beyond its budget for which a copy's or replay's last request waits for outboxes to empty, in nanoseconds."""
+"""Extra time for which the final request of a copy or replay waits for outboxes to empty, in nanoseconds."""
 
 POLL_INTERVAL_S: Final = 0.02
 """Interval at which a request checks whether a channel move or another cluster group still holds it up, in seconds."""
@@ -123,7 +123,7 @@ class Republisher:
 
     port: BrokerPort
     running: set["Republisher"]
-    """The requests of this leader that have not been answered yet."""
+    """All of this leader's unfinished copy and replay requests. Every instance shares this set."""
     source: Channel
     next_seq: int
     last_seq: int
@@ -141,13 +141,13 @@ class Republisher:
     _is_ended: bool = False
     """Whether the last chunk of this request has been proposed."""
     _must_wait: bool = False
-    """Whether the latest attempt to add a chunk found the source moving, or the next message's channel not ready."""
+    """Whether republishing is paused, because the source channel is moving or the next target is not reachable yet."""
     _outboxes: set[str] = field(default_factory=set)
     _deadline_ns: int = 0
 
     @property
     def is_replay(self) -> bool:
-        """Whether the messages return to their original channels, and the same entry removes them from `source`.
+        """Whether the messages are dead letters to return to their channels, and to remove in the same entry.
 
         A replay stops at the first corrupted message, whereas a copy skips it.
         """
@@ -202,7 +202,7 @@ class Republisher:
             shell.call_soon(self.advance)
 
     def _advance_after(self, load: Load) -> None:
-        """Continue when `load` is done, or at the next poll, so that a slow database does not delay the reply."""
+        """Resume after the database read `load` or one poll interval, so that a slow read cannot delay the reply."""
         calls = [self.advance]
 
         def advance_once() -> None:
@@ -311,6 +311,5 @@ class Republisher:
 
 
 def _check_name(port: BrokerPort, name: str) -> None:
-    """Raise RequestError if `name` is not a valid channel name."""
     if not (names.is_channel(name) or name in port.store.state.channels):
         raise InvalidValueError("channel", name, CHANNEL_ALLOWED)

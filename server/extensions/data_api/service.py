@@ -53,10 +53,7 @@ CHANGE_PREFIX: Final = "change."
 SENDER_MAX_CHARS: Final = 200
 
 MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
-"""Minimum interval between log lines about the same unfinished channel move, in nanoseconds.
-
-`stan-admin` polls a move several times a second.
-"""
+"""Minimum nanoseconds between log lines about one channel move, which `stan-admin` polls several times a second."""
 
 LOAD_WAIT_MAX_NS: Final = 5_000_000_000
 """Maximum time for which a request may have waited for an SQL database and still be carried out, in nanoseconds."""
@@ -78,13 +75,13 @@ UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
     PlanDurableMove: _NO_JETSTREAM,
     MoveDurable: _NO_JETSTREAM,
 }
-"""The refusal of each request that another extension handles, for a server that does not run that extension."""
+"""The error text for each request type that needs an optional extension, sent if that extension is not running."""
 
 
 class DataApi(Extension):
-    """Serves `stan-admin`'s requests to read or change stored data, including those for the `others` extensions.
+    """Serves `stan-admin`'s requests to read or change stored data.
 
-    `heard_groups` holds the other cluster groups that this node has heard from.
+    `others` has the request handlers of other extensions. `heard_groups` names the other known cluster groups.
     """
 
     def __init__(
@@ -140,7 +137,7 @@ class DataApi(Extension):
             done(Refusal(error.wire_text))
 
     def _repeat_after(self, load: Load, message: Message, received_ns: int, done: Respond[object]) -> None:
-        """Handle a request again when `load` is done, unless its sender may have given up by then."""
+        """Retry a request once the database read `load` has finished, unless its sender may have timed out by then."""
 
         def repeat() -> None:
             if self._port.shell.monotonic_ns() < received_ns + LOAD_WAIT_MAX_NS:

@@ -1,7 +1,8 @@
-"""The replicated records of a mirror. Pure.
+"""The binding and the other replicated records of a mirror. Pure.
 
-They are part of the channel's extension state, so they are restored and moved with the channel. They do not hold the
-mirror's position, which is the stream's last sequence, and so they change rarely.
+They are extension state, so they are restored and moved with the channel. They change rarely, because the mirror's
+position is read from the stream. An operator can *reverse* a mirror, which replaces it with a source from the same
+stream, and can later switch back.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,12 +26,12 @@ _SCALARS: Final = tuple(set(pb.Binding.DESCRIPTOR.fields_by_name) - {"lost", "lo
 
 @dataclass(frozen=True, slots=True)
 class Binding:
-    """Where a channel's messages belong in its stream. It is committed before any message is written under it."""
+    """Maps a channel's sequences to those of its stream. A mirror commits it before it writes any message."""
 
     stream: str = ""
     """The stream's name, or "" if the mirror has not reached JetStream yet."""
     offset: int = 0
-    """A message's sequence in the stream minus its sequence in the channel. It can be negative after a source."""
+    """A message's stream sequence minus its channel sequence. It can be negative if the mirror was once reversed."""
     start: int = 1
     """The first channel sequence to which `offset` applies. Earlier messages were mirrored with another offset."""
     origin: int = 1
@@ -38,21 +39,21 @@ class Binding:
     is_new: bool = False
     """Whether the channel is known to have no message in any stream. It is False once `stream` is set."""
     blocked_at: int = 0
-    """The first channel sequence that is not in the stream because another publisher wrote to it, or 0."""
+    """The channel sequence at which mirroring is blocked because another publisher wrote to the stream, or 0."""
     losses: Losses = field(default_factory=Losses)
     copied_to: int = 0
     """The channel sequence of the last message that a source copied, which the mirror must not write back."""
     reversed_at: int = 0
-    """The first channel sequence that was not mirrored when the stream became the source. It is 0 while mirroring."""
+    """The first channel sequence that had not been mirrored when the mirror was reversed. It is 0 while mirroring."""
     unmirrored: Ranges = ()
-    """The ranges of channel sequences that the stream lacks because it became the source too early."""
+    """The ranges of channel sequences that the stream lacks because the mirror was reversed before it caught up."""
     is_first: bool = False
     """Whether it is certain that this cluster has never mirrored another channel with this name."""
 
     def with_loss(self, first: int, last: int) -> "Binding":
         """Return this binding with the stream sequences `first` to `last` recorded as lost.
 
-        Known losses are not counted again: a placeholder is written twice if JetStream loses it.
+        Sequences that are already recorded are not counted again, since a retry can report the same loss twice.
         """
         count, others = self.losses.count + last - first + 1, []
         low, high = first, last
@@ -65,16 +66,19 @@ class Binding:
         return replace(self, losses=Losses(count, tuple(sorted([*others, (low, high)])[-SHOWN_RANGES_MAX:])))
 
     def ended(self, first: int, last: int) -> "Binding":
-        """Return the binding of a mirror that a source has replaced, and whose stream lacks `first` to `last`."""
+        """Return this binding marked as reversed, with the channel sequences `first` to `last` never mirrored."""
         unmirrored = (self.unmirrored + ((first, last),) * (first <= last))[-SHOWN_RANGES_MAX:]
         return replace(self, reversed_at=first, unmirrored=unmirrored, losses=self.losses.before(first + self.offset))
 
     def mirrored_to(self, stream: str) -> int | None:
-        """Return the sequence at which the mirror ended when `stream` became the source, if it did."""
+        """Return the last mirrored stream sequence if the mirror to `stream` has been reversed, or else None."""
         return self.reversed_at - 1 + self.offset if self.reversed_at and self.stream == stream else None
 
     def status(self, values: Mapping[str, bytes], channel: str, stream: str, **progress: Any) -> CopyStatus:
-        """Return a status with all recorded losses. Neither a change of direction nor a deletion clears them."""
+        """Return a mirror's or source's status, with all losses in this binding and in the extension state `values`.
+
+        That includes losses from before a reversal, and those of deleted channels of the same name.
+        """
         status = CopyStatus(channel=channel, stream=stream, **progress)
         if status.direction == "to" and not (self.losses.count or values.keys() - {BINDING_KEY, CHECKPOINT_KEY}):
             return status  # the usual case, which metrics request for every channel
@@ -86,7 +90,10 @@ class Binding:
         return status
 
     def added_to(self, remains: pb.Remains, first: int, last: int) -> pb.Remains:
-        """Return `remains`, the record of deleted channels, plus this one, with `first` to `last` unconfirmed."""
+        """Add this mirror's losses to `remains`, the record that outlives the channel's deletion, and return it.
+
+        The channel sequences `first` to `last`, which JetStream has not confirmed, count as lost too.
+        """
         known, unconfirmed = self.losses.before(first + self.offset), ((first, max(last, first - 1)),)
         shifted = ((max(low - self.offset, self.start), high - self.offset) for low, high in known.ranges)
         remains.lost += known.count + count_of(self.unmirrored + unconfirmed)

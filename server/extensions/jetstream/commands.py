@@ -17,10 +17,7 @@ from store.errors import CorruptionError
 from store.machine.state import Refusal
 
 POLL_S: Final = 4.0
-"""Time after which a polling request is answered although its move continues, in seconds.
-
-`stan-admin` resends a request after 10 seconds without a reply.
-"""
+"""Seconds after which a request to move a durable gets an "in progress" reply. `stan-admin` resends after 10 s."""
 
 
 def handlers(mirrors: Mirrors) -> Handlers:
@@ -46,7 +43,7 @@ def handlers(mirrors: Mirrors) -> Handlers:
             return await Move(mirrors, request).run(keep=request.keep)
 
     async def join_move(request: requests.MoveDurable) -> object:
-        """Wait for a move. It has its own task, so that it outlasts a poll and a repeated request can join it."""
+        """Start replacing a durable, unless an equal request has. Return the result, or None if a poll times out."""
         if (outcome := moves.get(request)) is None:
             outcome = moves[request] = asyncio.Future()
             handle(move, request, lambda result: moves.pop(request).set_result(result))

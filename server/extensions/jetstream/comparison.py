@@ -1,6 +1,6 @@
 """Compares the messages of a channel with those of the stream that mirrors it. Pure.
 
-The result is a list of consecutive ranges of channel sequences, each with one `Finding`.
+The result is a list of consecutive ranges of channel sequences, each with a *finding* such as `equal` or `missing`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,16 +19,16 @@ OVERHEAD_MAX_BYTES: Final = 1024
 _USUAL_HEADERS: Final = b"\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n"
 
 Copy: TypeAlias = tuple[int, bytes, bytes]
-"""A message of the stream: the channel sequence that its place corresponds to, its header block and its payload."""
+"""A message read from the stream: its stream sequence minus the mirror's offset, its headers and its payload."""
 
 Range: TypeAlias = tuple[Finding, int, int]
 """A finding, and the first and last of the consecutive channel sequences that have it."""
 
 
 def limits_exclude(info: Mapping[str, Any], stored: bytes, now_ns: int) -> bool:
-    """Return whether a stream's limits leave no room for `stored`, the channel's message before the stream's first.
+    """Return whether the limits of the stream `info` explain why it lacks `stored`, the message just before its first.
 
-    If they do not, someone has purged the stream. A message is never older in the stream than in the channel.
+    If they do not, someone has purged the stream. The message's age in the channel bounds its age in the stream.
     """
     state, config = info["state"], info["config"]
     return (
@@ -39,7 +39,7 @@ def limits_exclude(info: Mapping[str, Any], stored: bytes, now_ns: int) -> bool:
 
 
 def compare(copies: Sequence[Copy], first: int, stored: Sequence[bytes]) -> list[Range]:
-    """Compare the stream's messages with the channel's, and return the ranges that the stream has.
+    """Compare the stream's messages `copies` with the channel's, and return the findings for their sequences.
 
     `stored` holds the channel's messages from the sequence `first` up to the last of `copies`. The channel no longer
     has those before `first`.
@@ -70,10 +70,10 @@ def _compare(seq: int, headers: bytes, payload: bytes, stored: bytes | None) -> 
 def complete(
     found: Iterable[Range], first: int, last: int, *, channel_first: int, stream: range, is_limited: bool
 ) -> list[Range]:
-    """Return ranges that cover `first` to `last`: those `found` in the stream, and the gaps between them.
+    """Return the ranges `found`, plus findings for the sequences from `first` to `last` that the stream lacks.
 
-    `channel_first` and the sequences that the `stream` spans must be from after it was read, since limits may have
-    removed messages meanwhile. `is_limited` is whether the stream's limits explain where it begins.
+    `channel_first` is the channel's first sequence, and `stream` the channel sequences that the stream spans. Read both
+    after comparing, as limits may remove messages. `is_limited` means that limits, not a purge, cut the stream's start.
     """
     gap_ends: tuple[tuple[Finding, int], ...] = (
         ("removed", min(channel_first, stream.start) - 1),

@@ -1,7 +1,7 @@
 """Decides the name and the configuration of the JetStream consumer that replaces a durable (O740 to O743). Pure.
 
-The consumer's metadata records the durable, the position at which it was created, and whether it is finished. That is
-all the state that a move has, so any leader can repeat it.
+This replacement is called a *move*. The consumer's metadata records the durable, its position, and whether the consumer
+is *finished*, that is, has all the durable's acks. A move has no other state, so any leader can repeat it.
 """
 
 import hashlib
@@ -96,7 +96,6 @@ class Position:
         return Position(acked[0][1] + 1, acked[1:]) if acked and acked[0][0] <= first else Position(first, acked)
 
     def unacked_before(self, seq: int) -> int:
-        """Return the number of unacknowledged sequences below `seq`."""
         acked = sum(min(last + 1, seq) - first for first, last in self.acked if first < seq)
         return max(seq - self.first, 0) - acked
 
@@ -168,7 +167,7 @@ def delivery_settings(
 ) -> tuple[Config, list[str]]:
     """Return the consumer settings that correspond to a durable's, and notes on where the two differ.
 
-    `is_prepared` is whether copying the acks delivers the pending messages once, which JetStream counts.
+    `is_prepared` means that out-of-order acks must be copied, which uses one delivery attempt of each pending message.
     """
     notes = []
     last = durable.last_member if isinstance(durable, Group) else durable
@@ -201,7 +200,7 @@ def delivery_settings(
 
 
 def push_settings(origin: Origin, name: str, template: str) -> dict[str, str]:
-    """Return the settings that make the consumer `name` a push consumer. Raises ServerError."""
+    """Return the settings that make consumer `name` push to the subject that `template` gives. Raises ServerError."""
     subject = template.replace(CONSUMER_MARK, name)
     if not is_inbox(subject) or subject.startswith(("$", "_STAN.")):
         raise ServerError(

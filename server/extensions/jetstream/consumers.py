@@ -33,7 +33,7 @@ _DISTURBED: Final = (
 
 
 async def list_consumers(jetstream: JetStream, stream: str) -> Consumers:
-    """Return JetStream's description of each consumer of `stream`, by name. Raises JetStreamError."""
+    """Return all consumers of `stream`, by name. Raises JetStreamError."""
     found: Consumers = {}
     offset = 0
     while True:
@@ -67,8 +67,8 @@ async def create_consumer(jetstream: JetStream, stream: str, config: Config, pos
 class _Creation:
     """One attempt to create a consumer and copy a durable's acks to it.
 
-    A pull consumer cannot become a push consumer, so the latter is prepared with a private deliver subject. Its
-    `max_ack_pending` then determines how many messages arrive.
+    JetStream cannot turn a pull consumer into a push consumer. A push consumer therefore first delivers to an inbox of
+    this server, which controls the flow by adjusting `max_ack_pending`.
     """
 
     def __init__(self, jetstream: JetStream, stream: str, config: Config, position: Position) -> None:
@@ -89,7 +89,7 @@ class _Creation:
         }
         self._batch = BATCH_MAX
         self._arrived: asyncio.Queue[bytes] = asyncio.Queue()
-        """The ack subject of each delivery, or b"" for a status, which ends a pull."""
+        """The ack subject of each received message, or b"" if JetStream reports that a pull request has ended."""
         self._delivered = 0
         self._held: list[bytes] = []
         """The ack subjects of the delivered messages that the durable has not acknowledged."""
@@ -184,7 +184,7 @@ class _Creation:
             link.unsubscribe(sid)
 
     async def _check_removed(self, first: int, last: int) -> None:
-        """Raise JetStreamError unless the messages `first` to `last` did not arrive because the stream lacks them."""
+        """Check that the undelivered messages `first` to `last` are absent from the stream, or raise JetStreamError."""
         found = await self._request("INFO")
         state = (await stream_info(self._jetstream, self._stream))["state"]
         is_drained = not found["num_pending"] and found["delivered"]["consumer_seq"] == self._delivered
@@ -193,7 +193,7 @@ class _Creation:
             raise JetStreamError(f"JetStream did not deliver the messages {first} to {last}")
 
     async def _hand_back(self) -> None:
-        """Make the held messages available to the application at once, with their payloads."""
+        """Let JetStream redeliver to the application the messages that preparation received but left unacknowledged."""
         # JetStream watches for subscribers in the deliver group that is set before the deliver subject changes.
         await self._update(headers_only=False, deliver_group=self._final.get("deliver_group", ""))
         if not self._is_push:

@@ -1,8 +1,8 @@
 """Handles the data API's requests that replace a durable with a JetStream consumer, or preview that (O740 to O744).
 
-A move creates the consumer first. It removes the durable only if that has not been used since, and has no message left
-that the stream lacks. Moves run one at a time, and only under the leader's lease, so a consumer that is still
-unfinished when a move begins has been abandoned.
+Such a *move* creates the consumer first. It then removes the durable, unless a client has used it meanwhile or it still
+needs messages that the stream lacks. Moves run one at a time, and only under the leader's lease, so a consumer that is
+still unfinished when a move begins has been abandoned.
 """
 
 import logging
@@ -154,7 +154,7 @@ class Move:
         )
 
     async def _check_unused_subject(self, subject: str, consumers: Consumers) -> None:
-        """Raise RequestError if a stream would store the deliveries, or one of `consumers` has the same subject."""
+        """Raise RequestError if a stream captures the deliver subject `subject`, or one of `consumers` uses it."""
         streams = (await self._jetstream.request("STREAM.NAMES", subject=subject))["streams"] or ()
         users = [f"stream {quote(name)}" for name in streams]
         for name, found in consumers.items():
@@ -164,7 +164,7 @@ class Move:
             raise InvalidValueError("deliver_subject", subject, f"an unused subject, but {users[0]} has this one")
 
     def _check_options(self, name: str, wanted: Config, actual: Config) -> None:
-        """Refuse a request for a setting that the finished consumer does not have."""
+        """Refuse the move if the existing consumer's `actual` settings differ from those that the operator gave."""
         for key in ("deliver_subject", "max_ack_pending"):
             if getattr(self._request, key) is not None and wanted[key] != actual.get(key):
                 raise ServerError(

@@ -41,7 +41,7 @@ class Mark(NamedTuple):
     sequence: int | None
     """The message's sequence in its channel, or None if no mirror wrote it."""
     timestamp_ns: int = 0
-    """The message's timestamp in its channel. It is 0 for a placeholder and for a message with short headers."""
+    """The message's timestamp in its channel, or 0 if the message has no `Stan-Timestamp` header."""
     stored_ns: int = 0
     """The time at which JetStream stored the message, by this node's clock."""
     is_marker: bool = False
@@ -77,7 +77,7 @@ class Framer:
         self.max_bytes = max_bytes
         """The size limit for the headers and payload of one message."""
         self._safe_bytes = min(max_bytes, HEADERS_MAX_BYTES)
-        """The size up to which a whole frame is within every limit."""
+        """The frame size up to which neither the message size limit nor the header size limit can be exceeded."""
         expected = b"Nats-Expected-Stream: %b\r\n" % stream.replace(b"%", b"%%")
         self._template = _FIRST + b"Stan-Timestamp: %d\r\n" + expected + b"%b\r\n"
 
@@ -97,7 +97,7 @@ class Framer:
         return result
 
     def shortened(self, seq: int, message: bytes) -> bytes | None:
-        """Return a frame without the optional headers, and without the reply if necessary, or None if none fits."""
+        """Return a frame for an oversized message by omitting optional headers, or None if it is still too large."""
         stored = StoredMessage.FromString(message)
         choices = (stored.reply and reply_header(stored.reply), b"")
         return next(filter(self._fits, (self._frame(seq, seq, more, stored.data) for more in choices)), None)
@@ -105,7 +105,7 @@ class Framer:
     def placeholders(self, first: int, last: int, start: int) -> list[bytes]:
         """Return empty frames, marked `Stan-Lost`, that keep the sequences aligned where messages are missing.
 
-        Those before `start` replace messages that were mirrored with another offset, and have the sequence 0.
+        `start` is the first channel sequence with the current offset. Frames before it have `Stan-Sequence: 0`.
         """
         lost = b"Stan-Lost: true\r\n"
         return [self._frame(seq, seq if seq >= start else 0, lost, b"") for seq in range(first, last + 1)]
@@ -121,17 +121,17 @@ class Framer:
 
 @dataclass(slots=True)
 class Window:
-    """The frames sent since a mirror last checked its stream. All sequences are the stream's."""
+    """Tracks JetStream's acks for the frames sent since a mirror last read its stream's state, by stream sequence."""
 
     acked: int
     """The sequence up to which every frame is confirmed."""
     sent: int
     error: JetStreamError | None = None
-    """The first failure. The mirror must check the stream before it sends more."""
+    """The first failed publish or lost ack. The mirror must then reread the stream's state before it sends more."""
     is_rejected: bool = False
     """Whether JetStream has rejected a frame because the stream was at another sequence."""
     confirmed: set[int] = field(default_factory=set)
-    """The confirmed sequences above `acked`, which follow a frame that was rejected or whose ack was lost."""
+    """The stream sequences that JetStream acked out of order, after an earlier frame was rejected or its ack lost."""
     _chunks: deque[tuple[int, int]] = field(default_factory=deque)
     """The last sequence and the size in bytes of each chunk of frames in flight."""
     _bytes: int = 0
@@ -177,13 +177,13 @@ class Window:
         self.error = self.error or error
 
     def written(self, last_seq: int) -> int:
-        """Return the highest sequence that may hold one of these frames, if the stream now ends at `last_seq`."""
+        """Return the highest stream sequence that this mirror may have written, if the stream ends at `last_seq`."""
         if self.is_rejected and last_seq >= self.sent:  # so the rejection was not caused by a gap, but by a rival
             return max(self.confirmed, default=self.acked)
         return self.sent
 
     def suspects(self, last_seq: int) -> Iterator[int]:
-        """Return the sequences up to `last_seq` that another publisher may have taken. A rejection can be lost too."""
+        """Return the sent but unconfirmed sequences up to `last_seq`, which may hold another publisher's messages."""
         return (seq for seq in range(self.acked + 1, min(last_seq, self.sent) + 1) if seq not in self.confirmed)
 
 

@@ -4,7 +4,10 @@ The stream's last sequence is the mirror's position, and the channel's `Binding`
 Interruptions, leader changes and even two leaders writing briefly at once are harmless: only committed messages are
 written, and JetStream accepts each only at its own sequence.
 
-`states.MIRROR` has the stages. A loss is committed before the stream moves past it.
+A message that cannot be mirrored is recorded as lost before it is skipped.
+
+A *check* reads the stream's state to find where to resume, for example after an error (see `states.MIRROR`). The
+*checkpoint* replicates the last confirmed sequence, for a new leader that cannot reach JetStream.
 """
 
 import asyncio
@@ -80,11 +83,11 @@ class Mirror(Runner):
         self._limits: EffectiveLimits | None = None
         """The channel's limits at the last check."""
         self._room = math.inf
-        """The number of bytes that may be written before the stream's size must be checked."""
+        """The number of bytes that may still be written before the stream needs the channel's `max_bytes` limit."""
         self._incoming_bytes = 0
         """The size of the frames that are held back until the stream's size limit has been checked."""
         self._holes = 0
-        """The number of messages that were missing after the stream's first one at the last check."""
+        """The number of messages missing between the stream's first and last sequence at the last check."""
         self._sid = 0
 
     @property
@@ -122,7 +125,7 @@ class Mirror(Runner):
         return self._binding.status(channel.extension_state, self.name, self.stream, direction="to", **progress)
 
     async def look(self) -> None:
-        """Save the checkpoint, and check the stream if a setting has changed or a cheap request shows a difference.
+        """Save the checkpoint, poll the stream, and schedule a check if it or a setting has changed unexpectedly.
 
         Nothing else notifies an idle mirror if JetStream restarts behind a leaf node, or on another NATS server.
         """
@@ -142,7 +145,6 @@ class Mirror(Runner):
             self.check_soon()
 
     def wake(self) -> None:
-        """Wake the mirror's task, because the channel has new messages."""
         self._wakeup.set()
 
     async def wait_for_sequence(self, seq: int, *, is_patient: bool = True) -> None:
@@ -163,7 +165,7 @@ class Mirror(Runner):
         return self.trouble != NOT_CONNECTED and self.is_checked and self._window.acked >= seq + self.offset
 
     async def finish(self, first: int, seq: int) -> None:
-        """Write the messages `first` to `seq` for a mirror that is ending. Raises ServerError if a retry fails too."""
+        """Mirror the remaining messages `first` to `seq` before a source takes over. Raises ServerError if stuck."""
         failed_at, self._written = -1, first - 1
         try:
             while True:
@@ -194,7 +196,7 @@ class Mirror(Runner):
     # ---- the records
 
     def save_start(self) -> None:
-        """Propose the initial records, so that what is removed from now on counts as lost under any leader."""
+        """Propose the binding and checkpoint, so that later leaders count messages removed unmirrored as lost."""
         self._propose(BINDING_KEY, self._binding.encode())
         self.save_checkpoint()
 
@@ -207,7 +209,7 @@ class Mirror(Runner):
             self._port.propose(SetExtensionState(self.channel.channel_id, key, value))
 
     def remains(self, last: int) -> Remains:
-        """Log and return what must be remembered of the channel, which is being deleted and ends at `last`."""
+        """Return the record of losses that outlives this channel's deletion. Log unconfirmed messages up to `last`."""
         first, window, binding = self.first_uncopied, self._window, self._binding
         if first <= last:
             logger.warning(
@@ -228,7 +230,7 @@ class Mirror(Runner):
             raise JetStreamError("the channel was deleted or has moved")
 
     async def _commit(self, binding: Binding) -> None:
-        """Make `binding` the channel's. Raises JetStreamError if the mirror must not write under it."""
+        """Replicate `binding` and start using it. Raises JetStreamError if that fails or the channel is gone."""
         self._require_channel()
         if binding != binding_of(self.channel):
             if not (waiting := self._port.claim_level(SetExtensionState.level)):
@@ -272,7 +274,7 @@ class Mirror(Runner):
         return Event.CHECKED
 
     async def _locate(self, limits: EffectiveLimits) -> Info:
-        """Find the stream and the position in it, and claim the stream. Raises JetStreamError."""
+        """Find or create the stream, find where to resume, and mark it as this cluster's. Raises JetStreamError."""
         self._require_channel()
         jetstream, destination, before = self._jetstream, self._destination, self._binding
         try:
@@ -294,7 +296,7 @@ class Mirror(Runner):
         return await streams.claim(jetstream, info, destination.cluster, releases_limits=False)
 
     async def _check_adoption(self, before: Binding, stream: StreamView, config: Info) -> None:
-        """Raise JetStreamError if a stream that names no owner appears to be another installation's (O728)."""
+        """Raise JetStreamError if another cluster seems to have mirrored to a stream with no recorded owner (O728)."""
         mark = await stream.mark_of(stream.last_seq)
         if streams.channel_of(config) or (mark and mark.sequence is not None):
             oldest_ns = self._timestamp_of(self.channel.first_seq)
@@ -364,7 +366,7 @@ class Mirror(Runner):
         return info
 
     async def _skip_removed(self) -> None:
-        """Advance an empty stream to the channel's first message, which saves writing placeholders."""
+        """Advance an empty stream's sequence to the channel's first message, instead of writing filler messages."""
         position, origin = self._window.acked, self._binding.origin
         last = max(self.channel.first_seq, self.start) + self.offset - 1
         if last > position:

@@ -39,10 +39,10 @@ CONNECT_RETRY_S: Final = 5.0
 WATCH_INTERVAL_S: Final = 5.0
 WATCH_BATCH: Final = 32
 WATCH_STEP_S: Final = 0.5
-"""Mirrors poll their streams in batches of WATCH_BATCH, with this pause. WATCH_INTERVAL_S separates the rounds."""
+"""The pause, in seconds, between two batches of mirrors during the periodic poll of all their streams."""
 
 DRAIN_TIMEOUT_S: Final = 5.0
-"""Time for which a deletion waits for a working mirror, in seconds. `stan-admin` repeats a request after 10 s."""
+"""Seconds for which a channel's deletion waits for its mirror to catch up. `stan-admin` retries after 10 s."""
 
 IDENTITY_TIMEOUT_S: Final = 2.0
 """Time for which a channel move waits for JetStream, in seconds. The other cluster group gives up after 5 s."""
@@ -72,7 +72,7 @@ class JetStreamConnection:
 
 
 class _Deleted:
-    """Reports the losses of a deleted channel's mirror, including those in a stream that it could not check."""
+    """Keeps reporting the messages that a mirror failed to copy, after its channel has been deleted."""
 
     def __init__(self, name: str, remains: Remains, jetstream: JetStream) -> None:
         self.name, self.remains, self._jetstream = name, remains, jetstream
@@ -117,7 +117,10 @@ class Mirrors(Extension, Copier):
         port.set_copier(self)
 
     def recover(self) -> Iterator[None]:
-        """Start the mirrors whose records must precede the next message: the new, reopened and restored ones."""
+        """Start the mirrors that must record their starting point before clients publish.
+
+        These are mirrors that are newly configured, replace a source, or were restored from a backup.
+        """
         port, state, observers = self.port, self.port.store.state, self._connection.observers
         port.observe(self._note)
         observers.append(self._connected)
@@ -162,7 +165,7 @@ class Mirrors(Extension, Copier):
             mirror.wake()
 
     async def complete(self) -> None:
-        """Start the mirrors that are still missing: those of channels without messages, and of a new leader."""
+        """Start every mirror that is not running yet. Otherwise they start in the background or on a publish."""
         missing = self.port.store.state.channels_by_id.keys() - self._by_channel.keys()
         await self.port.shell.run_in_slices(map(self._note, missing))
 
@@ -241,7 +244,7 @@ class Mirrors(Extension, Copier):
             self.port.propose(SetExtensionState(channel_id, BINDING_KEY, binding.encode()))
 
     def _view(self, channel: Channel) -> Mirror | None:
-        """Return the channel's mirror, if it is mirrored. A mirror that is not running has only the stored state."""
+        """Return the channel's running mirror, or an unstarted one to read its stored state; None if not mirrored."""
         if not self._is_mirrored(channel.name):
             return None
         return self._by_channel.get(channel.channel_id) or self._new_mirror(channel)
@@ -306,7 +309,10 @@ class Mirrors(Extension, Copier):
         return "" if own == identity else f"uses another JetStream, which lacks the {identity}: check jetstream.url"
 
     async def _identify(self, stream: str) -> str:
-        """Return a stream's identity for a channel move. It is not cached, as a restart can change creation times."""
+        """Return a stream's name and creation time, by which a channel move checks that both sides use one stream.
+
+        The result is "" if the stream does not exist. It is not cached, as a NATS restart can change creation times.
+        """
         try:
             async with asyncio.timeout(IDENTITY_TIMEOUT_S):
                 info = await info_of(self.jetstream, stream)

@@ -3,7 +3,7 @@
 A sequence alone does not identify a message: JetStream reuses sequences after it has lost the end of a stream, and a
 recreated stream starts again at 1. A position therefore has an *anchor*, the sequence and timestamp of a message that
 needs no copying. If the stream still has the anchor, the source continues after it. Otherwise timestamps separate the
-old messages from the new ones.
+*old* messages, which the source has already *taken* (processed), from the *new* ones.
 """
 
 import struct
@@ -23,7 +23,7 @@ NO_ANCHOR: Final = (0, 0)
 POSITION_KEY: Final = "jetstream.source"
 
 _FIXED: Final = struct.Struct("<9q?B")
-"""The start of an encoded position. Its last field counts the `_RANGE`s that follow; the rest is the stream's name."""
+"""The fixed-size header of an encoded position. It is followed by the ranges of lost sequences and the stream name."""
 
 _RANGE: Final = struct.Struct("<2q")
 
@@ -36,7 +36,7 @@ class StreamState:
     last: int = 0
     count: int = 0
     last_ns: int = 0
-    """The timestamp of the message `last`, which may have been removed."""
+    """The timestamp of the last message written to the stream, even if that message has been removed."""
     created_ns: int = 0
     """The creation time. NATS before 2.15 also changes it after an edit and a restart, so it is only a hint."""
     owner: str = ""
@@ -73,7 +73,7 @@ class Position:
     is_exact: bool = False
     """Whether the anchor is the last message taken. Otherwise it was searched for, and old messages may follow it."""
     holes: int = 0
-    """The number of gaps ahead that do not count as losses, because they existed when the source first started."""
+    """How many missing messages ahead do not count as lost, as they were deleted before the source first started."""
     holes_to: int = 0
     """The stream's last sequence when the source first started."""
     losses: Losses = field(default_factory=Losses)
@@ -81,7 +81,7 @@ class Position:
     """The channel sequence of the last message that was copied. A mirror continues after it."""
 
     def has_taken(self, message: StreamMessage) -> bool:
-        """Return whether the message is older than the position. Only needed if the anchor cannot decide that."""
+        """Return whether the message is old, judging by its sequence and timestamp. Used when the anchor is gone."""
         return message.sequence <= self.highest and message.timestamp_ns <= self.newest_ns
 
     def encode(self) -> bytes:
@@ -113,12 +113,12 @@ def anchor_of(message: StreamMessage | None) -> Anchor:
 
 
 def beginning(stream: str, state: StreamState) -> Position:
-    """Return the position of a source that sees a stream for the first time. Nothing that is already gone is lost."""
+    """Return the position of a source that is new to a stream. Messages removed before now do not count as lost."""
     return Position(stream, passed=state.removed_to, newest_ns=state.created_ns, holes=state.holes, holes_to=state.last)
 
 
 def is_renumbered(position: Position, state: StreamState, new: Anchor) -> bool:
-    """Return whether the stream has lost its end or was recreated. `new` is a message that was not taken, if any."""
+    """Return whether the stream lost its newest messages or was recreated. `new` is a new message, or NO_ANCHOR."""
     return state.last < position.passed or 0 < new[0] <= position.passed
 
 
@@ -165,9 +165,10 @@ class Step:
 def take(
     position: Position, messages: Sequence[StreamMessage], max_bytes: int, is_mirrored: Callable[[StreamMessage], bool]
 ) -> Step:
-    """Return the step for a consumer's next messages. `max_bytes` is the largest payload that the channel accepts.
+    """Return which of the stream's next `messages` to append to the channel, and the position after them.
 
-    Messages that the channel's mirror wrote are always skipped, because another publisher's can lie between them.
+    A payload above `max_bytes` counts as lost. Messages that came from the channel itself (`is_mirrored`) are skipped
+    wherever they are, because they can be interleaved with those of other publishers.
     """
     step, is_exact = Step(position), position.is_exact
     passed, highest, newest_ns = position.passed, position.highest, position.newest_ns

@@ -2,7 +2,8 @@
 
 Releases 0.2.0 and 0.3.0 kept it in the last message of an internal channel: the data is a stream sequence, and the
 reply field is the stream's name and creation time. Releases 0.4.0 and 0.5.0 put the whole position into the message
-before that. A last message without a reply field is an operator's answer.
+before that. A last message without a reply field is a stream sequence that an operator has published, to replace a
+position that has expired.
 """
 
 import asyncio
@@ -34,7 +35,7 @@ POSITION_CHANNEL_PREFIX: Final = "_STAN.source."
 """Name prefix of the internal channels. The name of the source's channel follows it."""
 
 COMPARED: Final = 64
-"""Number of a channel's last messages that are searched for in the stream."""
+"""How many of a channel's newest messages are matched against the stream to reconstruct an expired position."""
 
 _UNKNOWN: Final = "an earlier release may have copied part of the stream, but its position has expired"
 
@@ -49,7 +50,10 @@ def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[Store
 
 
 async def read(shared: Shared, name: str, info: Info, last_error: str) -> Position | None:
-    """Return the position of the channel `name` in the stream `info`, or None. Raises JetStreamError."""
+    """Return the position that an earlier release left for channel `name`, or None. Raises JetStreamError.
+
+    `last_error` is the source's previous error. If it asked the operator for a sequence, no search is repeated.
+    """
     port, stream, state = shared.port, info["config"]["name"], state_of(info)
     channel, target = find(port, name), port.store.state.channels.get(name)
     clock_lead_ns = max(time_ns(info["ts"]) - port.shell.wall_ns(), 0)  # never too high, which could skip messages
@@ -72,10 +76,10 @@ async def read(shared: Shared, name: str, info: Info, last_error: str) -> Positi
 
 
 async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int) -> Position:
-    """Return the position in the last messages of a position channel.
+    """Return the position that an earlier release stored in the internal `channel`, last written at `written_ns`.
 
-    An earlier release stored no JetStream timestamp. Its sequence is trusted if the stream appears unchanged. Otherwise
-    the time of its last write is used as the timestamp, which depends on the clocks.
+    Releases before 0.4.0 stored only a sequence, which is trusted if the stream appears unchanged. Otherwise messages
+    newer than `written_ns` count as not copied, which relies on the clocks.
     """
     port, stream, state = shared.port, info["config"]["name"], state_of(info)
     target = port.store.state.channels.get(name := channel.name.removeprefix(POSITION_CHANNEL_PREFIX))

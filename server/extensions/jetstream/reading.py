@@ -24,7 +24,7 @@ PULL_MAX: Final = 1024
 
 FIRST_PULL_BYTES: Final = 64 * 1024
 PULL_MAX_BYTES: Final = 2 * 1024 * 1024
-"""Pull requests double between these sizes, so a short read does not clog a slow link. A larger message comes alone."""
+"""The largest pull request, in bytes. Pulls start small and double, so that a short read cannot clog a slow link."""
 
 PULL_EXPIRY_NS: Final = 30_000_000_000
 HEARTBEAT_NS: Final = 1_000_000_000
@@ -33,7 +33,7 @@ SILENCE_MAX_S: Final = 3.0
 """Time without a message or a heartbeat after which a consumer counts as lost, in seconds."""
 
 ATTEMPTS_MAX: Final = 4
-"""Number of consecutive consumers that `read_batches` may lose without reading a message."""
+"""How many consumers in a row may fail without delivering a message before reading a stream is given up."""
 
 WORK_QUEUE_NEEDS_ACKS: Final = (10084, 10098)
 """JetStream's error codes for a consumer without acks on a work-queue stream."""
@@ -54,7 +54,6 @@ class StreamMessage(NamedTuple):
     """The time at which JetStream stored the message, in Unix nanoseconds."""
     subject: bytes
     headers: bytes
-    """The header block, or b"" if the message has none."""
     payload: bytes
 
 
@@ -80,7 +79,7 @@ class Deliveries:
     is_idle: bool = False
     """Whether a heartbeat has confirmed that the consumer has nothing more to deliver. The caller resets it."""
     error: JetStreamError | None = None
-    """The reason why the consumer is unusable. Everything in `messages` precedes it."""
+    """The reason why the consumer is unusable, or None. Messages received before the error are still valid."""
     _delivered: int = 0
     _left: int = 0
     """The number of messages that the open pull request may still deliver, or 0 if no request is open."""
@@ -151,7 +150,7 @@ class Deliveries:
 
 
 class Consumer:
-    """One ephemeral consumer, which `open_consumer` creates. `name` includes the stream's."""
+    """Reads from one ephemeral JetStream consumer. `name` has the form `stream.consumer`."""
 
     def __init__(self, jetstream: JetStream, name: str, deliveries: Deliveries, silence_max_s: float) -> None:
         self.name, self.deliveries, self._jetstream, self._silence_max_s = name, deliveries, jetstream, silence_max_s
@@ -159,7 +158,7 @@ class Consumer:
         self._inbox = new_inbox()
         self._sid = jetstream.link.listen_to_reads(self._inbox, self._on_read)
         self._deadline = 0.0
-        """The loop time at which the current silence becomes too long, or 0 if nobody has waited during it."""
+        """The loop time at which the consumer counts as lost unless something arrives. 0 until a reader waits."""
 
     @property
     def pending(self) -> int:
@@ -172,7 +171,10 @@ class Consumer:
         self.wakeup.set()
 
     async def wait(self, *, may_block: bool = True) -> bool:
-        """Wait until `read` would not block or `wakeup` is set, and return whether `read` would not block."""
+        """Wait for messages, a heartbeat or an error, and return whether one has arrived.
+
+        Setting the event `wakeup` ends the wait early. Without `may_block`, it lasts one loop iteration.
+        """
         deliveries = self.deliveries
         if not deliveries.is_ready:
             self._pull()
@@ -212,7 +214,7 @@ class Consumer:
         self._jetstream.link.publish(self._jetstream.subject(f"CONSUMER.{verb}.{self.name}"), payload, self._inbox)
 
     def close(self, *, must_delete: bool = True) -> None:
-        """Delete the consumer. If that request is lost, JetStream does so after a few seconds without a pull."""
+        """Stop receiving and, if `must_delete`, request the consumer's deletion. An unused one expires anyway."""
         self._jetstream.link.unsubscribe(self._sid)
         if must_delete:
             self._send("DELETE", b"")
@@ -234,8 +236,8 @@ async def open_consumer(
     """Create a consumer that starts at sequence `first`. Raises JetStreamError.
 
     `attempt` counts the consumers that were just lost. Each doubles the time that this one may be silent until its
-    first heartbeat, so that a large message can cross a slow link.
-    A probe delivers one message at a time, without its payload.
+    first heartbeat, so that a large message can cross a slow link. With `is_probe`, the consumer delivers one message
+    at a time, without its payload.
     """
     config = {
         "deliver_policy": "by_start_sequence",

@@ -33,7 +33,7 @@ class Replicas:
     def __init__(self, wanted: int, *, is_explicit: bool) -> None:
         self._wanted, self._is_explicit = wanted, is_explicit
         self.pending: set[str] = set()
-        """The channels whose streams could not be given the wanted number, and are retried."""
+        """The channels whose streams still lack the wanted number of replicas, so that the change must be retried."""
         self._only_server: dict[str, str] = {}
         """The NATS server of each channel's stream, if it has one replica in a cluster."""
         self._logged: set[str] = set()

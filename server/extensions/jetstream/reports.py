@@ -67,9 +67,9 @@ class Reports:
         return [*rows[: _fitting((rest, *rows), self.port.max_payload) - 1], rest]
 
     def _select(self, after: str, selected: list[tuple[str, MirrorOrSource | None]]) -> Iterator[None]:
-        """Fill `selected` with the first names above `after`, one more than a page holds.
+        """Fill `selected` with one page plus one of the mirrors and sources whose channel names sort after `after`.
 
-        A name is the channel of a mirror or source, or it is a `mirror` entry that matches none, and has None.
+        A configured `mirror` pattern that matches no channel is included too, as `(pattern, None)`.
         """
 
         def offer(name: str, copy: MirrorOrSource | None) -> None:

@@ -3,7 +3,7 @@
 The stream's last message is normally the channel's message at the same position. If it is not, the channel was
 recreated or restored from a backup, or someone else wrote to the stream. The mirror then continues after the last
 message that both have in common, with a new offset. Where the evidence is inconclusive, a message is written again
-rather than skipped.
+rather than skipped. A *mark* is what a stream message's headers say about its sequence and timestamp in the channel.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -14,7 +14,7 @@ from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.frames import Mark
 
 CLOCK_SLACK_NS: Final = 1_000_000_000
-"""The difference between the clocks of two nodes that is tolerated when a time is the only evidence."""
+"""The clock skew between nodes that is tolerated when messages can be matched only by time, in nanoseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +27,9 @@ class StreamView:
     stored_ns: int
     """The time at which `last_seq` was stored, by this node's clock, even if it was removed since. 0 if unknown."""
     read: Callable[[int], Awaitable[Mark | None]]
-    """Returns the origin in a message's headers, or None if it was consumed, deleted, purged or has expired."""
+    """Returns the mark of the message at a stream sequence, or None if the stream no longer has that message."""
     read_ahead: Callable[[int, int], Awaitable[None]] | None = None
-    """Fetches the headers of a range of messages at once, which saves `read` a request for each."""
+    """Prefetches the marks of a range of stream sequences in bulk, to avoid one request per message."""
 
     async def mark_of(self, seq: int) -> Mark | None:
         return await self.read(seq) if max(self.first_seq, 1) <= seq <= self.last_seq else None
@@ -45,16 +45,16 @@ class ChannelView:
     written: int
     """The highest sequence that this mirror or an earlier one may have written to the stream."""
     sole_writer_ns: int = 0
-    """The time since which only this mirror may publish new messages to the stream. 0 before its first check."""
+    """The time at which this mirror took over the stream, or 0. A newer message from elsewhere is another writer's."""
     floors: Iterable[tuple[int, int]] = ()
-    """When the mirror started since its last check, by the channel's last sequence then. Later messages are newer."""
+    """Pairs of a channel sequence and a time, noted when mirrors started: later messages are newer than that time."""
     restored_ns: int = 0
     """The newest timestamp in the backup from which the store was last restored, or 0."""
     copied: int = 0
     """The stream sequence up to which a source had copied messages into a deleted channel of the same name."""
 
     def is_newer(self, seq: int, stored_ns: int) -> bool:
-        """Return whether a removed message is known to be newer than one that JetStream stored at `stored_ns`."""
+        """Return whether the channel's message `seq`, which was removed, was certainly published after `stored_ns`."""
         return any(after < seq and 0 < stored_ns < floor_ns - CLOCK_SLACK_NS for after, floor_ns in self.floors)
 
 
@@ -83,8 +83,8 @@ async def displaced(
     """Return those of the stream sequences `suspects` that do not hold the channel's message.
 
     If another publisher takes one sequence, JetStream rejects the mirror's frame for it, but accepts the frames that
-    follow. The stream's last message then looks correct. A suspect that was removed counts if it is below
-    `rejected_below`, a sequence that JetStream confirmed after it had rejected an earlier one.
+    follow. The stream's last message then looks correct. A sequence whose message has been removed is returned only if
+    it is below `rejected_below`, the highest sequence that JetStream confirmed after a rejection.
     """
     found, suspects = [], [seq for seq in suspects if seq >= binding.start + binding.offset]
     if suspects and stream.read_ahead is not None:
@@ -97,7 +97,10 @@ async def displaced(
 
 
 def _is_copy(binding: Binding, channel: ChannelView, seq: int, mark: Mark | None, stored_ns: int) -> bool:
-    """Return whether a stream message is the channel's message `seq`. If it was removed, `stored_ns` decides."""
+    """Return whether the stream message with `mark` is a copy of the channel's message `seq`.
+
+    `mark` is None if the stream has removed the message. Its storage time, `stored_ns`, is then compared instead.
+    """
     if seq > (channel.written if mark is None else channel.last_seq) or (mark is not None and mark.sequence != seq):
         return False
     own_ns = channel.timestamp_of(seq)
@@ -112,7 +115,7 @@ def _is_copy(binding: Binding, channel: ChannelView, seq: int, mark: Mark | None
 
 
 def _is_foreign(binding: Binding, channel: ChannelView, seq: int, mark: Mark) -> bool:
-    """Return whether a message that is not the channel's comes from an application or from another server's mirror."""
+    """Return whether a stream message that does not match the channel is another writer's, and so blocks the mirror."""
     if 0 < binding.copied_to < binding.start and seq <= binding.copied_to:  # a source has copied it to the channel
         return False
     if mark.sequence is None:
@@ -123,7 +126,7 @@ def _is_foreign(binding: Binding, channel: ChannelView, seq: int, mark: Mark) ->
 
 
 async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: Mark | None) -> int:
-    """Return the last channel sequence that is in the stream, whose last message, `last`, is not at its position."""
+    """Return the last channel sequence that a diverged stream also has. `last` is the mark of its last message."""
     offset, newest = binding.offset, [(stream.last_seq, last)]
 
     async def is_in_backup(seq: int) -> bool:

@@ -40,9 +40,9 @@ class Reversal:
     stream: str
 
     async def complete(self, info: Info, finish: Callable[[int, int], Awaitable[None]], *, is_first: bool) -> bool:
-        """End the mirror, and return whether there was one. `is_first` means that the source has no position yet.
+        """End the channel's former mirror, and return whether there was one.
 
-        `finish` writes a range of the channel's messages.
+        `finish(first, last)` mirrors the remaining messages. `is_first` means that the source has never run.
         """
         if (binding := await self._former_binding(info, is_first=is_first)) is None:
             return False
@@ -130,7 +130,10 @@ class Reversal:
 
 
 async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> int:
-    """Return `end`, or less if the stream is shorter or applications have taken its sequences since `time_ns`."""
+    """Return the stream sequence up to which the messages survive that were mirrored up to `end` by `time_ns`.
+
+    It is below `end` if JetStream has lost the last ones, even if other publishers have reused their sequences.
+    """
     stream, state = info["config"]["name"], state_of(info)
 
     def is_old(message: StreamMessage) -> bool:
@@ -142,7 +145,7 @@ async def _kept_to(jetstream: JetStream, info: Info, end: int, time_ns: int) -> 
 
 
 async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains:
-    """Return a deleted channel's record plus the confirmed messages that its stream has lost, unless recreated."""
+    """Return `remains`, a deleted channel's record of losses, plus mirrored messages that the stream has since lost."""
     result, offset = copy(remains), remains.offset
     if remains.end and remains.stream == info["config"]["name"]:
         kept, result.end = await _kept_to(jetstream, info, remains.end, remains.time_ns), 0
@@ -157,8 +160,8 @@ def is_mirrored_from(
 ) -> bool:
     """Return whether a mirror of `channel`, or of a deleted channel of that name, wrote `message` to `stream`.
 
-    A mirror of another channel or cluster writes the same headers. With `needs_binding`, only the channel's binding
-    can show that it was mirrored to the stream.
+    Headers alone are no proof, because the mirrors of other channels and clusters write the same ones. With
+    `needs_binding`, the result is False unless the channel's binding names `stream`.
     """
     if b"Stan-Sequence" not in message.headers or (mark := mark_of(message.headers)).sequence is None:
         return False
@@ -177,7 +180,7 @@ def is_mirrored_from(
 
 
 def reopened(binding: Binding, channel: Channel) -> Binding:
-    """Return the binding of a starting mirror, which can still write the messages after the source's last copy."""
+    """Return `binding` switched back to mirroring. Unmirrored ranges that can still be written are no longer losses."""
     copied_to = position_in(channel.extension_state, binding.stream).copied_to
     unmirrored = tuple(span for span in binding.unmirrored if span[1] <= copied_to)
     return replace(binding, reversed_at=0, unmirrored=unmirrored)

@@ -1,4 +1,7 @@
-"""Runs a mirror or a source according to its table in `states.py`, and handles its errors, retries and checks."""
+"""Runs a mirror or a source according to its table in `states.py`, and handles its errors, retries and checks.
+
+A *check* compares the position of a mirror or source with the stream's current state, to find where to continue.
+"""
 
 import asyncio
 import logging
@@ -19,7 +22,7 @@ from store.machine.state import Channel, Refusal
 logger = logging.getLogger(__name__)
 
 SLOTS: Final = 16
-"""Number of mirrors that may have messages in flight at once, about 1 MiB each. As many may check their streams."""
+"""The limit on mirrors with messages in flight (about 1 MiB each), and separately on mirrors that run a check."""
 
 REFRESH_TIMEOUT_S: Final = 8.0
 
@@ -41,7 +44,7 @@ class Shared:
         return len(self.port.store.state.channels) < self.port.store.state.next_channel_id - 1
 
     def serves(self, channel: Channel) -> bool:
-        """Return whether `channel` exists and is served here, unlike the second copy during a channel move."""
+        """Return whether `channel` exists and is served here. It is not while it moves in, or once it has moved out."""
         state, name = self.port.store.state, channel.name
         return state.channels.get(name) is channel and name not in state.arriving and self.port.serves(name)
 
@@ -51,7 +54,10 @@ class Shared:
             raise JetStreamError(f"cannot record the position: {result.text}")
 
     async def wait_until_stored(self) -> None:
-        """Wait until the store has the feature level on disk, so that a release that ignores the records refuses it."""
+        """Wait until all applied entries are in the store on disk, including the feature level that they use.
+
+        An older release, which would ignore the records of mirrors and sources, then refuses to open the store.
+        """
         store = self.port.store
         index, _ = store.last_applied()
         store.write_soon()
@@ -71,10 +77,10 @@ class Runner(ABC):
         self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
         self._check_slots = check_slots
         self._checked_on = 0
-        """The number of the connection on which the last check succeeded, or 0 if it has failed."""
+        """The number of the NATS connection (counting reconnects) on which the last check succeeded, or 0."""
         self._is_check_due = False
         self._waiters: list[asyncio.Future[None]] = []
-        """The callers of `refresh`, oldest first. A check answers only those that called before it began."""
+        """A future for each caller that awaits a check, oldest first. Only a check that begins later resolves it."""
         self._wakeup = asyncio.Event()
 
     @property

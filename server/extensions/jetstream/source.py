@@ -1,10 +1,11 @@
 """Copies the messages of a JetStream stream into a channel, once each and in order, for unmigrated applications.
 
 The position is committed in the same log entry as the messages, so neither a crash nor a leader change loses or
-duplicates one. Every consumer starts either at the beginning of the stream or at the position's anchor, which it must
-deliver first. A stream that changes while the source attaches therefore cannot make it skip a message.
+duplicates one. Every consumer starts either at the beginning of the stream or at the *anchor*, the last message
+processed, which it must deliver first. A stream that changes while the source attaches therefore cannot make it skip a
+message.
 
-`states.SOURCE` has the stages.
+A *check* compares the position with the stream's current state. `states.SOURCE` has the stages.
 """
 
 import asyncio
@@ -44,7 +45,7 @@ SERVED_POLL_S: Final = 0.25
 
 
 def _former_key(stream: str) -> str:
-    """Return the key of a channel's position in its former source. It has a digest, as a name could be too long."""
+    """Return the extension state key for the position in a former source `stream`. The name is hashed to fit."""
     return f"{POSITION_KEY}.{hashlib.sha256(stream.encode()).hexdigest()}"
 
 
@@ -138,7 +139,7 @@ class Source(Runner):
         return Event.CHECKED
 
     def _check_stream(self, info: Info) -> None:
-        """Warn once of an unusual stream. Raises JetStreamError if it must be a mistake."""
+        """Warn once of a risky choice of stream. Raises JetStreamError if it was mixed up with another channel's."""
         mirrored, own = streams.channel_of(info["config"]) or self.name, self._binding().stream
         if mirrored != self.name and self._position is None and own not in ("", self.stream):
             raise JetStreamError(
@@ -157,7 +158,7 @@ class Source(Runner):
             )  # fmt: skip
 
     async def _end_mirror(self, info: Info, before: Position | None) -> Info:
-        """End the channel's mirror if the direction has just changed, and return the stream's new description."""
+        """End the mirror if this source has just replaced one, and return the stream's current config and state."""
         remains = remains_of(values_of(self._port.store.state, self.name))
         if (found := await checked(self._jetstream, info, remains)) != remains:
             channel_id = self._port.check_append(self.name, "", b"")
@@ -210,7 +211,7 @@ class Source(Runner):
         return found
 
     async def _change_stream(self, former: Position, state: StreamState) -> Position:
-        """Set aside the position in a stream that is no longer the source, and return the one in the new stream."""
+        """Save `former`, the position in the previously configured stream, and return the position in the new one."""
         channel, record = self._channel, None
         if channel is not None and self._position is not None:
             self._require_channel()
@@ -241,7 +242,7 @@ class Source(Runner):
     # ---- copying
 
     async def copy(self) -> Event:
-        """Store the consumer's messages until a check is due. While it is idle, make sure that the stream is too."""
+        """Store the consumer's messages until a check is due. Raises ConsumerLostError if it stalls before the end."""
         consumer, seen, heartbeats = self._consumer, self._seen, 0
         assert consumer is not None
         assert seen is not None

@@ -1,6 +1,7 @@
 """The stages of a mirror and of a source, and the transitions between them. Pure.
 
-None of this is replicated: a new leader begins with a check. A transition that a table does not list is a bug.
+None of this is replicated: a new leader begins with a *check*, which reads the stream to find where to resume. A
+transition that a table does not list is a bug.
 """
 
 from enum import Enum, auto
@@ -8,7 +9,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 
 class Stage(Enum):
-    """What a mirror or source is doing. The value names the method that does it, and returns the next event."""
+    """What a mirror or source is doing. Each value is the name of the method that runs that stage."""
 
     STANDBY = "wait_for_channel"
     """Another cluster group serves the source's channel."""
@@ -29,7 +30,7 @@ class Event(Enum):
     """Messages were copied, or there are none to copy. Only this clears an error, since a check does not write."""
     CHECK_DUE = auto()
     INTERRUPTED = auto()
-    """A consumer was lost. This is routine, and becomes an error only if there has been no progress since a failure."""
+    """A source lost its JetStream consumer. This is reported as an error only if it follows another failure."""
     ERROR = auto()
     GONE = auto()
     """The channel is not served here."""

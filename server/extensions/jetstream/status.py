@@ -11,7 +11,7 @@ SHOWN_RANGES_MAX: Final = 16
 NOT_CHECKED: Final = "the stream has not been checked yet"
 NOT_ATTACHED: Final = "the source has not attached to the stream yet"
 STARTING: Final = (NOT_CHECKED, NOT_ATTACHED)
-"""The values of `CopyStatus.trouble` for a mirror and a source that are not known to work, but have not failed."""
+"""The status texts of a mirror and of a source that are still starting. They do not indicate a failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,7 +20,7 @@ class Losses:
 
     count: int = 0
     ranges: Ranges = ()
-    """The first and last sequence of the most recent ranges, oldest first."""
+    """The first and last sequence of the most recent ranges of lost messages, oldest first."""
 
     def plus(self, first: int, last: int) -> "Losses":
         count, ranges = self.count + last - first + 1, self.ranges

@@ -1,4 +1,7 @@
-"""Reads and searches a stream for the evidence from which a mirror or source decides where to resume."""
+"""Reads and searches a stream, so that a mirror or source can decide where to resume.
+
+`info` is JetStream's reply with a stream's config and state. An *anchor* is a message's sequence and timestamp.
+"""
 
 import asyncio
 from base64 import b64decode
@@ -30,7 +33,10 @@ def stored_message(store: Store, channel: Channel, seq: int) -> bytes:
 
 
 def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> StreamView:
-    """Return a view of the channel's stream, whose description, `info`, has just arrived."""
+    """Return the sequence range of `channel`'s mirror stream, with functions that fetch its messages' headers.
+
+    `info` must be fresh, because its timestamp is used to convert JetStream's times to this node's clock.
+    """
     jetstream, store = shared.jetstream, shared.port.store
     name, state = info["config"]["name"], info["state"]
     skew_ns = shared.port.shell.wall_ns() - time_ns(info["ts"]) if "ts" in info else 0
@@ -71,12 +77,12 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
 
 
 def hole_count(info: Info) -> int:
-    """Return the number of messages that are missing after a stream's first one, unless consumers remove messages."""
+    """Return the number of deleted messages after a stream's first, or 0 if its retention policy deletes on ack."""
     return int(info["state"].get("num_deleted", 0)) if info["config"].get("retention") == "limits" else 0
 
 
 async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[int, int]]:
-    """Return the ranges of missing messages that `hole_count` counts, from sequence `first`. Raises JetStreamError.
+    """Return the ranges of deleted messages within a stream, from sequence `first` on. Raises JetStreamError.
 
     After a power failure, JetStream can keep its last sequence but lose the newest messages, as if they were deleted.
     """
@@ -94,7 +100,7 @@ def state_of(info: Info) -> StreamState:
 
 
 async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, anchor: Anchor) -> Anchor:
-    """Return the sequence and timestamp of the message that has the sequence of `anchor` now, or NO_ANCHOR."""
+    """Return the anchor of the message that the stream now has at `anchor`'s sequence, or NO_ANCHOR if it has none."""
     if not state.removed_to < anchor[0] <= state.last:
         return NO_ANCHOR
     found = anchor_of(await probe(jetstream, stream, anchor[0]))
@@ -112,9 +118,9 @@ async def has_reused_sequences(jetstream: JetStream, position: Position, state: 
 async def find_boundary(
     jetstream: JetStream, stream: str, state: StreamState, is_old: Callable[[StreamMessage], bool]
 ) -> tuple[Anchor, Anchor]:
-    """Return the last old message and the first other one, by a binary search. The old messages must come first.
+    """Return the anchors of the last message that satisfies `is_old` and of the next one, by binary search.
 
-    JetStream's own search by time can miss messages in a stream with holes.
+    All old messages must precede the others. JetStream's own search by time can miss messages after deletions.
     """
     last_old = first_new = None
     low, high, middle = state.removed_to, state.last, state.removed_to + 1  # most often, no message is old

@@ -101,7 +101,7 @@ def channel_of(config: Info) -> str:
 async def claim(jetstream: JetStream, info: Info, cluster: str, *, releases_limits: bool) -> Info:
     """Record `cluster` as the owner of a stream, and return its description. Raises JetStreamError.
 
-    `releases_limits` makes the limits the user's, so that no release of this server changes them again (O729).
+    With `releases_limits`, the limits are removed from the metadata, so this server never changes them again (O729).
     """
     config, before = info["config"], metadata_of(info["config"])
     metadata = {key: value for key, value in before.items() if not (releases_limits and key.startswith("stan.max_"))}

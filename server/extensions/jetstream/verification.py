@@ -36,7 +36,7 @@ RANGES_MAX: Final = 32
 
 READ_MAX: Final = 256
 READ_MAX_BYTES: Final = 256 * 1024
-"""READ_MAX and READ_MAX_BYTES limit the messages that are compared without a chance for other work to run."""
+"""The maximum size of the messages that are read and compared in one step, without yielding to the event loop."""
 
 _CHANGED: Final = "the channel or its stream was deleted or moved during the comparison: run the command again"
 
@@ -131,7 +131,7 @@ class Verification:
         return span, info
 
     async def _read(self, channel: Channel, stream: str, offset: int, first: int, last: int) -> tuple[list[Range], int]:
-        """Compare the messages `first` to `last`. Return their ranges, and the last sequence that was covered."""
+        """Compare messages `first` to `last` until time runs out. Return the results, and the last sequence done."""
         shell = self.port.shell
         end_ns = shell.monotonic_ns() + STEP_NS
         found: list[Range] = []
@@ -151,7 +151,7 @@ class Verification:
         return found, found[-1][2] if found else last
 
     def _compare(self, channel: Channel, copies: list[Copy], found: list[Range]) -> Iterator[None]:
-        """Move `copies` to `found` in steps, as they are compared with the channel."""
+        """Compare the stream messages `copies` with the channel in steps, emptying it and adding results to `found`."""
         while copies:
             seq = copies[0][0]
             first, stored = self._stored(channel, seq)
@@ -163,7 +163,7 @@ class Verification:
             yield
 
     def _stored(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
-        """Return a sequence and the channel's messages from there. It is `seq`, unless that is removed or corrupt."""
+        """Return the first sequence from `seq` on that is not removed or corrupt, and any messages read from there."""
         if channel.channel_id not in self.port.store.state.channels_by_id:
             raise ServerError(_CHANGED)
         if seq < channel.first_seq:

@@ -1,11 +1,12 @@
 """Decides which copy of a client's request is used while both sides of a channel move receive it. Pure.
 
-After the release, the donor stores nothing and *forwards* requests to the recipient, which also receives them
-*directly*. Either path may be slow or lose messages, but each keeps the order of a connection. The recipient sends
-numbered probes to a client's heartbeat inbox. The answers, called *markers*, reach both sides at the same place among
-that client's requests. The recipient uses forwarded requests first, and then the direct ones that follow a marker. It
-chooses a marker that no used request can follow, so it uses no request twice, and keeps their order. That switch is
-the connection's *cut*. A connection that was registered before the adoption is *fenced* until its cut.
+The donor gives the channel up (the *release*), and the recipient then starts serving it (the *adoption*). After the
+release, the donor *forwards* requests to the recipient, which also receives them *directly*. Either path may be slow or
+lose messages, but each keeps the order of a connection. The recipient sends numbered probes to a client's heartbeat
+inbox. The answers, called *markers*, reach both sides at the same place among that client's requests. The recipient
+uses forwarded requests first, and then the direct ones that follow a marker. It chooses a marker that no used request
+can follow, so it uses no request twice, and keeps their order. That switch is the connection's *cut*. A connection that
+was registered before the adoption is *fenced* until its cut.
 
 A client that reconnects to another NATS server can overtake its own publishes. The recipient therefore also remembers
 the guid of each forwarded publish that it has used, until the direct copy arrives.
@@ -21,13 +22,13 @@ from server.broker.requests.partition import ACK, PUBLISH, ChannelRequest
 from server.broker.requests.transfer import Sender
 
 BUFFER_MAX_BYTES: Final = 64 * 1024 * 1024
-"""Maximum size of the requests that are buffered before the adoption, or in one round. Further ones get no reply."""
+"""Maximum bytes of requests buffered before the adoption, or per round of probes. Further requests get no reply."""
 
 SETTLING_ROUNDS: Final = 6
 """The number of probing rounds after which a client that has not answered no longer delays the channel's next move."""
 
 PATIENCE_ROUNDS: Final = 16
-"""The number of rounds for which a direct marker waits for its forwarded copy. The donor's leader may have failed."""
+"""Rounds of probes after which the recipient stops waiting for a forwarded marker, as the donor may have failed."""
 
 
 class Clients(Protocol):
@@ -38,12 +39,12 @@ class Clients(Protocol):
     def is_closed(self, connection: str, publish: ChannelRequest) -> bool: ...
 
     def refuse(self, publish: ChannelRequest) -> None:
-        """Answer a publish that is certain never to be stored."""
+        """Reply with an error to a publish that neither side will store."""
 
 
 @dataclass(slots=True)
 class Outgoing:
-    """Forwards the donor's requests. Only the leader that proposed the release does, as it knows what is stored."""
+    """Forwards client requests to the recipient. Only the leader that proposed the release knows which are unstored."""
 
     clients: Clients
     forward: Callable[[ChannelRequest, str], None]
@@ -51,7 +52,7 @@ class Outgoing:
     is_fenced: Callable[[Sender], bool]
     """Returns whether the channel's previous move still fences the sender, whose requests may be stored already."""
     settled_number: float = math.inf
-    """The next registration number when the recipient reported that clients reach it. Later clients are not fenced."""
+    """Clients with this registration number or higher connected after the recipient took over, so are not fenced."""
     marked: set[str] = field(default_factory=set)
     """The connections whose marker has been forwarded."""
 
@@ -74,14 +75,14 @@ class Cut:
     """The recipient's state for one fenced connection."""
 
     probe: int
-    """The number of the last probe."""
+    """The number of the last probe that was sent to this client."""
     earliest: int
     """The lowest marker that is certain to have been sent after all the forwarded requests that were used."""
     uses_forwarded: bool
     marker: int = 0
     """The marker after which direct requests are used, or 0 until it is chosen."""
     buffered: list[ChannelRequest | int] = field(default_factory=list)
-    """The direct markers and requests, from the first marker on."""
+    """The requests and marker numbers that arrived directly since the first marker, held until the cut is chosen."""
     waited_rounds: int = 0
     is_active: bool = False
     """Whether a request has arrived since the last probe."""
@@ -97,7 +98,7 @@ class Cut:
             self.uses_forwarded, self.earliest = False, min(self.earliest, number)
 
     def release(self) -> Iterator[tuple[ChannelRequest, bool]]:
-        """Choose the marker if possible. Yield each request that leaves the buffer, and whether it is to be used."""
+        """Make the cut if possible. Yield each buffered direct request, and whether it follows the cut."""
         if not self.uses_forwarded:
             buffered, self.buffered = self.buffered, []
             for item in buffered:
@@ -115,7 +116,7 @@ class Incoming:
     serve: Callable[[ChannelRequest, bool], None]
     """Called with each request to serve, and whether its client is known to have been registered when it sent it."""
     first_probe: int
-    """A random positive number, so that markers for another leader's probes are recognized."""
+    """The number of the first probe. It is random, so that answers to an earlier leader's probes can be ignored."""
     is_listening: bool = False
     """Whether the recipient has subscribed to the channel's publishes, which it does after the release.
 
@@ -130,14 +131,14 @@ class Incoming:
     _session: int = 0
     """The number with which the donor's leader tags its forwarded requests, or 0 if it forwards none."""
     _fence: float = math.inf
-    """The registration number below which clients are fenced."""
+    """Clients are numbered as they register. Those below this number registered before the adoption, and are fenced."""
     _last_forwarded: int = 0
     _held: list[Callable[[], object]] | None = field(default_factory=list)
-    """What to do with the requests that have arrived before `open`, or None after it."""
+    """Deferred calls that handle the requests received before the adoption; None once the channel is served."""
     _bytes: int = 0
     _cuts: dict[str, Cut] = field(default_factory=dict)
     _by_conn_id: dict[bytes, Cut] = field(default_factory=dict)
-    """The cuts of publishers, whose publishes may arrive after their close."""
+    """Each fenced connection's state by connID, to handle publishes that arrive after the client has closed."""
     _unfenced: set[str] = field(default_factory=set)
     """The connections whose direct requests were served at once, because they were never fenced."""
 
@@ -152,7 +153,7 @@ class Incoming:
         return (cut := self._cut_of(sender)) is not None and not cut.marker
 
     def take(self, request: ChannelRequest) -> bool:
-        """Take a direct request, or return False if the broker may serve it."""
+        """Buffer, drop or refuse a direct request and return True, or return False to let the broker serve it."""
         sender = self.clients.sender_of(request)
         cut = self._cut_of(sender)
         if request.kind == PUBLISH and not self.is_listening:
@@ -216,13 +217,13 @@ class Incoming:
             self.clients.refuse(request)
 
     def marker(self, connection: str, number: int) -> None:
-        """Take a marker that has arrived directly."""
+        """Record a client's direct answer to probe `number`, and make the connection's cut if that is now possible."""
         if (cut := self._probed(connection, number)) is not None and not cut.marker:
             cut.buffered.append(number)
             self._release(cut)
 
     def probe(self, senders: Iterable[Sender], send: Callable[[Sender, int], None]) -> Iterator[int]:
-        """Run a round of probing. Yield the number of each of `senders` that is still fenced, and 0 for the others.
+        """Probe the fenced clients in `senders`. Yield each client's registration number if still fenced, or else 0.
 
         An idle client is probed at doubling intervals, because it may be dead.
         """
@@ -248,7 +249,7 @@ class Incoming:
                 self.clients.refuse(request)
 
     def _meets_copy(self, guid: bytes) -> bool:
-        """Return whether the other copy of a publish has arrived, and forget the guid, since no third copy exists."""
+        """Return whether this publish has arrived by the other path, direct or forwarded, and forget its guid."""
         is_settled = guid in self.settled
         self.settled.discard(guid)
         return is_settled

@@ -1,4 +1,8 @@
-"""The donor's actions in a channel move. `protocol.TABLE` says when each one runs."""
+"""The donor's actions in a channel move. `protocol.TABLE` says when each one runs.
+
+The donor *offers* the channel, and answers the recipient's requests for its data. Once the move is committed, it
+forwards each client's requests until that client answers a *probe* from the recipient (see `cut.py`).
+"""
 
 import logging
 import secrets
@@ -45,10 +49,10 @@ class Donor(Side):
 
     on_failure: Callable[[str], None] = field(kw_only=True)
     is_starting: bool = False
-    """Whether the event START is waiting or being handled."""
+    """Whether an operator's request to start this move is queued or being handled."""
     is_withdrawn: bool = False
     progress: pb.Envelope | None = None
-    """The recipient's last report."""
+    """The recipient's latest message about its progress or error, or None before the first."""
     _is_new: bool = False
     """Whether an operator began the move under this leader, and waits for the outcome."""
     _heard_ns: int = 0
@@ -115,7 +119,7 @@ class Donor(Side):
         self.post(Event.REFUSED, pb.Envelope(error=error))
 
     async def offer(self) -> dict[str, Any]:
-        """Return the fields of the offer, or raise RequestError. A committed move omits the size and stream checks."""
+        """Return the offer's fields, or raise RequestError. A committed move omits the channel's size and stream."""
         name, copier = self.move.channel, self.port.copier
         fields = {"sequence": self.channel.first_seq, "settings": copier.settings_of(name)}
         if self.stage is Stage.RELEASED:
@@ -193,7 +197,7 @@ class Donor(Side):
         self._send_part(pb.Envelope(part=self._content[1]))
 
     def _send_part(self, request: pb.Envelope) -> bool:
-        """Send the requested part of the last answer. Return False if the request is for a new answer."""
+        """Send the next piece of a large answer that the recipient is fetching. Return False if it wants other data."""
         if self._content is None:
             return False
         (event, whole, data), offset = self._content, request.part.offset
@@ -234,7 +238,7 @@ class Donor(Side):
             self._forward(ChannelRequest(MARKER, b"", b"%d" % number), connection)
 
     def _forward(self, request: ChannelRequest, connection: str) -> None:
-        """Forward a request. Only its subject changes, because its payload may be as large as NATS allows."""
+        """Forward a client's request. Metadata goes into the subject, as the payload may already fill `max_payload`."""
         if request.kind == PUBLISH and self.port.shell.is_suspended:
             return  # the shell holds markers but not publishes, so this one may have overtaken its marker
         subject, self._forwarded = moves_subject(self.port.options.cluster_id, self.peer), self._forwarded + 1

@@ -1,6 +1,6 @@
 """Decides whether the recipient's limits would remove messages that the donor would keep. Pure.
 
-The recipient checks the offer. The channel may grow during the copy, so the donor checks again before the release.
+The recipient checks when a move begins. The channel may grow meanwhile, so the donor checks again before committing.
 """
 
 from server.config.units import SECOND_NS, format_duration
@@ -11,7 +11,7 @@ from server.extensions.moves.protocol import MoveId
 def limit_error(move: MoveId, stored: pb.Stored, limits: pb.Limits, removed_ns: int = 0) -> str:
     """Return the error with which the move must be refused, or "".
 
-    `removed_ns` is the timestamp of the newest message that the copy has removed and the donor still has, or 0.
+    `removed_ns` is the timestamp of the newest message that the recipient has removed but the donor has, or 0.
     """
     if excess := _exceeded_limit(stored, limits):
         return (

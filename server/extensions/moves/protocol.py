@@ -18,7 +18,7 @@ VERSION: Final = 1
 
 
 class MoveId(NamedTuple):
-    """One attempt to move a channel. `Move` in moves.proto describes the fields."""
+    """Identifies one attempt to move a channel. `epoch` is the new ownership epoch, and `attempt` a random number."""
 
     channel: str
     epoch: int
@@ -45,14 +45,14 @@ class Stage(Enum):
     """The move is committed. The donor keeps its copy unchanged until the recipient has adopted the channel."""
     NO_COPY = auto()
     OCCUPIED = auto()
-    """The recipient stores a channel of that name that does not belong to this move, or an assignment outranks it."""
+    """The recipient must refuse: it has an unrelated channel of that name, or an operator has reassigned it."""
     COPYING = auto()
     ADOPTED = auto()
     """The recipient has adopted the channel, or knows of a later owner."""
 
 
 class Event(IntEnum):
-    """A message from the other side, or one of the last three, which are local. The numbers are sent."""
+    """A message from the other side, or the local START, CANCEL or TIMER. The values are part of the wire format."""
 
     OFFER = 1
     MESSAGES = 2
@@ -109,7 +109,7 @@ class Record(NamedTuple):
     epoch: int
     is_stored: bool
     move: MoveId | None
-    """The unfinished move to which the stored copy belongs."""
+    """The unfinished move in which this cluster group is giving or receiving the channel, if any."""
 
 
 def stage_of(move: MoveId, group: str, record: Record) -> Stage:

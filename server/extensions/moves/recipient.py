@@ -1,4 +1,8 @@
-"""The recipient's actions in a channel move. `protocol.TABLE` says when each one runs."""
+"""The recipient's actions in a channel move. `protocol.TABLE` says when each one runs.
+
+The recipient accepts the donor's *offer*, copies the messages, and then *adopts* the channel: it starts to serve it.
+For a while, clients' requests arrive both directly and forwarded by the donor (see `cut.py`).
+"""
 
 import logging
 import secrets
@@ -48,9 +52,9 @@ class Recipient(Side):
     """Takes a channel over from another cluster group."""
 
     incoming: Incoming | None = None
-    """Chooses between clients' requests and the copies that the donor forwards. None until the copy has caught up."""
+    """Serves each request once, whether direct or forwarded. None until the channel's messages have been copied."""
     _part: pb.Part = field(default_factory=pb.Part)
-    """The next part of the answer that is being received. `_received` holds the earlier ones."""
+    """Identifies the next piece to request of a large answer from the donor, by checksum, total size and offset."""
     _received: list[bytes] = field(default_factory=list)
     _fenced: Container[int] = range(2**64)
     """The registration numbers of the clients whose requests may still have to come through the donor (see `cut`)."""
@@ -148,7 +152,7 @@ class Recipient(Side):
         self.set_timer(REQUEST_RETRY_S)
 
     async def _assemble(self, part: pb.Part) -> pb.Content | None:
-        """Add a part of the donor's answer, and return the answer if it is complete and continues the copy."""
+        """Collect a piece of the donor's answer. Return it all once complete, if it starts at the wanted sequence."""
         if (part.checksum, part.size) != (self._part.checksum, self._part.size) and not part.offset:
             self._part, self._received = pb.Part(checksum=part.checksum, size=part.size), []
         if (part.checksum, part.offset) != (self._part.checksum, self._part.offset):
@@ -238,7 +242,7 @@ class Recipient(Side):
     # ---- client traffic
 
     def _divert(self) -> Incoming:
-        """Begin to take the channel's requests from the broker, and those that the donor will forward."""
+        """Install and return the diversion that receives the channel's direct and forwarded client requests."""
         self.incoming = Incoming(self.transfer, self._serve, first_probe=1 + secrets.randbits(48))
         self.transfer.divert(self.move.channel, self.incoming)
         return self.incoming

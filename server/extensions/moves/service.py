@@ -86,7 +86,6 @@ class Moves(Extension):
         self.port.listen(move_subject(self.port.options.cluster_id, self.group, "*"), self._refuse_earlier_release)
 
     def start(self) -> Iterator[None]:
-        """Resume the unfinished moves."""
         state = self.port.store.state
         for name in (*state.arriving, *state.offered, *state.homes):
             if (move := record_of(state, name, self.group).move) is not None:
@@ -125,7 +124,7 @@ class Moves(Extension):
             incoming.marker(*marker[1:])
 
     def _refuse_earlier_release(self, message: Message) -> None:
-        """Refuse a request of a release before 0.4.0. Its copy is discarded unless the move is committed."""
+        """Refuse a move request from a server before 0.4.0, telling it to discard the move unless that is committed."""
         request = json.loads(message.payload)
         if name := request.get("channel"):
             move = record_of(self.port.store.state, name, self.group).move

@@ -101,7 +101,7 @@ class Side:
         on_over()
 
     async def _act(self, event: Event, message: pb.Envelope) -> None:
-        """Carry out the action for `event`. An action reads messages before it changes anything."""
+        """Run the action for `event`. It is rerun after waiting for the database, so it must read before it writes."""
         if (action := TABLE.get((self.stage, event))) is not None:
             await getattr(self, action)(message)
 

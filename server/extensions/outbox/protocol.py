@@ -13,7 +13,7 @@ from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Position
 
 LEADERSHIPS_MAX: Final = 30
-"""The number of leaderships in a position, which must fit into one value of the extension state."""
+"""The maximum number of leaderships that a position tracks, so that it fits into one extension state value."""
 
 IN_DOUBT: Final = (
     "the outbox was restored from a backup so old that the channel cannot tell whether it has stored these messages: "
@@ -28,10 +28,10 @@ ENVELOPE_BYTES: Final = 64
 """An upper bound on the bytes that a batch with one message needs in addition to that message."""
 
 MARK_KEY: Final = "outbox"
-"""The key in an outbox's extension state of its `Mark`, which each leader replaces before it appends.
+"""The extension state key under which an outbox records the leadership that appended its messages.
 
-The mark also puts the feature level into the log, so that a release which would apply limits to the outbox, and never
-forward it, refuses the data.
+Writing it also marks its feature level as used. An older release, which would apply limits to the outbox and never
+forward it, then refuses the data.
 """
 
 

@@ -1,4 +1,7 @@
-"""Stores the batches that cluster groups forward from their outboxes to the channels of this one."""
+"""Stores the batches that cluster groups forward from their outboxes to the channels of this one.
+
+A sender's *position* identifies its last stored messages, so that a repeated batch is not stored twice.
+"""
 
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,7 +25,7 @@ KEY_PREFIX: Final = f"{KEPT_PREFIX}outbox."
 """The beginning of a position's key in the extension state. The name of the sending cluster group follows it."""
 
 SENDERS_MAX: Final = KEYS_MAX - 8
-"""The number of cluster groups that can forward to one channel. The remaining keys are left to other extensions."""
+"""The maximum number of cluster groups that can forward to one channel. Each takes an extension state key."""
 
 
 @dataclass(slots=True)

@@ -26,7 +26,7 @@ BATCH_MAX_COUNT: Final = 250
 BATCH_MAX_BYTES: Final = 256 * 1024
 
 BACKLOG_MAX_BYTES: Final = 4 * 1024 * 1024
-"""The size of an outbox at which further messages must wait, so that they stay where an operator expects them."""
+"""The size at which an outbox accepts no more messages. They then stay in their channel, where operators look."""
 
 TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 """The timeouts of consecutive attempts, in seconds. The last one repeats."""
@@ -58,7 +58,7 @@ class Sender:
         self._marked_id = 0
         """The channel ID of the outbox that this leader has marked, or 0."""
         self._receipt: Receipt | None = None
-        """The target's latest receipt. None before the first, and after a failure."""
+        """The target owner's reply to the latest batch. None before the first reply, and after a failure."""
         self._is_used = False
         """Whether this leader has had a message for the target. Until then, it does not recreate a deleted target."""
         self._failures = 0
@@ -89,7 +89,6 @@ class Sender:
         return self._port.shell.monotonic_ns() >= self._used_ns + IDLE_S * 1e9 and not self._port.backlog(self.name)
 
     def wake(self) -> None:
-        """Note that the outbox is in use, or has new messages."""
         self._is_used, self._used_ns = True, self._port.shell.monotonic_ns()
         self._wakeup.set()
 
@@ -136,7 +135,7 @@ class Sender:
             self._succeed()
 
     async def _request(self, batch: Batch) -> None:
-        """Send `batch`, and set `_receipt` to the reply, or to None after a timeout."""
+        """Send `batch` to the target's owner, and record its reply or a timeout. Raises RequestError if refused."""
         port = self._port
         if (size := batch.ByteSize()) > port.max_payload:
             text = f"the next message needs {size} bytes, but max_payload is {port.max_payload}"

@@ -17,7 +17,7 @@ from store.entries.operations import SetExtensionState
 RESTART_S: Final = 5.0
 
 PROBE_TIMEOUT_S: Final = 2.0
-"""Time in which the owner of a channel must answer a probe, in seconds."""
+"""Seconds to wait for a channel's owner when testing whether messages can be forwarded to it."""
 
 
 class Outboxes(Extension):

@@ -2,7 +2,8 @@
 
 Each name is hashed to a path of bits, and a leader subscribes to every prefix of its path. A query to a prefix gets
 either a report from some cluster group below it, or the "no responders" status from NATS. The search ends when every
-branch off the known paths has proved to be empty.
+branch off the known paths has proved to be empty. A *report* is a page of a cluster group's *claims*, which state who
+owns each moved channel.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ PATH_BITS: Final = 24
 REPLY_TIMEOUT_S: Final = 1.0
 
 STATUS_ATTEMPTS: Final = 3
-"""Number of missing "no responders" statuses in a row after which NATS is taken not to send them, as before 2.2."""
+"""After this many queries in a row without a "no responders" status, NATS is assumed not to send it (before 2.2)."""
 
 NOBODY: Final = "nobody"
 """A subject token to which no cluster group subscribes."""
@@ -65,7 +66,8 @@ class Census:
         """Pass on all reports of all other cluster groups that have a leader, and return the names of these groups.
 
         If a leader is connected to NATS but does not reply, this waits for it. With `attempts`, it raises TimeoutError
-        after that many unanswered queries instead. With the token `loss`, each of them also closes its clients.
+        after that many unanswered queries instead. `channel` limits the reports to that channel. A non-empty `loss`,
+        the ID of an incident that lost subscriptions, makes every cluster group close its clients.
         """
         own = self._port.options.cluster_group
         groups: set[str] = set()
@@ -114,10 +116,10 @@ class Census:
         return dict.fromkeys(queries, b"") | replies if self._missing_statuses >= STATUS_ATTEMPTS else replies
 
     async def find_listed(self, server_id: str, names: Collection[str], expected: Collection[str]) -> dict[str, str]:
-        """Return those of the channels that a server without ownership epochs serves, each with that server's ID.
+        """Return the channels in `names` that are served by servers too old to send reports, each with the server's ID.
 
-        Such servers only reply to a channel list, with one conflict at a time. Each list waits for the replies of the
-        `expected` server IDs, or for the timeout if there are none.
+        Such a server answers an announced list of channels with one that it also serves, so the list is sent
+        repeatedly. Each round waits for the `expected` server IDs to reply, or for the timeout if there are none.
         """
         found: dict[str, str] = {}
         subject = f"{lists.PREFIX}.{self._port.options.cluster_id}"

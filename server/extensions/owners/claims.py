@@ -16,7 +16,7 @@ from store.machine.state import State
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The replicated state of the cluster group `group`, which is read as it is at the time of each call."""
+    """Makes and evaluates claims for the cluster group `group`, from its live replicated state."""
 
     state: State
     group: str
@@ -24,7 +24,7 @@ class View:
     """Returns the epoch that the unfinished move of a channel to this group would give it."""
 
     def claim(self, name: str, *, is_owned: bool) -> Claim:
-        """Return this group's claim about a channel. `is_owned` tells whether its list or a move assigns it here."""
+        """Return this cluster group's claim about a channel. `is_owned` says whether it serves the channel."""
         state = self.state
         holding = Claim.NOTHING
         if is_owned:
@@ -64,7 +64,7 @@ class View:
     def assignment(self, name: str, claims: Mapping[str, Claim]) -> RecordOwner:
         """Return the operation that assigns a channel to this group, given the claim of each running group.
 
-        Raises RequestError if the channel has an owner, or if a better copy would be abandoned.
+        Raises RequestError if the channel has an owner or is being moved, or if another group has a complete copy.
         """
 
         def refusal(text: str) -> RequestError:

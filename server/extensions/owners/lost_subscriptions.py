@@ -1,8 +1,8 @@
 """Closes the connections whose subscriptions a partitioned server may have lost (O785).
 
-A client learns of the loss only from a failed ping. One server's error is enough for the client libraries, but cluster
-groups all close the connection, because the one that has lost the subscriptions may be down. Connections are named by
-their digests, so a late or repeated report cannot affect a later connection.
+A client learns of the loss only from a failed ping. Every cluster group closes the connection, because the one that
+lost the subscriptions may be down and unable to fail the ping. Connections are named by their digests, so a late or
+repeated report cannot affect a later connection.
 """
 
 import logging
@@ -27,11 +27,11 @@ class LostSubscriptions:
         self._losses: set[str] = set()
         self._digests: set[bytes] = set()
         self._tokens = dict(self._state.group_tokens)
-        """The token that identifies the data of each other cluster group, including changes that are not applied."""
+        """The latest data ID of each other cluster group. A changed ID means that the group has lost its data."""
         self._is_started = False
 
     def note_data(self, group: str, data_id: str) -> None:
-        """Close all connections if a cluster group has started again without its data, which it cannot know itself."""
+        """Note a cluster group's data ID. If it has changed, that group has lost its data, so close all connections."""
         known, self._tokens[group] = self._tokens.get(group), data_id
         if known not in (None, data_id):
             self.close_all(data_id)
@@ -69,7 +69,7 @@ class LostSubscriptions:
         return self._close_registered()
 
     def _close_registered(self) -> Iterator[None]:
-        """Close the connections, and only then record new tokens, so that the next leader can repeat the work."""
+        """Close the marked connections, then store other groups' data IDs. In this order, a new leader can redo it."""
         state, tokens = self._state, sorted(self._tokens.items())
         for client in tuple(state.clients.values()):
             if (digest := client.digest) in self._digests or digest in state.closed:

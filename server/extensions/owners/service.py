@@ -75,7 +75,7 @@ class _Refusing:
 
 
 class Owners(Extension):
-    """Runs the exchange while this node leads. `heard_groups` includes the cluster groups of earlier releases."""
+    """Exchanges claims while this node leads. `heard_groups` names the known groups, even those too old for claims."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class Owners(Extension):
         self._leadership = new_token()
         self._lost = LostSubscriptions(port, self._send)
         self._is_listening = False
-        """Whether the broker has subscribed to publishes. Until then, it subscribes to diverted channels itself."""
+        """Whether the broker has made its initial NATS subscriptions. A channel diverted later needs its own."""
         self._is_reporting = False
         self._is_checking_restore = False
         self._started = asyncio.Event()
@@ -121,7 +121,7 @@ class Owners(Extension):
         logger.info("Checked the restored channels with the other cluster groups: count=%d", len(groups) + len(older))
 
     async def _claims_of(self, older: Collection[str]) -> list[Claim]:
-        """Return the claims that the servers `older`, which have no epochs, would make about the stored channels."""
+        """Ask the servers `older`, which are too old to send claims, which local channels they serve. Return claims."""
         names = {name for name in self.state.channels if self.port.serves(name)}
         while True:
             with suppress(NatsUnavailableError):
@@ -186,7 +186,7 @@ class Owners(Extension):
         return max(1, min(PAGE_MAX_CLAIMS, self.port.max_payload // 1024))
 
     def _page(self, offset: int, size: int) -> Report:
-        """Return one page of claims. Names are only ever appended to `homes`, so offsets stay valid."""
+        """Return up to `size` claims, starting at `offset`. Claims are only ever appended, so offsets stay valid."""
         homes = self.state.homes
         claims = map(self.claim, islice(homes, min(offset, len(homes)), min(offset + size, len(homes))))
         return Report(group=self.group, claims=claims, has_more=offset + size < len(homes), leadership=self._leadership)
@@ -245,7 +245,7 @@ class Owners(Extension):
             self.discard(name, lambda _result: None)
 
     async def _close_subscribers_and_record(self, operation: RecordOwner, done: Done) -> None:
-        """Close the clients whose subscriptions the owner may not know, so that their pings fail (O782).
+        """Give up a channel: close its subscribers, whom the new owner may not know, and record that owner (O782).
 
         The owner is recorded last, so that the next leader repeats this if the leadership ends.
         """

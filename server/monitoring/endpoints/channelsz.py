@@ -31,11 +31,7 @@ CHANNEL_US: Final = 6
 
 
 def channel_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:
-    """Generate the JSON response that lists channels, in pieces (O330).
-
-    It has the field `names` by default, or `channels` with full details if the query has `subs=1`. An empty list has
-    neither field.
-    """
+    """Generate the channel list (O330): the field `names`, or `channels` with `subs=1`, or neither if it is empty."""
     names = paginate(sorted(state.channels), query)
     fields = [*identity(source, zone), *paging(query, count=len(names), total=len(state.channels))]
     channels = [state.channels[name] for name in names] if query.has_subs else []

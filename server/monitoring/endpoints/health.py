@@ -24,7 +24,6 @@ class ProbeKind(StrEnum):
 
 
 def respond(query: str, status: NodeStatus) -> EndpointResponse:
-    """Return the `/healthz` response for the undecoded query string."""
     params = parameters(query)
     kind = params.get(KIND, ProbeKind.READY)
     if kind not in set(ProbeKind):

@@ -45,10 +45,7 @@ def _store_type(options: Options) -> str:
 
 
 def _limits(limits: StoreLimits) -> Fragments:
-    """Generate the JSON for the store's limits, with the effective limits of each configured channel sorted by name.
-
-    The fields are in the same order as in the original.
-    """
+    """Generate the JSON for the store's limits in the original's field order, with configured channels by name."""
     rules = limits.rules()
     opened = open_object([("max_channels", str(limits.max_channels)), *_limit_fields(rules.global_limits)], INDENT)
     yield Fragment(more_fields([("limits", opened)], ""), len(limits.channels) * RULE_US)

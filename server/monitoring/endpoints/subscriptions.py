@@ -82,7 +82,6 @@ class SubscriptionWriter:
         return entries
 
     def fragment(self, entry: Entry) -> Fragment:
-        """Return the JSON object of one subscription or offline queue group."""
         losses = self._loss_fields(self._groups.get(entry.group_id, entry))  # a queue member reports its group's
         if isinstance(entry, Group):  # shown as its last member, with all the group's pending messages
             pending, cost_us = self._pending_by_slot(entry)

@@ -12,10 +12,7 @@ class HttpLimits:
     """Connection limits, size limits and timeouts of the monitoring port. Times are in seconds. Tests lower them."""
 
     connections_max: int = 256
-    """Maximum number of open connections, including those in a TLS handshake.
-
-    At the limit, a new connection evicts an idle one, or is closed if none can be evicted.
-    """
+    """Maximum open connections, including TLS handshakes. A further one evicts an idle one, or else is closed."""
     evict_after_s: float = 1.0
     """Minimum idle time before a connection can be evicted. A newer connection's request may still be in transit."""
     accept_pause_s: float = 1.0
@@ -41,10 +38,7 @@ class HttpLimits:
     event_clients_max: int = 32
     """Maximum number of concurrent clients of `/streaming/events`. Further ones receive 503."""
     child_connections_max: int = 16
-    """Maximum number of concurrent connections to the embedded NATS server's monitoring port.
-
-    Further requests wait for a free connection, for up to `child_connect_s` seconds.
-    """
+    """Maximum connections to the embedded NATS server's monitoring port. Requests wait up to `child_connect_s`."""
     child_connect_s: float = 2.0
     """Timeout for connecting to the embedded NATS server's monitoring port, which is on the same machine."""
     child_read_s: float = 10.0

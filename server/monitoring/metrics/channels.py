@@ -321,11 +321,7 @@ class _Subscriptions:
 
 
 def _labels(name: str, client_id: str, inbox: str, queue_name: str, durable_name: str, *, is_offline: bool) -> str:
-    """Format a subscription's Prometheus labels as prometheus-nats-exporter does.
-
-    The result starts with the value of the channel label, because the caller writes the text before it. The values must
-    already be escaped.
-    """
+    """Format a subscription's labels as prometheus-nats-exporter does, from escaped values, omitting `channel="`."""
     return (
         f'{name}",client_id="{client_id}",inbox="{inbox}",queue_name="{queue_name}",'
         f'is_durable="{_BOOLEANS[bool(durable_name)]}",is_offline="{_BOOLEANS[is_offline]}",'
@@ -334,10 +330,7 @@ def _labels(name: str, client_id: str, inbox: str, queue_name: str, durable_name
 
 
 def _shared_labels(name: str, client_id: str, durable_name: str, queue_name: str, subscription_id: int) -> str:
-    """Format the Prometheus labels of a `stan_subscription_*` sample. The values must already be escaped.
-
-    The result starts with the value of the channel label, because the caller writes the text before it.
-    """
+    """Format the labels of a `stan_subscription_*` sample from escaped values, omitting the leading `channel="`."""
     return (
         f'{name}",client_id="{client_id}",durable_name="{durable_name}",queue_name="{queue_name}",'
         f'subscription="{subscription_id}"}} '

@@ -46,10 +46,7 @@ def varz_lines(varz: Mapping[str, object]) -> str:
 
 
 async def fetch_varz(host: str, port: int, base_path: str = "") -> Mapping[str, object] | None:
-    """Return the parsed `/varz` document, or None if the request fails, times out or returns too much data.
-
-    A `port` of 0 means that the NATS server is not running.
-    """
+    """Return the parsed `/varz`, or None if `port` is 0 (NATS is down), the request fails or the reply is too large."""
     if not port:
         return None
     try:

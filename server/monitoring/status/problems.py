@@ -107,7 +107,6 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
 
 
 def unreachable(url: str, reason: str) -> Problem:
-    """Return the problem of a monitoring port that does not respond."""
     return Problem("node_down", ERROR, url, reason, "Check that the server is running, and that it has `-m`")
 
 
