@@ -77,7 +77,9 @@ def test_clients_use_channels_of_all_servers(
         publish_all(client, USED[1], "three")
         publish_all(client, USED[0], "three")
         for channel in USED[:2]:
-            assert data_of(client.wait_messages(channel, 3))[-1] == "three"
+            client.wait_until(lambda name=channel: "three" in data_of(client.messages(name)), "the third message")
+            # The kill may have come before an ack was stored.
+            assert all(event["data"] == "three" or event["redelivered"] for event in client.messages(channel)[2:])
             client.call("unsubscribed", "unsubscribe", channel)
         client.call("closed", "close")
     with ClientWorker(program, names) as client:
