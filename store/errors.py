@@ -84,10 +84,7 @@ class ForeignDirectoryError(StoreError):
     """The data directory contains files of the original, and no store of this server (O531)."""
 
     def __init__(self, directory: str) -> None:
-        super().__init__(
-            f'"{directory}" contains data of the original server: import it with "nats-streaming-server import'
-            f' stan-file {directory} --dir <new directory>", or use an empty directory'
-        )
+        super().__init__(f'"{directory}" contains data of the original server: start this server on it to take it over')
         self.directory = directory
 
 

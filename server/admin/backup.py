@@ -28,6 +28,7 @@ from server.storage.location import find_data_paths
 from server.storage.new_directory import Clustered
 from server.storage.streams.layout import SUBDIRECTORY, location_of, streams
 from store.errors import StoreError
+from store.files.directory import own_directory
 from store.files.temporary import TemporaryDirectory
 from store.sql.source import Driver
 
@@ -222,7 +223,7 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
             fail("encryption key required")
         if directory is not None:
             elsewhere = location_of(directory)
-            if store_dir is None and elsewhere != directory / SUBDIRECTORY and streams(elsewhere):
+            if store_dir is None and elsewhere != own_directory(directory) / SUBDIRECTORY and streams(elsewhere):
                 text = f'warning: the JetStream streams in "{elsewhere}" are left unchanged: pass --store-dir for them'
                 typer.echo(clean(text), err=True)
             run = partial(reencrypt, directory, given, store_dir=store_dir)

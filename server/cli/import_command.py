@@ -1,5 +1,6 @@
 """Implements `nats-streaming-server import`, which imports the data of the original."""
 
+import json
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -13,7 +14,7 @@ from pydantic import SecretStr
 from raft.errors import RaftError
 from server.admin.output import AsJson, clean, show
 from server.cli.printing import fail, print_output
-from server.config.encryption import KEY_VARIABLE
+from server.config.encryption import KEY_VARIABLE, EncryptionOptions, KeyText
 from server.config.files import read_secret
 from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
@@ -21,6 +22,7 @@ from server.errors import OptionError, ServerError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.report import ImportReport, LogReport
 from server.storage.migrate.source import OriginalData, ReadOptions
+from server.storage.migrate.takeover import import_ahead
 from server.storage.new_directory import Clustered
 from store.errors import CorruptionError, EncryptedSourceError, StoreError
 from store.migrate.record import IEEE
@@ -98,11 +100,29 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     clustered: IsClustered = False,
     node_id: NodeId = "",
     log_path: LogPath = "",
+    ahead: Annotated[
+        bool,
+        typer.Option(
+            "--ahead",
+            help="Copy the messages while the original is running, so that this server later starts sooner on the same "
+            "directory. Can be repeated.",
+        ),
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Import a file store."""
     from server.storage.migrate.source import opened, opened_latest  # noqa: PLC0415  only this command needs it
 
+    if ahead:
+        if any((sources[1:], directory, dry_run, drop_damaged, source_log_path, clustered, node_id, log_path)):
+            _abort("--ahead takes one directory, and only --key-file, --not-encrypted, --file-crc-poly and --json")
+        with _exit_on_error(is_clustered=False), _progress() as progress:
+            reading = _read_options(drop_damaged, key_file, not_encrypted, None, file_crc_poly)
+            key = EncryptionOptions(encrypt=True, key=KeyText(reading.key.decode())).operator_key()
+            count = import_ahead(sources[0], reading, key, progress)
+        text = f"{count:,} messages are copied: the server imports the rest when it starts on this directory"
+        print_output(f"{json.dumps({'messages': count}) if as_json else text}\n")
+        return
     node = _cluster_settings(directory, clustered, node_id, log_path, dry_run=dry_run)
     log_paths: Sequence[Path | None] = source_log_path or [None] * (len(sources) == 1)
     if len(log_paths) != len(sources):

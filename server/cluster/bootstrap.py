@@ -67,17 +67,25 @@ class Bootstrap:
         """Wake the task that forms or joins the cluster after a node has connected, disconnected or changed state."""
         self._changed.set()
 
-    async def run(self, *, peers: Sequence[str], bootstrap: bool, has_joined: bool = True) -> None:
+    async def run(
+        self, *, peers: Sequence[str], bootstrap: bool, has_joined: bool = True, is_taken_over: bool = False
+    ) -> None:
         """Form or join the cluster. Return when this node is a member, or at once if it was removed from the cluster.
 
         A new node forms a cluster with `peers`, or else alone if `bootstrap` is set. `has_joined` is false if the node
         has never been a member, as after a crash while it was catching up. It then repeats its join request.
 
+        `is_taken_over` is true if the node has replaced one of the original. It then never forms a cluster, which would
+        lack the original's data.
+
         Raises:
             JoinError: No leader accepted the node, and it has neither peers nor the bootstrap option (O403).
         """
         node = self._node
-        if node.is_new and peers:
+        if node.is_new and is_taken_over:
+            while node.is_new and await self._request_join() is None:
+                logger.debug("waiting for the leader of the imported cluster")
+        elif node.is_new and peers:
             await self._form_with_peers(peers)
         elif node.is_new and bootstrap:
             await self._form_alone()

@@ -19,13 +19,14 @@ from server.cluster.limits import digest_of, limits_mismatch_warning
 from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.step_down import StepDown
-from server.cluster.subjects import RaftSubjects, machines_subject
+from server.cluster.subjects import TAKEN_OVER, RaftSubjects, machines_subject, signed
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions
 from server.runtime.timer import RepeatingTimer
 from server.storage.opening import Data
 from store.entries.operations import FEATURE_LEVEL
+from store.files.directory import OWN_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
@@ -84,6 +85,13 @@ class ClusterNode:
             is_cluster_group=bool(options.group),
         )
         secret = options.secret.get_secret_value()
+        self._is_taken_over = data.directory.name == OWN_DIRECTORY
+        if self._is_taken_over:
+
+            def answer_poll(_payload: bytes, reply: bytes) -> None:
+                self.link.publish(reply, signed(secret.encode(), reply, TAKEN_OVER))
+
+            self.link.listen(self.link.subjects.takeover, answer_poll)
         self.network = Network(
             cluster_id=cluster_id,
             secret=secret.encode() if secret else None,
@@ -152,7 +160,10 @@ class ClusterNode:
         assert self._node is not None
         try:
             await bootstrap.run(
-                peers=self._options.peers, bootstrap=self._options.bootstrap, has_joined=self._data.has_joined
+                peers=self._options.peers,
+                bootstrap=self._options.bootstrap,
+                has_joined=self._data.has_joined,
+                is_taken_over=self._is_taken_over,
             )
             if bootstrap.is_member:
                 self._data.mark_joined()

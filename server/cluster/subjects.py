@@ -1,9 +1,13 @@
 """Defines the NATS subjects on which the nodes of a cluster communicate (O403, O408, O430, O441). Pure."""
 
+import hmac
 from dataclasses import dataclass
 from typing import Final
 
 PREFIX: Final = "_STAN.raft"
+
+TAKEN_OVER: Final = b"taken over"
+"""A node's answer on `RaftSubjects.takeover` once its cluster has imported the original's data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,21 @@ class RaftSubjects:
     def reports(self) -> str:
         """The subject for the nodes' status reports. It contains a slash, so that no node's subject can equal it."""
         return self.node("status/report")
+
+    @property
+    def takeover(self) -> str:
+        """The subject on which nodes that have replaced the original agree whose data to import (O807)."""
+        return self.node("takeover/poll")
+
+
+def signed(secret: bytes, inbox: bytes, answer: bytes) -> bytes:
+    """Prefix `answer` with an HMAC of the cluster's secret that is valid only on the reply subject `inbox`."""
+    return hmac.digest(secret, inbox + b" " + answer, "sha256") + answer
+
+
+def verified(secret: bytes, inbox: bytes, payload: bytes) -> bytes:
+    """Return the answer that `signed` put into `payload`, or nothing if its HMAC is wrong."""
+    return payload[32:] if hmac.compare_digest(signed(secret, inbox, payload[32:]), payload) else b""
 
 
 def machines_subject(cluster_id: str) -> str:

@@ -72,7 +72,7 @@ class NodeStatus:
     are_queue_groups_blocked: bool = False
     """True if NATS withholds some clients' requests from the leader because it subscribes with a NATS queue (O767)."""
     is_standby: bool = False
-    """True if this server is a standby in an FT group, and so is not expected to serve clients."""
+    """True if this server is not expected to serve: it is an FT standby, or waits to take over a cluster (O807)."""
     is_member: bool = True
     """False if the node was removed from its cluster or is still joining it (O640)."""
     is_in_sync: bool = True

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raft.errors import RaftError
@@ -39,6 +40,7 @@ from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
+from store.files.directory import FOREIGN_FILE, own_directory
 
 if TYPE_CHECKING:
     from server.extensions.jetstream.mirrors import JetStreamConnection
@@ -136,6 +138,12 @@ class Server:
 
     async def _serve(self, nats: NatsAccess, router: ClientRouter, lock: StoreLock | None = None) -> None:
         """Recover the store, then serve clients or join the cluster. `lock` is the store lock, if already acquired."""
+        if _has_original_files(self._reloader.options):
+            from server.node.takeover import take_over  # noqa: PLC0415  slow to import, and seldom needed
+
+            await take_over(self._reloader.options, nats, self._source)
+            if self.shutdown.status.done():
+                return
         data = await self._open_data(self._reloader.options, lock)
         options = self._reloader.options  # recovery may take long enough for a reload
         if self.shutdown.status.done():
@@ -289,3 +297,8 @@ class Server:
             self._role.raft.fail(error)
         else:
             self.shutdown.fail(error)
+
+
+def _has_original_files(options: Options) -> bool:
+    directory = Path(options.dir)
+    return options.store == "FILE" and own_directory(directory) != directory and (directory / FOREIGN_FILE).exists()

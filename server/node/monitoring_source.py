@@ -20,6 +20,7 @@ from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
 from server.monitoring.source import NO_DISPATCHERS, ROLES, Dispatchers, Internals, StorageStatistics, Traffic
+from server.nats.connection import NatsConnection
 from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
 from server.node.routing import ClientRouter
@@ -51,6 +52,11 @@ class NodeMonitoringSource:
     nats: NatsAccess | None = None
     router: ClientRouter | None = None
     ft_group: FtGroup | None = None
+    takeover: NatsConnection | None = None
+    """The NATS connection of a node that waits for more of the original's nodes to be replaced.
+
+    Such a node is ready, like an FT standby, because a rolling update would otherwise never replace the next one.
+    """
     data: Data | None = None
     raft: RaftNode | None = None
     level: FeatureLevel | None = None
@@ -107,6 +113,7 @@ class NodeMonitoringSource:
         raft = None if self.raft is None else self.raft.statistics()
         is_leading = self._leadership is not None and self._leadership.is_serving
         is_clustered = self.options().cluster is not None
+        needs_raft = is_clustered and self.takeover is None
         return NodeStatus(
             server_id=self.server_id,
             state=self._state(is_clustered=is_clustered),
@@ -126,8 +133,8 @@ class NodeMonitoringSource:
             are_queue_groups_blocked=self._leadership is not None
             and self._leadership.listener.queue_group_check.is_failing(),
             is_standby=self._is_standby(),
-            is_member=not is_clustered or (raft is not None and raft.is_member),
-            is_in_sync=not is_clustered or (raft is not None and raft.is_in_sync),
+            is_member=not needs_raft or (raft is not None and raft.is_member),
+            is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),
             snapshot_status="" if raft is None else raft.snapshot_status,
             store_error="" if self.data is None else self.data.store.write_error,
             space_shortage="" if self.router is None else self.router.shortage,
@@ -182,10 +189,12 @@ class NodeMonitoringSource:
         return None if self.router is None else self.router.leadership
 
     def _is_standby(self) -> bool:
-        return self.ft_group is not None and self.data is None
+        return self.takeover is not None or (self.ft_group is not None and self.data is None)
 
     def _is_connected(self) -> bool:
         """Return whether this node is connected to NATS. A standby has only its connection for FT heartbeats."""
+        if self.takeover is not None:
+            return self.takeover.is_connected
         if self.ft_group is not None and self.data is None:
             return self.ft_group.connection.is_connected
         return self.router is not None and self.router.connection.is_connected

@@ -19,6 +19,7 @@ from server.storage.streams.identity import check_identity, record_identity
 from server.storage.streams.layout import SUBDIRECTORY, has_key, record_version, streams
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
+from store.files.directory import is_in_use, own_directory
 from store.files.system import is_owned_by_user
 from store.files.temporary import default_parent
 
@@ -46,7 +47,7 @@ def prepare(options: Options) -> StreamStorage:
     operator_key = options.encryption.operator_key()
     try:
         if not nats.is_enabled:
-            _follow_rotation(Path(nats.store_dir) if nats.store_dir else _own_directory(options), operator_key)
+            _follow_rotation(Path(nats.store_dir) if nats.store_dir else _default_directory(options), operator_key)
             return StreamStorage()
         found = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
         if not found.is_temporary:
@@ -71,7 +72,7 @@ def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
     nats = NatsJetStream.of(new)
     if not nats.is_enabled or nats == NatsJetStream.of(old):
         return
-    directory = Path(nats.store_dir) if nats.store_dir else _own_directory(new)
+    directory = Path(nats.store_dir) if nats.store_dir else _default_directory(new)
     if storage.key or new.encryption.is_on or (directory is not None and has_key(directory)):
         raise OptionError(
             "with encryption, enabling JetStream or changing its directory or key needs a restart", option="jetstream"
@@ -90,7 +91,7 @@ def current_directory(options: Options, storage: StreamStorage) -> Path | None:
         return Path(nats.store_dir)
     if storage.directory or storage.is_temporary:
         return storage.directory
-    return _shared_directory() if nats.is_enabled else _own_directory(options)
+    return _shared_directory() if nats.is_enabled else _default_directory(options)
 
 
 def _nats_version(options: Options) -> str:
@@ -111,10 +112,10 @@ def _shared_directory() -> Path:
     return Path(default_parent(), "nats")
 
 
-def _own_directory(options: Options) -> Path | None:
+def _default_directory(options: Options) -> Path | None:
     """Return the JetStream directory inside the node's data directory or Raft log path, or None if it has neither."""
     if options.dir:
-        return Path(options.dir, SUBDIRECTORY)
+        return (own_directory(Path(options.dir)) if options.store == "FILE" else Path(options.dir)) / SUBDIRECTORY
     if options.cluster is not None and options.cluster.node_id:
         return options.cluster.log_path_of(options.cluster_id, options.cluster.node_id) / SUBDIRECTORY
     return None
@@ -126,7 +127,7 @@ def _choose_directory(options: Options) -> StreamStorage:
     nats-server defaults to a temporary directory that all its processes share. It stays in use if it may hold this
     node's streams: releases up to 0.3.0 used it, unless --dir was set and the NATS settings had no `jetstream`.
     """
-    own, shared = _own_directory(options), _shared_directory()
+    own, shared = _default_directory(options), _shared_directory()
     is_configured, is_used = "jetstream" in options.nats_settings, options.jetstream.is_used
     is_temporary = own is None and options.store == "MEMORY" and is_used
     directory = own or _lasting_temporary_directory(options)
@@ -178,10 +179,8 @@ def _open(
 
 
 def _check_stopped(options: Options, directory: Path) -> None:
-    from store.files.directory import is_in_use  # noqa: PLC0415  as above
-
     is_shared = not options.ft_group or directory.is_relative_to(options.dir)
-    if options.dir and is_shared and is_in_use(Path(options.dir)):
+    if options.dir and is_shared and is_in_use(own_directory(Path(options.dir))):
         raise DirectoryInUseError(options.dir)
 
 

@@ -16,7 +16,7 @@ from typing import Final
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY
+from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, own_directory
 from store.files.volume import mount_of
 
 logger = logging.getLogger(__name__)
@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 WORKDIR_VARIABLE: Final = "NATS_STREAMING_SERVER_WORKDIR"
 """The environment variable with the working directory of the default container image. The original's image uses `/`."""
 
-_DATA_FILES: Final = (FOREIGN_FILE, f"{STORE_DIRECTORY}/data.mdb", "*/raft.log")
+_DATA_FILES: Final = (FOREIGN_FILE, OWN_DIRECTORY, f"{STORE_DIRECTORY}/data.mdb", "*/raft.log")
 _ACCESS_ERRNOS: Final = (errno.EACCES, errno.EPERM)
 
 
@@ -119,7 +119,7 @@ def check_relative_paths(options: Options, root: Path = Path("/")) -> None:
             f"{quote(str(path))} is {quote(str(ours))} in this image, but {quote(str(theirs))} {evidence}:"
             " use the drop-in image, or an absolute path"
         )
-        if not (ours / content).exists():
+        if not (own_directory(ours) / content).exists():
             raise DataError(text)
         logger.warning("%s", text)
 

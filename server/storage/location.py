@@ -23,7 +23,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from store.errors import ForeignDirectoryError, IdentityError
-from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, DataDirectory
+from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DataDirectory, own_directory
 from store.files.system import sync_directory
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 
@@ -61,7 +61,12 @@ class ClusterRecord:
     @property
     def journal_directory(self) -> Path:
         """The journal's directory: the subdirectory of the log path that is named after the cluster ID (O416)."""
-        return self.log_path / self.cluster_id
+        return _journal_in(self.log_path, self.cluster_id)
+
+
+def _journal_in(log_path: Path, cluster_id: str) -> Path:
+    taken_over = log_path / cluster_id / OWN_DIRECTORY
+    return taken_over if taken_over.is_dir() else taken_over.parent
 
 
 def read_record(directory: Path) -> ClusterRecord | None:
@@ -187,7 +192,7 @@ def _clustered(
         raise DataError(NOT_CLUSTERED_TEXT)
     node_id = _node_id(cluster_id, cluster, stored, record)
     log_path = cluster.log_path_of(cluster_id, node_id)
-    journal = log_path / cluster_id
+    journal = _journal_in(log_path, cluster_id)
     found = read_identity(journal)
     wanted = ClusterRecord(
         cluster_id=cluster_id,
@@ -231,7 +236,7 @@ def _node_id(
         return stored.node_id
     if cluster.node_id:
         return cluster.node_id
-    found = read_identity(Path(cluster.log_path) / cluster_id) if cluster.log_path else None
+    found = read_identity(_journal_in(Path(cluster.log_path), cluster_id)) if cluster.log_path else None
     if found is not None:
         return found.node_id
     # The store was lost or not yet created. Reuse the recorded ID, because the default log path contains it.
@@ -276,10 +281,11 @@ def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
 
     `log_path` is the location of a clustered node's Raft log if it has moved. Raises DataError, ForeignDirectoryError.
     """
+    given, path = path, own_directory(path)
     store = path / STORE_DIRECTORY
     if not (store / DATA_FILE).exists():
-        if (path / FOREIGN_FILE).exists():
-            raise ForeignDirectoryError(str(path))
+        if (given / FOREIGN_FILE).exists():
+            raise ForeignDirectoryError(str(given))
         found = "no such directory" if not path.is_dir() else "a directory without it"
         raise DataError(
             f'"{path}" is not the data directory of a server: expected "{store / DATA_FILE}", found {found}; specify'

@@ -4,16 +4,19 @@ All methods block for as long as a network file system or database does not resp
 can be abandoned.
 """
 
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Protocol
 
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
 from server.config.model import Options
+from server.errors import DataError
 from server.storage.file_access import explain_access_errors
 from server.storage.location import JOURNAL_DIRECTORY
+from server.storage.original_lock import LOCK_FILE, locked
 from store.errors import DirectoryInUseError
-from store.files.directory import DirectoryLock
+from store.files.directory import DirectoryLock, own_directory
 
 
 class StoreLock(Protocol):
@@ -26,10 +29,7 @@ class StoreLock(Protocol):
     """
 
     def acquire(self) -> bool:
-        """Try to acquire the lock. Return False if another server holds it.
-
-        Raises ForeignDirectoryError if retrying is pointless. Any other exception may be temporary.
-        """
+        """Try to acquire the lock. Return False if another server holds it. Any exception may be temporary."""
 
     def renew(self) -> None:
         """Renew the lock.
@@ -54,15 +54,19 @@ class FileLock:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._original = ExitStack()
         self.held: DirectoryLock | None = None
         """The acquired lock. The code that opens the store takes it over and releases it when the store is closed."""
 
     def acquire(self) -> bool:
-        try:
-            with explain_access_errors():
-                self.held = DirectoryLock(self._directory)
-        except DirectoryInUseError:
-            return False
+        with explain_access_errors(), ExitStack() as stack:
+            try:
+                # The FT group may still have servers of the original, which lock another file.
+                stack.enter_context(locked(self._directory / LOCK_FILE, self._directory))
+                self.held = DirectoryLock(own_directory(self._directory))
+            except (DataError, DirectoryInUseError):
+                return False
+            self._original = stack.pop_all()
         return True
 
     def renew(self) -> None:
@@ -72,12 +76,13 @@ class FileLock:
     def release(self) -> None:
         assert self.held is not None
         self.held.release()
+        self._original.close()
         self.held = None
 
     def store_id(self) -> str | None:
         """Return the journal's incarnation, "" if there is no journal, or None if its identity file is unreadable."""
         try:
-            identity = read_identity(self._directory / JOURNAL_DIRECTORY)
+            identity = read_identity(own_directory(self._directory) / JOURNAL_DIRECTORY)
         except RaftError:
             return None  # the error is reported when the journal is opened
         return "" if identity is None else identity.incarnation

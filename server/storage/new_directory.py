@@ -160,7 +160,8 @@ def create_journal(directory: Path, node: NewNode, index: int, term: int) -> Non
     try:
         log = opened.log
         log.setCurrentTerm(term, None)
-        log.reset(index, term, term)  # the previous entry's term is never compared
+        if index:
+            log.reset(index, term, term)  # the previous entry's term is never compared
         group = log.take()
         assert group is not None
         opened.files.write(group)

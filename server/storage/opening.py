@@ -37,7 +37,7 @@ from server.storage.repair import Repair
 from store.encryption.key_file import open_key_file, read_key_file
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
-from store.files.directory import DataDirectory, DirectoryLock
+from store.files.directory import DataDirectory, DirectoryLock, own_directory
 from store.files.system import sync_directory
 from store.lmdb import layout
 from store.lmdb.environment import StoreIdentity, read_meta, read_store_identity
@@ -179,7 +179,7 @@ def _open_files(
             tables = open_clustered(options, callbacks.post_fatal)
             undo.callback(tables.close)
             options = tables.options
-        data_path = Path(options.dir) if tables is None else tables.directory
+        data_path = own_directory(Path(options.dir)) if tables is None else tables.directory
         create_directory(data_path)
         directory = DataDirectory(data_path, lock)
         undo.callback(directory.unlock)
@@ -263,7 +263,7 @@ def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
             " volume is mounted",
             quote(str(data.directory)),
         )
-    elif not had_store:
+    elif not had_store and data.has_joined:
         logger.warning(
             "%s contained no store, but this node has a journal in %s: is its volume mounted?",
             quote(str(data.directory)),
@@ -282,8 +282,9 @@ def check_stored_key(options: Options, operator_key: OperatorKey | None) -> None
 
         wrapped = read_keys(options.sql)
     elif options.store == "FILE":
-        record = read_record(Path(options.dir))
-        wrapped = read_key_file(Path(options.dir, JOURNAL_DIRECTORY) if record is None else record.journal_directory)
+        directory = own_directory(Path(options.dir))
+        record = read_record(directory)
+        wrapped = read_key_file(directory / JOURNAL_DIRECTORY if record is None else record.journal_directory)
     _check_key(operator_key, wrapped)
 
 

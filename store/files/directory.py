@@ -11,12 +11,12 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
-from store.errors import DirectoryInUseError, ForeignDirectoryError, LockLostError
+from store.errors import DirectoryInUseError, LockLostError
 from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, try_lock, uptime_ns, write_at
 from store.files.temporary import SHARED_MEMORY, TemporaryDirectory, default_parent
 from store.files.volume import mount_of, read_volume
@@ -41,7 +41,19 @@ SNAPSHOT_DIRECTORY: Final = "snapshots"
 FOREIGN_FILE: Final = "server.dat"
 """The file whose presence shows that the original wrote a data directory (O530)."""
 
+OWN_DIRECTORY: Final = "stan..data"
+"""The subdirectory for this server's files in a directory of the original. No channel can have this name (O531)."""
+
 MEMORY_PREFIX: Final = "streaming-store-"
+
+
+def own_directory(directory: Path) -> Path:
+    """Return where this server keeps its files: in `directory`, or in a subdirectory if that was the original's."""
+    with suppress(PermissionError):  # reported with advice when the directory is opened
+        is_foreign = (directory / FOREIGN_FILE).is_file() and not (directory / STORE_DIRECTORY / "data.mdb").exists()
+        if is_foreign or (directory / OWN_DIRECTORY).is_dir():
+            return directory / OWN_DIRECTORY
+    return directory
 
 
 class DirectoryLock:
@@ -52,12 +64,9 @@ class DirectoryLock:
 
         Raises:
             DirectoryInUseError: another process holds the lock.
-            ForeignDirectoryError: the directory belongs to the original (O531).
         """
         self.directory = directory
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if (directory / FOREIGN_FILE).exists() and not (directory / STORE_DIRECTORY).exists():
-            raise ForeignDirectoryError(str(directory))
         self._descriptor = open_file(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT)
         if not _lock(self._descriptor):
             os.close(self._descriptor)

@@ -81,14 +81,14 @@ class MessageReader:
         name = self.channel.encode()
         return b"\x12" + varint(len(name)) + name
 
-    def read(self, data: Buffer, name: str, index: SliceIndex | None = None) -> Iterator[Run]:
+    def read(self, data: Buffer, name: str, index: SliceIndex | None = None, start: int = 0) -> Iterator[Run]:
         """Yield the messages of the file `name`, whose content is `data`. Raises CorruptionError."""
         if self.is_salvaging and len(data) < VERSION_FIELD.size:
             self.losses.extend(
                 [Loss(f"{name}, byte 0", f"{len(data)} bytes: the version field is truncated")] * bool(data)
             )
             return
-        offset = first_offset(data, name)
+        offset = max(first_offset(data, name), start)
         while offset < len(data):
             if index is not None:
                 offset = self._skip_unindexed(index, offset, name)

@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from store.constants import ENTRY_FORMAT_VERSION, NEW_STORE_INDEX
+from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.entries.entry import Entry
 from store.entries.message import timestamp_ns
-from store.entries.operations import NO_LIMITS, Append, CreateChannel, Operation
+from store.entries.operations import NO_LIMITS, Append, CreateChannel, DeleteChannel, Operation
 from store.errors import InvariantError, WriteError
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
@@ -35,9 +36,10 @@ class TargetStore:
     `directory` must exist, and be either empty or left by an interrupted import.
     """
 
-    def __init__(self, directory: Path, identity: StoreIdentity) -> None:
+    def __init__(self, directory: Path, identity: StoreIdentity, operator_key: OperatorKey | None = None) -> None:
         """Open or create the store in `directory`. Raises StoreError."""
-        self._backend = LmdbBackend(open_environment(directory, identity, is_synced=True), directory)
+        environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
+        self._backend = LmdbBackend(environment, directory)
         self.state, index, _ = self._backend.load()
         self.index = max(index, NEW_STORE_INDEX)
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="import-writer")
@@ -54,6 +56,9 @@ class TargetStore:
         channel.last_timestamp_ns = append.last_timestamp_ns
         if self.state.changes.block_bytes >= TRANSACTION_BYTES:
             self.commit()
+
+    def remove(self, channel: Channel) -> None:
+        apply_all(self.state, (DeleteChannel(channel.channel_id),), (), self.index + 1, self._backend)
 
     def finish(self, operations: Sequence[Operation]) -> None:
         """Apply the final `operations`, and wait until everything is durable. Raises WriteError."""

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from store.errors import ForeignDirectoryError
 from tests.conformance.steps import (
     Clients,
     marks,
@@ -164,11 +163,11 @@ def test_directory_of_another_cluster(tmp_path: Path) -> None:
 
 
 def test_directory_of_the_go_server(tmp_path: Path) -> None:
-    """O531: never mixed, never deleted."""
+    """O531: a damaged one is refused and left unchanged."""
     (tmp_path / "server.dat").write_bytes(b"data")
     (tmp_path / "clients.dat").write_bytes(b"more")
     log = refused_start(ServerProcess(directory=tmp_path))
-    assert fatal_line(log) == str(ForeignDirectoryError(str(tmp_path)))
+    assert fatal_line(log).startswith("cannot take over the original's data: ")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["clients.dat", "server.dat"]
     assert (tmp_path / "server.dat").read_bytes() == b"data"
 

@@ -16,7 +16,6 @@ from server.cluster.ft.election import Heartbeat, LogBackoff, Watch
 from server.nats.connection import NatsConnection
 from server.runtime.background import start_in_thread
 from server.storage.lock import StoreLock
-from store.errors import ForeignDirectoryError
 
 logger = logging.getLogger(__name__)
 
@@ -67,7 +66,7 @@ class Standby:
         self._changed.set()
 
     async def acquire_lock(self) -> bool:
-        """Wait until this server holds the lock. Return False if `cancel` was called. Raises ForeignDirectoryError."""
+        """Wait until this server holds the lock. Return False if `cancel` was called."""
         while not self._is_cancelled:
             if self._connection.is_connected and self._watch.is_due(self._clock.monotonic_ns()):
                 if await self._try_lock():
@@ -105,11 +104,9 @@ class Standby:
         return False
 
     def _is_won(self, outcome: asyncio.Future[_Outcome]) -> bool:
-        """Return whether an attempt acquired the lock, and log the reason if not. Raises ForeignDirectoryError."""
+        """Return whether an attempt acquired the lock, and log the reason if not."""
         try:
             found = outcome.result()
-        except ForeignDirectoryError:
-            raise
         except Exception as error:  # noqa: BLE001  any file system or database error may be temporary
             if self._should_log(str(error)):
                 logger.error("ft: error attempting to get the store lock: %s", error)  # noqa: TRY400  not a bug

@@ -141,6 +141,8 @@ class Facts:
     own: NodeFacts
     has_leader: bool = True
     """False if the node is in a cluster or an FT group, and is not in contact with a server that serves clients."""
+    awaits_takeover: bool = False
+    """Whether this cluster node is waiting for more nodes of the original to be replaced."""
     is_standby: bool = False
     leader_id: str = ""
     leader: LeaderFacts | None = None

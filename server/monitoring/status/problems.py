@@ -135,6 +135,9 @@ def _worst(problems: Iterable[Problem]) -> list[Problem]:
 
 
 def _no_leader(facts: Facts) -> Problem:
+    if facts.awaits_takeover:
+        text = "this node has replaced the original server, and serves nothing until a quorum of the nodes has"
+        return Problem("no_quorum", ERROR, CLUSTER, text, "Replace the other nodes; this node's log lists them")
     if facts.is_standby:
         text = "no active server is known, so clients are not served"
         return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")

@@ -117,6 +117,7 @@ class StatusView:
         return Facts(
             own=own.node,
             has_leader=status.is_leader_known or not (status.is_clustered or status.is_standby),
+            awaits_takeover=status.is_standby and status.is_clustered,
             is_standby=status.is_standby,
             leader_id=leader_id,
             leader=reports.get(leader_id, own).leader if status.is_leader_known else None,

@@ -73,6 +73,7 @@ def reencrypt(
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
     paths = find_data_paths(directory)
+    directory = paths.path
     lock = DataDirectory(directory)
     try:
         data_file = paths.store / DATA_FILE

@@ -89,7 +89,7 @@ def _verify_backup(path: Path, operator_key: OperatorKey | None) -> Report:
 def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
     paths = find_data_paths(path)
     try:
-        lock = DataDirectory(path)
+        lock = DataDirectory(paths.path)
     except DirectoryInUseError as error:
         raise DataError(f"{error}: stop the server, or make a backup and verify that") from error
     try:

@@ -4,19 +4,22 @@ The *source* is that data, and the *target* receives the messages. A *run* is a 
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
 from server.storage.migrate.source import OriginalData, content
 from store.encryption.payloads import PayloadCipher
+from store.entries.message import timestamp_ns
 from store.errors import CorruptionError, EncryptedSourceError
 from store.machine.state import Channel, State
 from store.migrate.messages import Loss, MessageReader, Run, packed
 from store.migrate.original_pb2 import Message
-from store.migrate.record import Buffer
-from store.migrate.slice_index import SliceIndex
+from store.migrate.record import VERSION_FIELD, Buffer, read_record
+from store.migrate.slice_index import ENTRY, SliceIndex
+from store.migrate.target import TargetStore
+from store.migrate.texts import readable
 
 
 class Target(Protocol):
@@ -78,27 +81,14 @@ def _check_key(key: _Decryptor | None, readers: Mapping[str, MessageReader]) -> 
 def _copy(
     source: OriginalData, target: Target, progress: Progress, key: _Decryptor | None, readers: dict[str, MessageReader]
 ) -> None:
-    reading = source.reading
     total = source.total_bytes
     done = 0
     for name, paths in source.slices.items():
-        readers[name] = reader = MessageReader(
-            name,
-            source.checksum,
-            is_salvaging=reading.is_salvaging,
-            is_plain=reading.is_plain,
-            losses=source.losses,
-            changes=source.changes,
-        )
-        if key is not None:
-            reader.decrypt = key.for_channel(name)
+        readers[name] = reader = _reader(source, name, key)
         for path in paths:
-            with content(path) as data, _index(source, path, data) as index:
-                runs = reader.read(data, str(path), index)
-                for run in runs if key is None else packed(runs):
-                    _append(target, name, run)
-                    progress(done + run.offset, total)
-                done += len(data)
+            for offset in _copy_file(source, reader, path, target):
+                progress(done + offset, total)
+            done += path.stat().st_size
         for run in packed(_database_runs(source, reader)) if name not in source.deletions else ():
             _append(target, name, run)
             done += sum(map(len, run.messages))
@@ -108,6 +98,75 @@ def _copy(
         _extend_to_last_seq(source, reader, target)
     source.confirm()
     progress(total, total)
+
+
+def copy_ahead(source: OriginalData, target: Target, progress: Progress) -> None:
+    """Copy each channel of a running original up to the first message that is incomplete or has been removed."""
+    key = _Decryptor(PayloadCipher(source.reading.key)) if source.reading.key else None
+    readers = {name: _reader(source, name, key) for name in source.slices if readable(name) == name}
+    done = 0
+    for name, reader in readers.items():
+        for path in source.slices[name]:
+            try:
+                for offset in _copy_file(source, reader, path, target):
+                    progress(done + offset, source.total_bytes)
+                done += path.stat().st_size
+            except (CorruptionError, FileNotFoundError):  # the takeover reads the rest, and reports real damage
+                if reader.next_seq:
+                    break
+    _check_key(key, readers)
+
+
+def skip_copied(source: OriginalData, target: TargetStore) -> None:
+    """Make `source` continue after the messages that `target` has from an earlier run.
+
+    The original may have run since. A channel whose last copied message it no longer has is copied again.
+    """
+    for name, channel in list(target.state.channels.items()):
+        paths = source.slices.get(name, [])
+        for number, path in reversed(list(enumerate(paths))):
+            if (offset := _offset_of_last(source, path, channel)) is not None:
+                source.slices[name], source.resumed[path] = paths[number:], (channel.last_seq, offset)
+                break
+        else:
+            target.remove(channel)
+
+
+def _offset_of_last(source: OriginalData, path: Path, channel: Channel) -> int | None:
+    """Return the offset in the file `path` of the last message of `channel`, identified by sequence and timestamp."""
+    with (
+        suppress(CorruptionError, FileNotFoundError),
+        content(path) as data,
+        content(path.with_suffix(".idx")) as index,
+    ):
+        count = (len(index) - VERSION_FIELD.size) // ENTRY.size
+        offset = SliceIndex(index, count, source.checksum).offset(channel.last_seq) if count > 0 else None
+        record = None if offset is None else read_record(data, offset, str(path), source.checksum, is_typed=False)
+        if record is not None and timestamp_ns(record.payload) == channel.last_timestamp_ns:
+            return offset
+    return None
+
+
+def _reader(source: OriginalData, name: str, key: _Decryptor | None) -> MessageReader:
+    return MessageReader(
+        name,
+        source.checksum,
+        is_salvaging=source.reading.is_salvaging,
+        decrypt=None if key is None else key.for_channel(name),
+        is_plain=source.reading.is_plain,
+        losses=source.losses,
+        changes=source.changes,
+    )
+
+
+def _copy_file(source: OriginalData, reader: MessageReader, path: Path, target: Target) -> Iterator[int]:
+    """Copy one message file, and yield the offset reached after each run."""
+    reader.next_seq, start = source.resumed.get(path, (reader.next_seq, 0))
+    with content(path) as data, _index(source, path, data) as index:
+        runs = reader.read(data, str(path), index, start)
+        for run in runs if reader.decrypt is None else packed(runs):
+            _append(target, reader.channel, run)
+            yield run.offset
 
 
 @contextmanager
@@ -152,12 +211,14 @@ def _database_runs(source: OriginalData, reader: MessageReader) -> Iterator[Run]
 
 def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target: Target) -> None:
     """Copy the messages that are only in a clustered node's Raft log so far, and may have been acknowledged."""
+    if all(source.channels[name].last_seq < max(reader.next_seq, 1) for name, reader in readers.items()):
+        return
     for position, operation in enumerate(source.log()):
-        for encoded in operation.publish.messages:
-            name = Message.FromString(encoded).subject
-            reader = readers.get(name)
-            if reader is not None and position > source.deletions.get(name, -1):
-                for run in reader.take(encoded, str(source.raft_log)):
+        batch = operation.publish.messages
+        for last in map(Message.FromString, batch[-1:]):
+            reader = readers.get(last.subject)
+            if reader and last.sequence >= reader.next_seq and position > source.deletions.get(last.subject, -1):
+                for run in packed(run for encoded in batch for run in reader.take(encoded, str(source.raft_log))):
                     _append(target, reader.channel, run)
 
 

@@ -12,8 +12,8 @@ from google.protobuf.message import DecodeError
 
 from server.config.sql import SqlOptions
 from server.errors import DataError
-from server.storage.migrate.in_use import CHANGED_DETAIL, in_use
 from server.storage.migrate.source import OriginalData, ReadOptions, fingerprint, read_cluster
+from server.storage.original_lock import CHANGED_DETAIL, in_use
 from store.errors import CorruptionError
 from store.migrate.original_pb2 import ServerInfo, SubState
 from store.migrate.record import checksum

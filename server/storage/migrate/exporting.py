@@ -23,8 +23,8 @@ from server.errors import DataError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Subjects
 from server.storage.backup.salvage import RecoveredCopy, open_copy, recovered_copy
 from server.storage.location import find_data_paths
-from server.storage.migrate.in_use import CLIENTS_FILE
 from server.storage.migrate.source import KNOWN_FILES, META_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
+from server.storage.original_lock import CLIENTS_FILE
 from server.storage.streams.layout import location_of, streams
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher

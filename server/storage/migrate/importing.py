@@ -101,16 +101,21 @@ def _populate_store(
     member = node.member
     target = TargetStore(directory, StoreIdentity(node.cluster_id, member.node_id, member.incarnation))
     try:
-        state = target.state
         copy_messages(source, target, progress)
-        operations, changes = _remaining_operations(source, state)
-        if not state.cluster_id:
-            state.former_subjects = subjects(source.info)
-            state.configuration = node.configuration()
-            target.finish(operations)
-        return changes, state, target.index
+        return finish_store(source, target, node.configuration()), target.state, target.index
     finally:
         target.close()
+
+
+def finish_store(source: OriginalData, target: TargetStore, configuration: bytes) -> list[Change]:
+    """Add the clients, subscriptions and Raft configuration to the copied messages. Return what had to be altered."""
+    state = target.state
+    operations, changes = _remaining_operations(source, state)
+    if not state.cluster_id:
+        state.former_subjects = subjects(source.info)
+        state.configuration = configuration
+        target.finish(operations)
+    return changes
 
 
 def _remaining_operations(source: OriginalData, state: State) -> tuple[list[Operation], list[Change]]:

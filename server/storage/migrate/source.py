@@ -11,15 +11,15 @@ import mmap
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from server.errors import DataError
-from server.storage.migrate.in_use import CLIENTS_FILE, LOCK_FILE, file_stamps, locked, unused
+from server.storage.original_lock import CLIENTS_FILE, LOCK_FILE, file_stamps, locked, unused
 from store.errors import CorruptionError
-from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY
+from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
 from store.migrate.messages import Loss
 from store.migrate.original_pb2 import ClientInfo, Message, RaftOperation, ServerInfo
 from store.migrate.raft_log import VOTER, LogEnd, log_opener, read_end, read_log
@@ -109,6 +109,8 @@ class OriginalData:
     channels: dict[str, ChannelState] = field(default_factory=dict)
     slices: dict[str, list[Path]] = field(default_factory=dict)
     """The message files of each channel, in sequence order."""
+    resumed: dict[Path, tuple[int, int]] = field(default_factory=dict)
+    """The sequence and offset at which to start reading each message file that an earlier run has partly copied."""
     is_encrypted: bool = False
     """Whether the given key decrypted at least one message. It is set only after the messages have been copied."""
     byte_limits: dict[str, int] = field(default_factory=dict)
@@ -149,7 +151,7 @@ def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
     """Lock and read the original server's file store in `directory`. Raises DataError, StoreError, OSError."""
     info = read_info(directory, reading)
     with unused(directory) as (confirm, is_certain):
-        source = _read(directory, info, reading)
+        source = read_data(directory, info, reading)
         source.confirm, source.may_be_in_use = confirm, not is_certain
         yield source
 
@@ -183,20 +185,30 @@ def content(path: Path) -> Iterator[Buffer]:
             yield data
 
 
-def _read(directory: Path, info: ServerInfo, reading: ReadOptions) -> OriginalData:
+def list_messages(directory: Path, info: ServerInfo, reading: ReadOptions) -> OriginalData:
+    """Find the channels and their message files, which a running original may delete at any time."""
     source = OriginalData(place=str(directory), reading=reading, checksum=checksum(reading.polynomial), info=info)
     for entry in sorted(directory.iterdir()):
-        if entry.is_dir():
-            _find_slices(source, entry)
+        if entry.name == OWN_DIRECTORY:
+            if (entry / STORE_DIRECTORY).exists():
+                source.warnings.append(f"the messages that this server has since stored in {entry} are left out")
+        elif entry.is_dir():
+            with suppress(FileNotFoundError):
+                _find_slices(source, entry)
         elif entry.name not in KNOWN_FILES:
             source.changes.append(Change(str(entry), "left out: not a file of the original server"))
+    return source
+
+
+def read_data(directory: Path, info: ServerInfo, reading: ReadOptions) -> OriginalData:
+    """Read a stopped original's file store, which the caller has locked. Raises DataError, StoreError, OSError."""
+    source = list_messages(directory, info, reading)
     if info.node_id:
         read_cluster(source)
     else:
         _drop_non_utf8_channels(source)
         _read_standalone(source, directory)
     source.fingerprint = fingerprint(reading, file_stamps(directory), source.snapshot_index)
-    source.total_bytes = sum(path.stat().st_size for paths in source.slices.values() for path in paths)
     return source
 
 
@@ -214,6 +226,7 @@ def _find_slices(source: OriginalData, directory: Path) -> None:
             )
     source.slices[directory.name] = [directory / f"msgs.{number}.dat" for number in numbers]
     source.channels[directory.name] = ChannelState()
+    source.total_bytes += sum(path.stat().st_size for path in source.slices[directory.name])
 
 
 def _read_standalone(source: OriginalData, directory: Path) -> None:
@@ -245,11 +258,12 @@ def read_cluster(source: OriginalData) -> None:
         for position, operation in enumerate(source.log()):
             if operation.kind == RaftOperation.DELETE_CHANNEL:
                 source.deletions[file_name(operation.channel)] = position
-            for message in map(Message.FromString, operation.publish.messages):
+            for message in map(Message.FromString, operation.publish.messages[-1:]):  # a batch has one channel
                 replay.published(file_name(message.subject), message.sequence)
             replay.apply(operation)
         source.log_end = log_end(raft_files)
     source.changes += replay.changes
+    source.channels.pop(OWN_DIRECTORY, None)  # the original takes every subdirectory for a channel
     # A recreated channel has all its messages in the log. Its files may date from before or after the deletion.
     deleted = source.deletions.keys() - source.channels.keys()
     source.slices = {name: paths for name, paths in source.slices.items() if name not in deleted}

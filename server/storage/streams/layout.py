@@ -17,6 +17,7 @@ from typing import Final
 from server.config.units import quote
 from server.errors import DataError
 from store.encryption.key_file import KEY_FILE
+from store.files.directory import own_directory
 
 SUBDIRECTORY: Final = "jetstream"
 """The name of the JetStream directory within a data directory, and of nats-server's own directory within that."""
@@ -70,6 +71,7 @@ def record_location(data_directory: Path, directory: Path) -> None:
 
 def location_of(data_directory: Path) -> Path:
     """Return the directory in which the node's embedded JetStream last kept its streams. It may not exist."""
+    data_directory = own_directory(data_directory)
     file = data_directory / LOCATION_FILE
     return Path(os.fsdecode(file.read_bytes())) if file.exists() else data_directory / SUBDIRECTORY
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from store.errors import DirectoryInUseError, ForeignDirectoryError
+from store.errors import DirectoryInUseError
 from store.files import directory
-from store.files.directory import DataDirectory, private_directory
+from store.files.directory import DataDirectory, own_directory, private_directory
 
 REPOSITORY = Path(__file__).resolve().parents[4]
 
@@ -66,16 +66,14 @@ def test_who_only_looks_keeps_nobody_out(tmp_path, monkeypatch):
     assert len(pauses) == 1
 
 
-def test_data_of_the_original_is_refused(tmp_path):
-    """O531: never mixed, never deleted, nothing added."""
-    (tmp_path / "server.dat").write_bytes(b"original")
-    with pytest.raises(ForeignDirectoryError) as caught:
-        DataDirectory(tmp_path)
-    assert str(caught.value) == (
-        f'"{tmp_path}" contains data of the original server: import it with "nats-streaming-server import'
-        f' stan-file {tmp_path} --dir <new directory>", or use an empty directory'
-    )
-    assert [path.name for path in tmp_path.iterdir()] == ["server.dat"]
+def test_own_directory(tmp_path):
+    """O531: the original may have a channel named "store", and a store of ours may lie beside its files."""
+    assert own_directory(tmp_path) == tmp_path
+    (tmp_path / "server.dat").touch()
+    (tmp_path / "store").mkdir()
+    assert own_directory(tmp_path) == tmp_path / "stan..data"
+    (tmp_path / "store/data.mdb").touch()
+    assert own_directory(tmp_path) == tmp_path
 
 
 def test_our_store_beside_a_file_of_that_name(tmp_path):

@@ -9,7 +9,6 @@ import pytest
 from server.cluster.ft import standby as module
 from server.cluster.ft.election import Heartbeat
 from server.cluster.ft.standby import Standby
-from store.errors import ForeignDirectoryError
 from tests.support.moved_loop import MovedLoop
 from tests.unit.server.cluster.ft.stub_lock import StubLock, Threads
 
@@ -97,13 +96,6 @@ def test_lock_that_cannot_be_tried(waiting, caplog):
     server.lock.answer = True
     server.loop.move(1.3)
     assert server.won.result() is True
-
-
-def test_store_that_can_never_be_ours(waiting):
-    """O451, O531: waiting would not help."""
-    server = waiting(StubLock(answer=ForeignDirectoryError("/d")))
-    server.loop.move(1.3)
-    assert isinstance(server.won.exception(), ForeignDirectoryError)
 
 
 def test_without_nats_it_does_not_try(waiting):

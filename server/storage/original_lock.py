@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from server.errors import DataError
-from store.files.directory import FOREIGN_FILE
+from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY
 from store.files.volume import mount_of
 
 if sys.platform != "win32":
@@ -80,8 +80,14 @@ def locked(path: Path, directory: Path) -> Iterator[None]:
         yield
 
 
+def original_files(directory: Path) -> list[Path]:
+    """Return the files with the original's clients, subscriptions and messages."""
+    patterns = (*OPEN_FILES, "*/subs.dat", "*/msgs.*.dat")
+    return sorted(path for pattern in patterns for path in directory.glob(pattern) if path.parent.name != OWN_DIRECTORY)
+
+
 def file_stamps(directory: Path) -> list[tuple[str, int, int]]:
-    files = ((path, path.stat()) for path in sorted(directory.rglob("*")) if path.is_file())
+    files = ((path, path.stat()) for path in original_files(directory))
     return [(str(path), status.st_size, status.st_mtime_ns) for path, status in files]
 
 

@@ -1,4 +1,4 @@
-"""Covers server/storage/migrate/in_use.py: detecting that the original, which takes no lock, is using a directory."""
+"""Covers server/storage/original_lock.py: detecting that the original, which takes no lock, is using a directory."""
 
 import os
 import subprocess

@@ -1,0 +1,228 @@
+"""Runs the takeover of the original's data directory at startup, before the store is opened (O531, O807).
+
+`server.storage.migrate.takeover` does the work on disk, in a thread, so that probes and polls are answered meanwhile.
+"""
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, TypeVar
+
+from pydantic import TypeAdapter, ValidationError
+
+from server.cluster.subjects import TAKEN_OVER, RaftSubjects, signed, verified
+from server.cluster.takeover_vote import Ballot, has_won, next_ballot, other_members
+from server.config.cluster import ClusterOptions
+from server.config.model import Options
+from server.config.units import quote
+from server.errors import DataError
+from server.nats.link import Link, new_inbox
+from server.node.monitoring_source import NodeMonitoringSource
+from server.node.nats_access import NatsAccess
+from server.runtime.background import start_in_thread
+from server.storage.file_access import explain_access_errors
+from server.storage.migrate.takeover import Takeover
+from store.errors import CorruptionError, EncryptedSourceError, StoreError
+
+logger = logging.getLogger(__name__)
+
+POLL_INTERVAL_S: Final = 0.1
+
+PATIENCE_POLLS: Final = 30
+"""The number of polls after which a silent node counts as down, and a node that cannot import its data exits.
+
+Such a node stays if it votes for another in that time, or finds a cluster that has the data.
+"""
+
+PROGRESS_INTERVAL_S: Final = 2.0
+
+_BALLOT: Final = TypeAdapter(Ballot)
+_T = TypeVar("_T")
+
+
+class _StoppedError(Exception):
+    """A shutdown has interrupted the takeover. The next start continues it."""
+
+
+async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSource) -> None:
+    """Return when this server's store can be opened, or a shutdown has been requested."""
+    with closing(Takeover(options)) as files, suppress(_StoppedError):
+        if not await _in_thread(files.begin):
+            return
+        logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
+        if options.cluster is None:
+            await _in_thread(files.read)
+            await _in_thread(partial(files.import_data, _Progress(status)))
+            return
+
+        def on_closed(reason: str) -> None:
+            if link.connection in nats.connections:
+                status.shutdown.connection_closed(reason)
+
+        dialling = nats.dialling()
+        dialling["on_closed"] = on_closed
+        link = Link(name=f"_NSS-{options.cluster_id}-raft", **dialling)
+        nats.connections.append(link.connection)
+        try:
+            await link.connect()
+            await _Election(files, link, options.cluster_id, options.cluster, status).run()
+        finally:
+            status.takeover = None
+            nats.connections.remove(link.connection)
+            await link.close()
+
+
+async def _in_thread(work: Callable[[], _T]) -> _T:
+    """Run a step of the takeover, and add advice to its errors."""
+    try:
+        with explain_access_errors():
+            return await asyncio.wrap_future(start_in_thread(work))
+    except CorruptionError as error:
+        raise DataError(
+            f"cannot take over the original's data: {error}. To keep what is readable, import it into a new directory"
+            " with nats-streaming-server import stan-file --drop-damaged"
+        ) from error
+    except EncryptedSourceError as error:
+        raise DataError(
+            f"cannot take over the original's data: {error}. Pass --encrypt with the original's key, or --encrypt=false"
+            " if it had none"
+        ) from error
+
+
+@dataclass(slots=True)
+class _Progress:
+    """Logs the progress of the import, and interrupts it at a shutdown."""
+
+    status: NodeMonitoringSource
+    logged_s: float = field(default_factory=time.monotonic)
+
+    def __call__(self, done: int, total: int) -> None:
+        if self.status.shutdown.status.done():
+            raise _StoppedError
+        if time.monotonic() - self.logged_s >= PROGRESS_INTERVAL_S:
+            self.logged_s = time.monotonic()
+            logger.info("Importing messages: %d of %d MiB", done >> 20, total >> 20)
+
+
+class _Election:
+    """Polls the cluster's other replaced nodes until one has imported its data, by the rules of `takeover_vote`."""
+
+    def __init__(
+        self, files: Takeover, link: Link, cluster_id: str, cluster: ClusterOptions, status: NodeMonitoringSource
+    ) -> None:
+        self._files = files
+        self._link = link
+        self._status = status
+        self._subject = RaftSubjects(cluster_id, cluster.group).takeover
+        self._secret = cluster.secret.get_secret_value().encode()
+        self._me: Ballot | None = None
+        self._answers: dict[str, tuple[Ballot, int]] = {}
+        """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
+        self._polls = 0
+        self._is_taken_over = False
+        self._reported = ""
+        self._inbox = new_inbox()
+        self._sid = link.listen(self._inbox, self._on_answer)
+        link.listen(self._subject, self._on_poll)
+
+    async def run(self) -> None:
+        failure: Exception | None = None
+        last_poll = math.inf
+        await self._poll()
+        while not self._is_taken_over:
+            if failure is not None and self._polls > last_poll and self._files.record.vote is None:
+                raise failure
+            try:
+                if await self._step(can_import=failure is None):
+                    return
+            except (DataError, StoreError, OSError) as error:
+                if failure is not None or self._files.record.is_committed:
+                    raise
+                logger.warning("This node cannot import its data: %s", error)
+                failure, last_poll = error, self._polls + PATIENCE_POLLS
+            await self._poll()
+        logger.info("Another node has imported the cluster's data: joining it")
+        await _in_thread(self._files.join)
+
+    async def _step(self, *, can_import: bool) -> bool:
+        """Act on the answers so far. Return True if this node has won the vote and imported its data."""
+        self._status.takeover = None
+        record, me = self._files.record, self._me
+        if me is None:
+            if can_import:
+                end = (await _in_thread(self._files.read)).log_end
+                assert end is not None
+                await _in_thread(self._files.save)  # the winner may make this incarnation a member
+                self._me = Ballot(
+                    node_id=record.node_id,
+                    incarnation=record.incarnation,
+                    log_end=(end.term, end.index),
+                    voters=end.voters,
+                    vote=record.vote,
+                )
+            return False
+        others = [ballot for ballot, poll in self._answers.values() if self._polls - poll < PATIENCE_POLLS]
+        if can_import and has_won(me, others):
+            await self._import(me)
+            return True
+        changed = next_ballot(me, others, can_import=can_import)
+        if changed.vote != me.vote:
+            record.vote = changed.vote
+            await _in_thread(self._files.save)
+            # An answer to an earlier poll may show an earlier token, which would release the new vote.
+            self._link.unsubscribe(self._sid)
+            self._inbox, self._answers = new_inbox(), {}
+            self._sid = self._link.listen(self._inbox, self._on_answer)
+        self._me = changed
+        if can_import:
+            self._report(changed, others)
+        return False
+
+    def _report(self, me: Ballot, others: list[Ballot]) -> None:
+        text = ""
+        if me.vote is not None:
+            text = f"Waiting for node {quote(me.vote[0])}, which has the newest log, to import its data"
+        elif not me.is_quorum(others):
+            missing = sorted({*me.voters} - {me.node_id, *(other.node_id for other in others)})
+            text = f"Waiting until a quorum of the original's nodes is replaced; missing: {', '.join(missing)}"
+            self._status.takeover = self._link.connection
+        if text and text != self._reported:
+            self._reported = text
+            logger.info("%s", text)
+
+    async def _import(self, me: Ballot) -> None:
+        logger.info("This node has the newest log of a quorum: importing its data term=%d index=%d", *me.log_end)
+        work = partial(
+            self._files.import_data,
+            _Progress(self._status),
+            lambda: other_members(me, [ballot for ballot, _ in self._answers.copy().values()]),
+        )
+        importing = asyncio.ensure_future(_in_thread(work))
+        while not importing.done():  # nodes that are replaced meanwhile become members from the start
+            self._link.publish(self._subject, b"", self._inbox)
+            await asyncio.wait([importing], timeout=POLL_INTERVAL_S)
+        importing.result()
+
+    async def _poll(self) -> None:
+        self._polls += 1
+        self._link.publish(self._subject, b"", self._inbox)
+        await asyncio.sleep(POLL_INTERVAL_S)
+        if self._status.shutdown.status.done():
+            raise _StoppedError
+
+    def _on_poll(self, _payload: bytes, reply: bytes) -> None:
+        if self._me is not None:
+            self._link.publish(reply, signed(self._secret, reply, _BALLOT.dump_json(self._me)))
+
+    def _on_answer(self, payload: bytes, _reply: bytes) -> None:
+        content = verified(self._secret, self._inbox.encode(), payload)
+        self._is_taken_over |= content == TAKEN_OVER
+        with suppress(ValidationError):
+            ballot = _BALLOT.validate_json(content)
+            if ballot.node_id != self._files.record.node_id:
+                self._answers[ballot.node_id] = ballot, self._polls

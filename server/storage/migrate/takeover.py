@@ -1,0 +1,346 @@
+"""Takes over the original's data directory in place, without modifying the original's files (O531).
+
+This server's data goes into its *own directory*, a subdirectory of the original's (`own_directory`). The steps are:
+
+1. Messages are copied into a staging store. `import_ahead` or an interrupted start may have copied some already.
+2. The *takeover record* is marked as committed. Until then, the original may still run again and change its files.
+3. The journal is created, and the staging store is renamed to become the store. A restart repeats this step.
+
+In a cluster only one node imports, and the others commit with an empty store (`server.cluster.takeover_vote`).
+"""
+
+import logging
+import os
+import secrets
+import shutil
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel, Field, ValidationError
+
+from raft.membership import GENESIS_BYTES, Configuration, Member
+from server.config.model import Options
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.location import (
+    JOURNAL_DIRECTORY,
+    NOT_CLUSTERED_TEXT,
+    NOT_STANDALONE_TEXT,
+    ClusterRecord,
+    random_node_id,
+    write_record,
+)
+from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied
+from server.storage.migrate.importing import finish_store
+from server.storage.migrate.source import RAFT_FILE, OriginalData, ReadOptions, list_messages, read_data, read_info
+from server.storage.new_directory import NewNode, create_journal
+from server.storage.original_lock import locked, original_files, unused
+from store.encryption.operator_key import OperatorKey
+from store.errors import IdentityError, StoreError
+from store.files.directory import FOREIGN_FILE, LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DirectoryLock
+from store.files.system import sync_directory
+from store.files.volume import read_volume
+from store.lmdb import layout
+from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
+from store.migrate.target import TERM, TargetStore
+from store.migrate.texts import NOT_UTF8_REASON
+
+logger = logging.getLogger(__name__)
+
+RECORD_FILE: Final = "takeover.json"
+STAGING_DIRECTORY: Final = "importing"
+
+FENCE_FILE: Final = "msgs.taken-over--export-the-data-or-delete-this-file.dat"
+"""A file that keeps the original from starting. It takes this for a misnamed message file, and logs the name."""
+
+STAMP_BYTES: Final = 8192
+"""The number of bytes at each end of a file that are checksummed to detect that the original has written to it."""
+
+SPACE_FACTOR: Final = 1.25
+"""The estimated size of this server's store, relative to the size of the original's message files."""
+
+
+class TakeoverRecord(BaseModel):
+    """The durable state of one node's takeover."""
+
+    stamps: dict[str, tuple[int, int]]
+    """The size and checksum of each of the original's files. Unlike file times, they survive a copy of the volume."""
+    node_id: str
+    incarnation: str = Field(default_factory=lambda: secrets.token_hex(16))
+    vote: tuple[str, str] | None = None
+    """The node ID and token of the candidate whose data this cluster node has voted to import."""
+    is_committed: bool = False
+    index: int = 0
+    """The log index of the imported store, or 0 if this node gets its data from another."""
+
+
+class Takeover:
+    """The takeover of `options.dir`. All methods block, and raise DataError, StoreError or OSError."""
+
+    record: TakeoverRecord
+    _source: OriginalData
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._directory = Path(options.dir)
+        self._own = self._directory / OWN_DIRECTORY
+        self._staging = self._own / STAGING_DIRECTORY
+        self._locks = ExitStack()
+
+    def begin(self) -> bool:
+        """Lock the directory, and return whether its data still has to be imported."""
+        options = self._options
+        self._confirm, self._is_surely_unused = self._locks.enter_context(unused(self._directory))
+        if not options.ft_group:  # the active server of an FT group has the lock already
+            self._locks.enter_context(_own_lock(self._own))
+        known = _read_record(self._own)
+        if known is not None and known.is_committed:
+            self.record = known
+            self._check_unchanged()
+            self._install()
+            return False
+        if (self._own / STORE_DIRECTORY).exists():  # restored from a backup
+            return False
+        self._info = info = read_info(self._directory, ReadOptions(polynomial=options.file.crc_poly))
+        if info.cluster_id != options.cluster_id:
+            raise IdentityError("cluster ID", options.cluster_id, info.cluster_id)
+        if bool(info.node_id) != (options.cluster is not None):
+            raise DataError(NOT_STANDALONE_TEXT if info.node_id else NOT_CLUSTERED_TEXT)
+        self.record = TakeoverRecord(stamps={}, node_id=info.node_id or random_node_id())
+        if self._journal.exists():
+            raise DataError(
+                f"{quote(str(self._journal))} is the Raft log of an earlier takeover: restore"
+                f" {quote(str(self._own))}, or move both away to import the original's data again"
+            )
+        if self._log_path is not None:
+            self._locks.enter_context(locked(self._journal.with_name(RAFT_FILE), self._journal.parent))
+        self.record.stamps = self._stamps()
+        # A vote promises that the original's log has ended. If it has grown, this node must become another member.
+        if known is not None and known.stamps == self.record.stamps:
+            self.record = known
+        return True
+
+    def read(self) -> OriginalData:
+        """Read everything but the messages, and check that nothing would be lost and that the disk has room."""
+        encryption = self._options.encryption
+        reading = ReadOptions(
+            polynomial=self._options.file.crc_poly,
+            key=bytes(encryption.key.texts[0]) if encryption.is_on else b"",
+            is_plain=encryption.encrypt is False and not encryption.key,
+            log_path=self._log_path,
+        )
+        self._source = source = read_data(self._directory, self._info, reading)
+        source.confirm = self._confirm
+        _check_lossless(source)
+        _check_space(source, self._staging)
+        if not self._is_surely_unused:
+            logger.warning("cannot check whether the original server is still using %s", quote(source.place))
+        return source
+
+    def import_data(self, progress: Progress, others: Callable[[], Iterable[Member]] = tuple) -> None:
+        """Import the data and commit. `others` is called after the copy, and returns the cluster's other members."""
+        source, encryption = self._source, self._options.encryption
+        key = encryption.operator_key() if encryption.is_on else None
+        with _staged(self._staging, source, key) as (target, identity):
+            copy_messages(source, target, progress)
+            me = Member(identity.node_id, identity.incarnation)
+            configuration = Configuration.of(secrets.token_bytes(GENESIS_BYTES), [me, *others()])
+            finish_store(source, target, configuration.encode())
+            _check_lossless(source)
+        for change in source.changes:
+            logger.info("Import: %s: %s", change.where, change.what)
+        channels = target.state.channels.values()
+        logger.info("Imported %d messages in %d channels", sum(channel.count for channel in channels), len(channels))
+        self.record.node_id, self.record.incarnation, self.record.index = *me, target.index
+        self._commit()
+
+    def join(self) -> None:
+        """Commit with an empty store, because another node of the cluster has imported the data."""
+        _clear(self._staging)
+        self._commit()
+
+    def save(self) -> None:
+        """Write the takeover record durably."""
+        temporary = self._own / f"{RECORD_FILE}.tmp"
+        with temporary.open("w", encoding="utf-8") as file:
+            file.write(self.record.model_dump_json())
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(self._own / RECORD_FILE)
+        sync_directory(self._own)
+        sync_directory(self._directory)
+
+    def close(self) -> None:
+        self._locks.close()
+
+    @property
+    def _log_path(self) -> Path | None:
+        cluster = self._options.cluster
+        return None if cluster is None else cluster.log_path_of(self._options.cluster_id, self.record.node_id)
+
+    @property
+    def _journal(self) -> Path:
+        if self._log_path is None:
+            return self._own / JOURNAL_DIRECTORY
+        return self._log_path / self._options.cluster_id / OWN_DIRECTORY
+
+    def _stamps(self) -> dict[str, tuple[int, int]]:
+        files = {ascii(path.relative_to(self._directory).as_posix()): path for path in original_files(self._directory)}
+        if (log := self._journal.with_name(RAFT_FILE)).exists():
+            files[ascii(RAFT_FILE)] = log
+        return {name: _stamp(path) for name, path in files.items()}
+
+    def _check_unchanged(self) -> None:
+        """Raise DataError if the original has written to its files since the import. Deleted files do not count."""
+        if (self._own / FENCE_FILE).exists():  # an attempt to start may have trimmed files, but has served nothing
+            return
+        for name, stamp in self._stamps().items():
+            if self.record.stamps.get(name) != stamp:
+                rest = "" if self._log_path is None else f" and {quote(str(self._journal))} of every node"
+                raise DataError(
+                    f"the original server has written to {name} since this server took over its data, so each may have"
+                    f" messages that the other lacks. To continue with the original's data, move"
+                    f" {quote(str(self._own))}{rest} elsewhere. To continue with this server's data, rename"
+                    f" {quote(str(self._directory / FOREIGN_FILE))}"
+                )
+
+    def _commit(self) -> None:
+        self._confirm()
+        self.record.is_committed = True
+        self.save()
+        self._install()
+
+    def _install(self) -> None:
+        options, record = self._options, self.record
+        # A leftover FT standby would serve the outdated files, and max_inactivity would delete the own directory.
+        if (options.ft_group or options.limits.max_inactivity_ns) and not (self._own / FENCE_FILE).exists():
+            (self._own / FENCE_FILE).touch()
+            sync_directory(self._own)
+        if not self._staging.exists():
+            return
+        member = Member(record.node_id, record.incarnation)
+        node = NewNode(cluster_id=options.cluster_id, member=member, journal=self._journal, log_path=self._log_path)
+        create_journal(node.journal, node, record.index, TERM)
+        sync_directory(node.journal.parent)
+        if node.log_path is not None:
+            cluster = ClusterRecord(
+                cluster_id=node.cluster_id, node_id=member.node_id, log_path=node.log_path.absolute(), has_joined=False
+            )
+            write_record(self._own, cluster)
+        self._staging.rename(self._own / STORE_DIRECTORY)
+        sync_directory(self._own)
+
+
+def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None, progress: Progress) -> int:
+    """Copy the messages of a running original into the staging store, and return how many that now holds."""
+    own = directory / OWN_DIRECTORY
+    source = list_messages(directory, read_info(directory, reading), reading)
+    with _own_lock(own):
+        known = _read_record(own)
+        if (known is not None and known.is_committed) or (directory / STORE_DIRECTORY / DATA_FILE).exists():
+            raise DataError(f"this server has already taken over {quote(str(directory))}")
+        _check_space(source, own / STAGING_DIRECTORY)
+        with _staged(own / STAGING_DIRECTORY, source, key) as (target, _):
+            copy_ahead(source, target, progress)
+            target.finish(())
+            return sum(channel.count for channel in target.state.channels.values())
+
+
+@contextmanager
+def _own_lock(own: Path) -> Iterator[None]:
+    """Create and lock the own directory. Remove it if it stays empty, because the original takes it for a channel."""
+    lock = DirectoryLock(own)
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            if [entry.name for entry in own.iterdir()] == [LOCK_FILE]:
+                shutil.rmtree(own)
+        lock.release()
+
+
+@contextmanager
+def _staged(
+    staging: Path, source: OriginalData, key: OperatorKey | None
+) -> Iterator[tuple[TargetStore, StoreIdentity]]:
+    """Open the staging store with the messages that are still valid. A new one is removed if the import is refused."""
+    found = _reopened(staging, source, key)
+    try:
+        if found is None:
+            _clear(staging)
+        info = source.info
+        identity = StoreIdentity(info.cluster_id, info.node_id or random_node_id(), secrets.token_hex(16))
+        target, identity = found or (TargetStore(staging, identity, key), identity)
+        with closing(target):
+            skip_copied(source, target)
+            yield target, identity
+        sync_directory(staging)
+    except (DataError, StoreError, OSError):
+        if found is None:
+            shutil.rmtree(staging, ignore_errors=True)
+        raise
+    finally:
+        if key is not None:
+            key.forget()
+
+
+def _reopened(staging: Path, source: OriginalData, key: OperatorKey | None) -> tuple[TargetStore, StoreIdentity] | None:
+    """Return the existing staging store, if it holds only messages, and has the same node ID and encryption key."""
+    with suppress(StoreError):
+        identity = read_store_identity(staging)
+        if identity is None:
+            return None
+        is_same_node = identity.cluster_id == source.info.cluster_id and source.info.node_id in ("", identity.node_id)
+        if is_same_node and bool(read_meta(staging, layout.KEYS_KEY)) == (key is not None):
+            target = TargetStore(staging, identity, key)
+            if not target.state.cluster_id:
+                return target, identity
+            target.close()
+    logger.info("Cannot continue the earlier import in %s: copying all messages again", quote(str(staging)))
+    return None
+
+
+def _clear(directory: Path) -> None:
+    if directory.exists():
+        shutil.rmtree(directory)
+    directory.mkdir(mode=0o700)
+
+
+def _read_record(own: Path) -> TakeoverRecord | None:
+    file = own / RECORD_FILE
+    try:
+        return TakeoverRecord.model_validate_json(file.read_bytes()) if file.exists() else None
+    except ValidationError as error:
+        raise DataError(f"{quote(str(file))} is damaged: {error.errors()[0]['msg']}; restore it from a copy") from error
+
+
+def _stamp(path: Path) -> tuple[int, int]:
+    with path.open("rb") as file:
+        head, size = file.read(STAMP_BYTES), file.seek(0, os.SEEK_END)
+        file.seek(max(size - STAMP_BYTES, 0))
+        return size, zlib.crc32(head + file.read())
+
+
+def _check_lossless(source: OriginalData) -> None:
+    lost = [f"{loss.where}: {loss.what}" for loss in source.losses]
+    lost += [f"{change.where}: {change.what}" for change in source.changes if NOT_UTF8_REASON in change.what]
+    if lost:
+        raise DataError(
+            f"taking over the original's data would lose some of it: {lost[0]}. To accept that, import it into a new"
+            " directory with nats-streaming-server import stan-file"
+        )
+
+
+def _check_space(source: OriginalData, staging: Path) -> None:
+    """Raise DataError unless the volume has room for the store and, in a cluster, for a snapshot to the other nodes."""
+    volume, copied = read_volume(staging.parent), staging / DATA_FILE
+    needed = int(source.total_bytes * SPACE_FACTOR) * (2 if source.info.node_id else 1) + volume.reserve_bytes
+    needed -= copied.stat().st_size if copied.exists() else 0
+    if volume.free_bytes < needed:
+        raise DataError(
+            f"taking over {quote(source.place)} needs {needed:,} bytes of disk space, but {volume.free_bytes:,} are"
+            " free: enlarge the volume, or import into another with nats-streaming-server import stan-file"
+        )

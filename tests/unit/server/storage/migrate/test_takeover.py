@@ -1,0 +1,113 @@
+"""The takeover of the original's directory, on disk."""
+
+import os
+import shutil
+from contextlib import closing, suppress
+from itertools import count
+
+import pytest
+
+from server.config.model import Options
+from server.errors import DataError
+from server.storage.location import find_data_paths
+from server.storage.migrate import takeover
+from server.storage.migrate.source import ReadOptions
+from server.storage.migrate.takeover import Takeover, import_ahead
+from store.errors import StoreError
+from store.files.volume import Volume
+from tests.support.original_store import OriginalStore, message
+from tests.unit.server.storage.migrate.test_importing import QUIET, imported
+
+
+@pytest.fixture
+def old(tmp_path):
+    store = OriginalStore(tmp_path / "old").client("me")
+    store.channel("store").slice(1, seqs=range(1, 4)).subscription(1, "me", "in", durable="d").sent(1, 1)
+    return store
+
+
+def start(directory, **options):
+    """Return the sequences that a server would serve, by channel."""
+    with closing(Takeover(Options(store="FILE", dir=str(directory), **options))) as files:
+        if files.begin():
+            files.read()
+            files.import_data(QUIET)
+    return {name: list(found) for name, found in imported(find_data_paths(directory).path)[1].items()}
+
+
+def contents(directory):
+    return {path: path.is_file() and (path.read_bytes(), path.stat().st_mtime_ns) for path in directory.rglob("*")}
+
+
+def test_files_stay_unchanged_and_may_be_copied_or_deleted(old, tmp_path):
+    """O531."""
+    before = contents(old.directory)
+    assert start(old.directory) == {"store": [1, 2, 3]}
+    assert before.items() <= contents(old.directory).items()
+    copy = shutil.copytree(old.directory, tmp_path / "copy", copy_function=shutil.copy)
+    shutil.rmtree(copy / "store")
+    assert start(copy) == {"store": [1, 2, 3]}
+    with pytest.raises(DataError, match="already taken over"):
+        import_ahead(copy, ReadOptions(), None, QUIET)
+
+
+@pytest.mark.parametrize("cause", ["running server", "disk space", "would lose", "a gap", "cluster ID"])
+def test_a_refusal_changes_nothing(old, monkeypatch, cause):
+    """O531."""
+    if cause == "disk space":
+        monkeypatch.setattr(takeover, "read_volume", lambda _: Volume(1 << 30, 1 << 20))
+    elif cause == "would lose":
+        old.channel("store").subscription(2, "me", "other", durable="d\udce9")
+    elif cause == "a gap":
+        old.channel("store").slice(2, seqs=range(9, 10))
+    before = contents(old.directory)
+    with (
+        (old.directory / "server.dat").open("ab" if cause == "running server" else "rb"),
+        pytest.raises((DataError, StoreError), match=cause),
+    ):
+        start(old.directory, cluster_id="other" if cause == "cluster ID" else "test-cluster")
+    assert contents(old.directory) == before
+
+
+def test_the_original_has_run_again(old):
+    """O531."""
+    start(old.directory)
+    old.channel("store").slice(1, seqs=range(4, 5))
+    with pytest.raises(DataError, match=r"has written to 'store/msgs.1.dat'.* move .* rename "):
+        start(old.directory)
+    shutil.rmtree(old.directory / "stan..data")
+    assert start(old.directory) == {"store": [1, 2, 3, 4]}
+
+
+def test_an_interruption_at_each_fsync(old, tmp_path, monkeypatch):
+    """O531."""
+    for limit in count():
+        directory, calls = shutil.copytree(old.directory, tmp_path / str(limit)), count()
+
+        def fsync(_descriptor, calls=calls, limit=limit):
+            if next(calls) == limit:
+                raise KeyboardInterrupt
+
+        monkeypatch.setattr(os, "fsync", fsync)
+        with suppress(KeyboardInterrupt):
+            start(directory)
+            break
+        assert start(directory) == {"store": [1, 2, 3]}
+    assert limit > 5
+
+
+def test_only_the_rest_is_copied_after_an_import_ahead(old):
+    """O531: meanwhile, the original may append to, trim, delete and recreate channels."""
+    for name in ("trimmed", "deleted", "recreated"):
+        old.channel(name).slice(1, seqs=range(1, 3)).unindexed(1, b"\x20\0")
+    with (old.directory / "server.dat").open("ab"):
+        assert [import_ahead(old.directory, ReadOptions(), None, QUIET) for _ in range(2)] == [9, 9]
+    for name in ("trimmed", "deleted", "recreated"):
+        shutil.rmtree(old.directory / name)
+    old.channel("trimmed").slice(3, seqs=range(7, 9))
+    again = [message(seq, "recreated", b"new", time_ns=2 * 10**18 + seq) for seq in (1, 2, 3)]
+    old.channel("recreated").slice(1, *again)
+    file = old.channel("store").slice(1, seqs=range(4, 5)).slice(2, seqs=range(5, 6)).directory / "msgs.1.dat"
+    file.write_bytes(file.read_bytes().replace(b"data", b"DATA", 1))  # reading this message again would fail
+    assert start(old.directory) == {"store": [1, 2, 3, 4, 5], "trimmed": [7, 8], "recreated": [1, 2, 3]}
+    assert list(imported(old.directory / "stan..data")[1]["recreated"].values()) == again
