@@ -18,7 +18,7 @@ from server.storage.migrate.copying import Progress, copy_messages
 from server.storage.migrate.report import ImportReport, LogReport, channel_reports, check_limits
 from server.storage.migrate.source import OriginalData
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
-from store.entries.operations import InitCluster, Operation
+from store.entries.operations import CleanStop, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import State
@@ -125,7 +125,10 @@ def _remaining_operations(source: OriginalData, state: State) -> tuple[list[Oper
     """
     recovery = Recovery(state, source.clients, source.changes)
     init = InitCluster(source.info.cluster_id, new_token())
-    return [init, *recovery.operations(source.channels)], recovery.changes
+    operations = [init, *recovery.operations(source.channels)]
+    if source.info.node_id:  # a cluster of the original logs deliveries a second late, so repeats must be flagged
+        operations.remove(CleanStop())
+    return operations, recovery.changes
 
 
 def _report(

@@ -43,6 +43,7 @@ def test_log_behind_the_snapshot(log, tmp_path):
     assert messages == {"foo": {seq: message(seq, "foo") for seq in range(3, 9)}, "new": {1: message(1, "new")}}
     (durable,) = state.subscriptions.values()
     assert (durable.floor, durable.last_sent, list(durable.acked.ranges())) == (4, 7, [])
+    assert not state.progress_is_exact
 
 
 def test_names_that_are_no_utf8(log, tmp_path):
