@@ -9,6 +9,7 @@
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -95,7 +96,7 @@ class MessageReader:
             first_seq = self.next_seq
             messages, offset = self._read_expected(data, offset, index)
             if messages:
-                if not self.is_plain:
+                if self.decrypt is None and not self.is_plain:
                     _check_plain(messages[-1], name)
                 self.next_seq += len(messages)
                 self.last_timestamp_ns = timestamp_ns(messages[-1])
@@ -115,10 +116,15 @@ class MessageReader:
     def _read_expected(self, data: Buffer, offset: int, index: SliceIndex | None) -> tuple[list[bytes], int]:
         """Return the messages from `offset` on that are intact, in sequence and canonical, and their end offset."""
         first_seq = self.next_seq
-        if not first_seq or self.decrypt is not None:
+        if not first_seq:
             return [], offset
         messages, end = read_canonical_run(data, offset, first_seq, self.subject_field, self.checksum)
-        return messages, end if index is None else index.trim_unindexed(first_seq, messages, end)
+        if index is not None:
+            end = index.trim_unindexed(first_seq, messages, end)
+        if self.decrypt is None:
+            return messages, end
+        plain = _decrypted(messages, self.decrypt)
+        return plain, end - sum(HEAD.size + len(message) for message in messages[len(plain) :])
 
     def _resume_offset(
         self, error: CorruptionError, data: Buffer, offset: int, name: str, index: SliceIndex | None
@@ -296,6 +302,20 @@ _SMALL: Final = [b"\x08" + varint(seq) for seq in range(SEQ_SPAN)]
 
 _LOW: Final = [bytes((0x08, low & 0x7F | 0x80, low >> 7 | 0x80)) for low in range(SEQ_SPAN)]
 """The first three bytes of the encoded sequence field for sequences of 16384 and up, indexed by `seq % SEQ_SPAN`."""
+
+
+def _decrypted(messages: list[bytes], decrypt: Callable[[bytes], bytes]) -> list[bytes]:
+    """Return the messages with their payloads decrypted, up to the first one that the slow path must report."""
+    plain = []
+    with suppress(DecodeError):
+        for message in map(Message.FromString, messages):
+            try:
+                message.data = decrypt(message.data)
+            except DecryptionError:
+                if looks_encrypted(message.data, message.sequence):
+                    break
+            plain.append(message.SerializeToString())
+    return plain
 
 
 def _is_intact(data: Buffer, offset: int, checksum: Checksum) -> bool:
