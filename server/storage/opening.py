@@ -263,7 +263,7 @@ def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
             " volume is mounted",
             quote(str(data.directory)),
         )
-    elif not had_store and data.has_joined:
+    elif not had_store and len(data.log):
         logger.warning(
             "%s contained no store, but this node has a journal in %s: is its volume mounted?",
             quote(str(data.directory)),
