@@ -47,7 +47,7 @@ def warnings(limits: StoreLimits, *, is_partitioned: bool, is_cluster_group: boo
             f"{unlisted}"
         )
     if unused := _unused_dead_letters(limits, entries):
-        found.append(f"dead_letters has no effect, because max_deliveries is not set for: {unused}")
+        found.append(f"dead_letters is only for term requests, because max_deliveries is not set for: {unused}")
     return tuple(found)
 
 

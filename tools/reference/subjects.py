@@ -25,7 +25,8 @@ _NO_SUBJECTS: Final = ("cluster_id", "discover_prefix")
 
 CLIENT_MEANINGS: Final[Mapping[str, str]] = {
     "connect": "connect requests; a starting server also sends one to detect another server with its cluster ID",
-    "ping": "pings, with which a client checks that the server is alive and still has it registered",
+    "ping": "pings, with which a client checks that the server is alive and still has it registered; "
+    "[in-progress, NAK and terminate requests](../operate/long-jobs.md)",
     "publish_prefix": "published messages; the rest of the subject is the channel name",
     "subscribe": "requests to subscribe or to resume a durable",
     "unsubscribe": "requests to unsubscribe, which deletes a durable",

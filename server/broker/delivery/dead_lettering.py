@@ -5,12 +5,16 @@ subscription. The message counts as unacknowledged until that entry is applied. 
 recording of acks could put the ack into an earlier or later entry, and the move would not be atomic.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
 from server.broker.delivery.attempts import Attempts
 from server.broker.delivery.context import DeliveryContext
+from server.broker.delivery.queue_group_schedule import Deadline
+from server.broker.delivery.schedule import BACKOFF_MIN_NS
+from server.broker.delivery.subscriber import Subscriber
 from server.broker.recent_counts import GivenUp
 from server.config.channel_limits import EffectiveLimits
 from server.protocol.dead_letter import DeadLetter
@@ -32,11 +36,14 @@ class DeadLetterOrigin(Protocol):
     context: DeliveryContext
     channel: Channel
     limits: EffectiveLimits
+    subscribers: dict[int, Subscriber]
 
     @property
     def names(self) -> tuple[str, str]: ...
     @property
     def replicated_last(self) -> int: ...
+    @property
+    def counts(self) -> dict[int, int]: ...
     def read_pending(self, pending: list[int]) -> tuple[int, list[int], list[bytes]]: ...
     def postpone(self, seqs: list[int], due_ns: int) -> None: ...
     def acknowledgement(self, seqs: list[int]) -> Progress | GroupProgress: ...
@@ -50,8 +57,21 @@ class DeadLettering:
 
     dispatcher: DeadLetterOrigin
     attempts: Attempts
+    terminated: dict[int, Callable[[str], None]] = field(default_factory=dict)
+    """The messages that their holder has terminated, each with the function that answers it with an error or ""."""
     _moving: set[int] = field(default_factory=set)
     """The sequences of the messages whose move to the dead-letter channel is queued for Raft but not yet applied."""
+
+    def give_up_terminated(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
+        """Give up the terminated messages among `due`, and return the others (B463)."""
+        slots = {seq: slot for seq, slot, _ in due if seq in self.terminated} if self.terminated else None
+        if not slots:
+            return due
+        for seq in self.give_up(list(slots), now_ns, now_ns):
+            self.terminated.pop(seq)(f"message {seq} is a dead letter already, or its dead letter cannot be stored")
+            holder = self.dispatcher.subscribers.get(slots[seq])
+            self.dispatcher.postpone([seq], now_ns + (GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns))
+        return [deadline for deadline in due if deadline[0] not in slots]
 
     def give_up(self, seqs: list[int], due_ns: int, now_ns: int) -> list[int]:
         """Drop or dead-letter `seqs` (B276), and return the sequences that must be redelivered instead (B278).
@@ -65,7 +85,11 @@ class DeadLettering:
         self._acknowledge(moved)
         histories = self.attempts.histories
         waiting = sorted(set(filter(histories.__contains__, seqs[:done])).difference(kept))
-        self.dispatcher.postpone(waiting, now_ns + GIVE_UP_RETRY_NS)
+        # A subscriber can reject a message before its delivery is in the log, which takes only milliseconds.
+        is_early = bool(waiting) and waiting[-1] > self.dispatcher.replicated_last
+        if is_early:
+            self.dispatcher.context.batches.want_progress(at_once=True)
+        self.dispatcher.postpone(waiting, now_ns + (BACKOFF_MIN_NS if is_early else GIVE_UP_RETRY_NS))
         self.dispatcher.postpone(seqs[done:], due_ns)
         return kept
 
@@ -83,7 +107,9 @@ class DeadLettering:
         stored = MsgProto.FromString(message)
         if DeadLetter.decode(stored.reply) is not None:  # already a dead letter: moving it again could loop
             return False
-        letter = DeadLetter(name, seq, *self.dispatcher.names, self.attempts.histories[seq].attempts, stored.reply)
+        has_limit = self.dispatcher.limits.max_deliveries
+        deliveries = self.attempts.histories[seq].attempts if has_limit else self.dispatcher.counts[seq] + 1
+        letter = DeadLetter(name, seq, *self.dispatcher.names, deliveries, stored.reply)
         if not target:
             context.dead_letter_channels.log_outcome(letter, "is dropped")
             self.dispatcher.drop(seq)

@@ -24,7 +24,7 @@ from server.broker.ingest.ack_windows import AckWindow, GroupWindow, forget_noth
 from server.broker.ingest.open_batch import REDELIVERY_FIELDS_BYTES
 from server.config.channel_limits import EffectiveLimits
 from store.constants import SEND_AHEAD_MAX
-from store.entries.message import redelivered, timestamp_ns
+from store.entries.message import redelivered
 from store.entries.operations import GroupProgress, Progress
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Group, Subscription
@@ -75,6 +75,8 @@ class Dispatcher(ABC):
         self.in_first_pass = False
         """Whether new messages wait for the redeliveries that follow a durable's resume (B284) or a restart (B363)."""
         self.resent = 0
+        self.extensions = 0
+        """The number of in-progress requests so far."""
         self.lost = self._reported_lost = lost
         """The number of messages that channel limits removed before they were acknowledged."""
         self.replicated_last = last_sent
@@ -130,6 +132,18 @@ class Dispatcher(ABC):
         """Schedule pending messages for redelivery at `due_ns`. `seqs` must ascend and have no deadline yet."""
 
     @abstractmethod
+    def reschedule(self, seqs: list[int], due_ns: int) -> None:
+        """Replace the deadlines of the ascending pending messages `seqs` by `due_ns`."""
+
+    @abstractmethod
+    def holder_of(self, seq: int) -> int | None:
+        """Return the slot of the subscriber that holds the message, or None if it is not pending."""
+
+    @abstractmethod
+    def is_congested(self) -> bool:
+        """Return whether nothing can be sent until earlier deliveries have reached a client (B465)."""
+
+    @abstractmethod
     def cap_deadlines(self, longest_backoff_ns: int) -> Iterator[None]:
         """Shorten redelivery deadlines to at most the longer of the ack wait and `longest_backoff_ns` from now."""
 
@@ -150,7 +164,7 @@ class Dispatcher(ABC):
         """Treat a removed (B267) or oversized (B97) message as acknowledged. Return whether it was pending."""
 
     @abstractmethod
-    def send_new(self, first: int, messages: list[bytes]) -> None:
+    def send_new(self, first: int, messages: list[bytes], size: int) -> None:
         """Queue at most `capacity()` messages for their first delivery, and schedule their ack deadlines."""
 
     @abstractmethod
@@ -180,7 +194,7 @@ class Dispatcher(ABC):
 
     def is_stuck(self) -> bool:
         """Return whether delivery has hung: messages could be sent, but the dispatcher is not scheduled to run."""
-        if self.context.scheduler.is_waiting(self) or self.alarm.due_ns <= self._retry_ns:
+        if self.context.scheduler.is_waiting(self) or self.alarm.due_ns <= self._retry_ns or self.is_congested():
             return False
         if self.in_first_pass:
             return self.unreported < UNREPORTED_MAX
@@ -197,8 +211,11 @@ class Dispatcher(ABC):
     # ---- subscribers and limits
 
     def is_available(self, subscriber: Subscriber) -> bool:
-        """Return whether messages may be sent to the subscriber (B451, B455)."""
+        """Return whether messages may be sent to the subscriber (B451, B455). A congested one is woken later."""
         contact = subscriber.contact
+        if contact.is_congested:
+            contact.paced[subscriber.record.subscription_id] = subscriber
+            return False
         if contact.reserved_by is not None and (subscriber.trial or subscriber.must_yield):
             return False
         return not (contact.is_absent or (contact.is_silent and self.limits.max_deliveries))
@@ -217,6 +234,9 @@ class Dispatcher(ABC):
             self.has_acks = True
         if not subscriber.contact.first_unanswered:  # otherwise the probe has yet to show whether deliveries were lost
             subscriber.quiet_since_ns = None
+        contact, record = subscriber.contact, subscriber.record
+        if contact.is_congested and contact.last_receiver == record.subscription_id and not self.held(record.slot):
+            self.context.probes.drained(contact)
         if self.triage is not None and self.triage.acked(subscriber, now_ns):
             self.context.scheduler.wake(self)
 
@@ -244,6 +264,7 @@ class Dispatcher(ABC):
 
     def _set_frame_head(self, subscriber: Subscriber) -> None:
         subscriber.has_limit = self.limits.max_deliveries > 0
+        subscriber.unbounced = COUNT_MAX  # deliveries without a reply subject cannot be shown to have failed
         subscriber.frame_head = self.context.probes.frame_head(subscriber.record, has_receipt=subscriber.has_limit)
 
     def _reschedule_in_steps(self, steps: Iterator[None]) -> None:
@@ -252,7 +273,7 @@ class Dispatcher(ABC):
         self._rescheduling.append(steps)
         self.context.scheduler.wake(self)
 
-    def _triage(self) -> Triage:
+    def ensure_triage(self) -> Triage:
         if self.triage is None:
             record = self.record
             attempts = Attempts(lambda seq: record.tallies.at(seq), self.counts)  # noqa: PLW0108  the field may be replaced
@@ -282,6 +303,9 @@ class Dispatcher(ABC):
             self.deliver()
             return
         if self.in_first_pass and self._bookkeeping_step():
+            return
+        if self.is_congested():
+            self._bookkeeping_step()
             return
         now_ns = self.context.monotonic_ns()
         due_ns = now_ns if self._reschedule_step() else self._redeliver_step(now_ns)
@@ -398,7 +422,7 @@ class Dispatcher(ABC):
         if size > context.max_payload and max(map(len, sendable)) > context.max_payload:
             self._skip_unsendable(first, messages)
             return size
-        self.send_new(first, sendable)
+        self.send_new(first, sendable, size)
         context.delivered += len(messages)
         context.sent(size)
         return size
@@ -422,8 +446,10 @@ class Dispatcher(ABC):
 
     def send_due(self, due: list[Deadline], now_ns: int) -> None:
         """Redeliver overdue messages, unless the `max_deliveries` limit delays, drops or dead-letters them."""
+        if self.triage is not None:
+            due = self.triage.dead_lettering.give_up_terminated(due, now_ns)
         if self.limits.max_deliveries:
-            due = self._triage().classify(due, now_ns)
+            due = self.ensure_triage().classify(due, now_ns)
         if due:
             self.send_again(due, now_ns)
 
@@ -445,14 +471,14 @@ class Dispatcher(ABC):
         is_readable = True
         while done < total and budget > 0:
             try:
-                first, messages = self.context.read(self.channel, pending[done], _span(pending, done), budget)
+                first, messages = self.context.read(self.channel, pending[done], read_span(pending, done), budget)
             except NotLoadedError as missing:
                 self.context.scheduler.wake_after(missing.load, self)
                 self._step_budget = 0
                 break
             except CorruptionError as error:
                 if is_readable:
-                    self._log_unreadable(pending[done], error)
+                    self.log_unreadable(pending[done], error)
                 is_readable = False
                 done += 1
                 continue
@@ -502,7 +528,7 @@ class Dispatcher(ABC):
         `max_deliveries`, a full ack wait replaces that 0 and a suspect's backoff, and is the last attempt's minimum.
         """
         wait_ns = backoff_ns(self.limits.redelivery_backoff_ns, self.counts.get(seq, 0))
-        if not self.limits.max_deliveries or (history := self._triage().attempts.histories.get(seq)) is None:
+        if not self.limits.max_deliveries or (history := self.ensure_triage().attempts.histories.get(seq)) is None:
             return wait_ns
         if history.is_suspect or not wait_ns:
             return ack_wait_ns
@@ -523,40 +549,6 @@ class Dispatcher(ABC):
         )  # fmt: skip
         return True
 
-    def publish_times(self, pending: list[int], now_ns: int, wall_ns: int) -> Iterator[list[tuple[int, int]]]:
-        """Yield the publish times of pending messages, to rebuild their redelivery deadlines after a restart.
-
-        Each list holds the `(sequence, monotonic time)` pairs of one read. `now_ns` and `wall_ns` are the current time.
-        A message is due one ack wait after its timestamp (B363, B364), or immediately if it is unreadable.
-        """
-        index = 0
-        is_readable = True
-        while index < len(pending):
-            try:
-                first, messages = self.context.store.read_messages(
-                    self.channel, pending[index], _span(pending, index), STEP_MAX_BYTES
-                )
-            except NotLoadedError as missing:
-                self.context.scheduler.wake_after(missing.load, self)
-                yield []
-                continue
-            except CorruptionError as error:
-                if is_readable:
-                    self._log_unreadable(pending[index], error)
-                is_readable = False
-                yield [(pending[index], -NEVER_NS)]
-                index += 1
-                continue
-            found: list[tuple[int, int]] = []
-            while index < len(pending) and (pending[index] < first + len(messages) or not messages):
-                seq = pending[index]
-                index += 1
-                if seq < first or not messages:
-                    self.drop(seq)
-                else:  # timestamps never decrease (B203), so a clock that was set back must not extend the wait
-                    found.append((seq, now_ns - max(wall_ns - timestamp_ns(messages[seq - first]), 0)))
-            yield found
-
     # ---- failures
 
     def lost_total(self) -> int:
@@ -573,14 +565,14 @@ class Dispatcher(ABC):
         now_ns = self.context.monotonic_ns()
         if now_ns >= self._retry_ns:
             self._retry_ns = now_ns + READ_RETRY_NS
-            self._log_unreadable(seq, error)
+            self.log_unreadable(seq, error)
         self.alarm.set(self._retry_ns)
 
-    def _log_unreadable(self, seq: int, error: CorruptionError) -> None:
+    def log_unreadable(self, seq: int, error: CorruptionError) -> None:
         logger.error("Error looking up message %s:%d (%s)", self.channel.name, seq, error)
         self.context.on_unreadable(error)
 
 
-def _span(pending: list[int], index: int) -> int:
+def read_span(pending: list[int], index: int) -> int:
     """Return the length of the longest range of up to RANGE_MAX sequences from `pending[index]` to a pending one."""
     return pending[bisect_left(pending, pending[index] + RANGE_MAX, index) - 1] - pending[index] + 1

@@ -8,6 +8,7 @@ from typing import Final
 from server.broker.delivery.attempts import SUSPECT_AT
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.publish_times import publish_times
 from server.broker.delivery.queue_group_schedule import Deadline
 from server.broker.delivery.schedule import RANGE_MAX, Schedule
 from server.broker.delivery.subscriber import Subscriber
@@ -51,6 +52,12 @@ class PlainDispatcher(Dispatcher):
 
     def has_available(self) -> bool:
         return self.is_available(self.subscriber)
+
+    def holder_of(self, seq: int) -> int | None:
+        return 0 if seq < self.next_seq and self.window.is_any_pending(seq, seq) else None
+
+    def is_congested(self) -> bool:
+        return self.subscriber.contact.is_congested and not self.has_available()
 
     def capacity(self) -> int:
         if not self.is_available(self.subscriber) or (self.triage is not None and self.triage.blocks_new):
@@ -97,14 +104,14 @@ class PlainDispatcher(Dispatcher):
         long_past_ns = now_ns - ack_wait_ns  # earlier deadlines make no difference (B264), so they share an entry
         for first in range(window.floor, window.next_seq, RANGE_MAX):
             start = first  # each range includes the acknowledged sequences before it, so that ranges can be merged
-            for found in self.publish_times(window.pending(first, first + RANGE_MAX - 1), now_ns, wall_ns):
+            for found in publish_times(self, window.pending(first, first + RANGE_MAX - 1), now_ns, wall_ns):
                 for seq, published_ns in found:
                     self.schedule.extend(start, seq, max(published_ns + ack_wait_ns, long_past_ns))
                     start = seq + 1
                 yield
             yield
 
-    def send_new(self, first: int, messages: list[bytes]) -> None:
+    def send_new(self, first: int, messages: list[bytes], size: int) -> None:
         context, window = self.context, self.window
         last = first + len(messages) - 1
         delivery_frames(self.subscriber.frame_head, messages, context.output.parts)
@@ -114,7 +121,7 @@ class PlainDispatcher(Dispatcher):
         self.schedule.prune(window.is_any_pending)
         now_ns = context.monotonic_ns()
         self.schedule.sent(first, last, now_ns)
-        context.probes.note_sent(self.subscriber, first, now_ns)
+        context.probes.note_sent(self.subscriber, first, size, now_ns)
         if now_ns + self.schedule.ack_wait_ns < self.alarm.due_ns:
             self.alarm.set(self.schedule.next_due_ns)
         if context.trace is not None:
@@ -139,11 +146,14 @@ class PlainDispatcher(Dispatcher):
         context, schedule = self.context, self.schedule
         schedule.forget_below(self.window.floor)
         left = RANGE_MAX
-        while left > 0 and self._step_budget > 0 and context.scheduler.can_send():
+        while left > 0 and self._step_budget > 0 and context.scheduler.can_send() and not self.is_congested():
             entry = schedule.pop_due(now_ns)
             if entry is None:
                 break
-            self.send_due([(seq, 0, entry.due_ns) for seq in self.window.pending(entry.first, entry.last)], now_ns)
+            seqs = self.window.pending(entry.first, entry.last)
+            if entry.epoch < schedule.epoch:
+                seqs = [seq for seq in seqs if schedule.valid_from.get(seq, 0) <= entry.epoch]
+            self.send_due([(seq, 0, entry.due_ns) for seq in seqs], now_ns)
             # With `max_deliveries` a sequence counts twice, because GIVE_UP_MAX is half of RANGE_MAX.
             left -= max(entry.last + 1 - entry.first, ENTRY_MIN) * (2 if self.limits.max_deliveries else 1)
         return schedule.next_due_ns
@@ -158,13 +168,13 @@ class PlainDispatcher(Dispatcher):
         done, seqs, frames = self.redelivery_frames(pending, now_ns)
         if frames:
             delivery_frames(self.subscriber.frame_head, frames, context.output.parts)
-            context.probes.note_sent(self.subscriber, self.next_seq, now_ns)
+            context.probes.note_sent(self.subscriber, self.next_seq, sum(map(len, frames)), now_ns)
             if context.trace is not None:
                 context.trace.delivered(self.record, self.channel.name, seqs, is_redelivery=True)
             self.note_redelivered(frames)
         if done < len(pending):
             self.postpone(pending[done:], due_ns)
-        if done and not (self.limits.redelivery_backoff_ns or self.triage):
+        if done and not (self.limits.redelivery_backoff_ns or self.triage or self.schedule.epoch):
             self.schedule.add(self.next_periodic_deadline(due_ns, ack_wait_ns, now_ns), pending[0], pending[done - 1])
             return
         for wait_ns, same_wait in groupby(pending[:done], lambda seq: self.own_wait_ns(seq, ack_wait_ns)):
@@ -181,6 +191,10 @@ class PlainDispatcher(Dispatcher):
     def postpone(self, seqs: list[int], due_ns: int) -> None:
         for first, last in self._runs(seqs):
             self.schedule.wait(first, last, due_ns)
+
+    def reschedule(self, seqs: list[int], due_ns: int) -> None:
+        self.schedule.cancel(seqs, self.window.is_any_pending)
+        self.postpone(seqs, due_ns)
 
     def _runs(self, seqs: list[int]) -> list[tuple[int, int]]:
         """Return inclusive ranges that cover `seqs` and contain no other pending message."""

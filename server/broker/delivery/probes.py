@@ -4,12 +4,16 @@ A probe is an extra heartbeat that never closes a client. One is sent when a sub
 shown no sign of life for QUIET_NS after a delivery, or when its dispatcher requests one. Probes are repeated until one
 is answered. Clients answer in order, so an answer that skips a probe shows that the connection was interrupted, whereas
 a client that was only busy answers all of them.
+
+Probes also pace delivery (B465). A probe travels behind the deliveries, so its answer confirms that they have arrived,
+even if the application acknowledges none. A client with too many unconfirmed bytes is *congested*, and is sent nothing.
 """
 
 import secrets
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Final, Protocol
 
 from server.broker.delivery.alarms import Alarm, Alarms
@@ -70,6 +74,8 @@ class Probes:
     """The time at which this server last reconnected to NATS. Earlier deliveries may have been lost."""
     subscribers: dict[int, Subscriber] = field(default_factory=dict)
     """All online subscribers by subscription ID."""
+    congestions: int = 0
+    """How often any client has become congested. A queue group looks for congested members when this changes."""
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
     _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
@@ -108,6 +114,7 @@ class Probes:
         contact = subscriber.contact
         del contact.subscribers[subscription_id]
         contact.waiting.pop(subscription_id, None)
+        contact.paced.pop(subscription_id, None)
         self.release(subscriber)
         if not contact.subscribers:
             del self._contacts[contact.client_id]
@@ -139,14 +146,20 @@ class Probes:
 
     # ---- calls from dispatchers
 
-    def note_sent(self, subscriber: Subscriber, next_seq: int, now_ns: int) -> None:
-        """Record a delivery, so that the client gets a probe unless an ack follows.
+    def note_sent(self, subscriber: Subscriber, next_seq: int, size: int, now_ns: int) -> None:
+        """Record a delivery of `size` bytes, so that the client gets a probe unless an ack follows.
 
         `next_seq` is the lowest sequence that the subscription or queue group had never been sent before this delivery.
         """
-        subscriber.sent_ns = now_ns
+        contact, subscriber.sent_ns = subscriber.contact, now_ns
+        contact.transit_bytes += size
+        if 2 * contact.transit_bytes >= contact.transit_limit:
+            self._probe(contact)
+            if contact.transit_bytes >= contact.transit_limit:
+                contact.is_congested, contact.last_receiver = True, subscriber.record.subscription_id
+                self.congestions += 1
         if subscriber.quiet_since_ns is None:
-            subscriber.quiet_since_ns, subscriber.quiet_from_seq, subscriber.unbounced = now_ns, next_seq, 0
+            subscriber.quiet_since_ns, subscriber.quiet_from_seq = now_ns, next_seq
             if now_ns < subscriber.quiet_tick_ns:
                 return
             if not self._quiet or self._quiet[-1][0] <= now_ns:
@@ -157,9 +170,23 @@ class Probes:
 
     def request_probe(self, subscriber: Subscriber) -> None:
         """Send the client a probe unless one is outstanding. The dispatcher is notified of the outcome."""
-        contact = subscriber.contact
-        contact.waiting[subscriber.record.subscription_id] = subscriber
+        subscriber.contact.waiting[subscriber.record.subscription_id] = subscriber
+        self._probe(subscriber.contact)
+
+    def drained(self, contact: Contact) -> None:
+        """End a congestion, because the client has acknowledged the last message that was sent to it."""
+        contact.note_arrived(contact.transit_bytes, self.shell.monotonic_ns())
+        self._resume(contact)
+
+    def _resume(self, contact: Contact) -> None:
+        """Wake the subscribers that a congestion has held back, least recently served first, so that none starves."""
+        if contact.paced and not contact.is_congested:
+            paced, contact.paced = contact.paced, {}
+            self._notify(dict(enumerate(sorted(paced.values(), key=attrgetter("sent_ns")))))
+
+    def _probe(self, contact: Contact) -> None:
         if not contact.first_unanswered and not self._is_stopped:
+            contact.probed_bytes = contact.transit_bytes
             contact.first_unanswered, contact.probed_ns = contact.probes + 1, self.shell.monotonic_ns()
             self._send(contact)
 
@@ -229,6 +256,10 @@ class Probes:
         del self._unanswered[contact.number]
         self.heartbeats.probe_answered(contact.client_id)
         waiting, contact.waiting = contact.waiting, {}
+        contact.note_arrived(contact.probed_bytes, contact.last_seen_ns)
+        if 2 * contact.transit_bytes >= contact.transit_limit:
+            self._probe(contact)
+        self._resume(contact)
         self._notify(contact.subscribers if has_changed else waiting)
 
     def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None:

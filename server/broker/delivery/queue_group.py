@@ -16,6 +16,7 @@ from typing import Final
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_MESSAGES, Dispatcher
 from server.broker.delivery.member_choice import Candidate, MemberChoice
+from server.broker.delivery.publish_times import publish_times
 from server.broker.delivery.queue_group_schedule import FIRST_EPOCH, Deadline, QueueGroupSchedule
 from server.broker.delivery.schedule import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
@@ -38,6 +39,9 @@ several members in a queue group. Reassigning that many takes about 50 ms (B445)
 
 PAGES_PER_REPORT: Final = 256
 """The most ranges of 256 sequences that one step searches for departed members' messages. That takes about 3 ms."""
+
+SMALL_BYTES: Final = 4096
+"""The mean message size up to which the bytes sent to each queue member are estimated instead of counted."""
 
 SetDeadlines = Callable[[list[int], list[int]], Iterator[None]]
 """A generator function that schedules the messages pending at a dispatcher's start, given their sequences and slots."""
@@ -73,6 +77,7 @@ class QueueGroupDispatcher(Dispatcher):
         self._choice: MemberChoice[QueueMember] = MemberChoice(self.window.held, self.window.changed)
         self._present: set[int] = set()
         """The slots of the reachable members, including any in a trial. Redelivery pauses while there are none."""
+        self._congestions = context.probes.congestions
         self._recalled: dict[int, range] = {}
         """For each slot that NATS could not deliver to, the sequences to search for its messages, to resend them."""
         self._ack_waits: Counter[int] = Counter()
@@ -129,7 +134,7 @@ class QueueGroupDispatcher(Dispatcher):
 
         def schedule(seqs: list[int], slots: list[int]) -> Iterator[None]:
             slot_of = dict(zip(seqs, slots, strict=True))
-            for found in self.publish_times(seqs, now_ns, wall_ns):
+            for found in publish_times(self, seqs, now_ns, wall_ns):
                 self._schedule.add_each(
                     [(seq, slot_of[seq], max(at_ns + waits_ns[slot_of[seq]], long_past_ns)) for seq, at_ns in found],
                     FIRST_EPOCH,
@@ -190,6 +195,22 @@ class QueueGroupDispatcher(Dispatcher):
     def has_available(self) -> bool:
         return bool(self._choice.members)
 
+    def holder_of(self, seq: int) -> int | None:
+        return self.window.holders.at(seq) or None
+
+    def is_congested(self) -> bool:
+        self._skip_congested()
+        if self._choice.members or not self._present:
+            return False
+        return all(self.subscribers[slot].contact.is_congested for slot in self._present)
+
+    def _skip_congested(self) -> None:
+        if self._congestions != self.context.probes.congestions:
+            self._congestions = self.context.probes.congestions
+            for subscriber in self.subscribers.values():
+                if subscriber.contact.is_congested:
+                    self.refresh(subscriber)
+
     def refresh(self, subscriber: Subscriber) -> None:
         """Add the member to the candidates for delivery, or remove it, according to its availability."""
         slot, choice = subscriber.record.slot, self._choice
@@ -201,7 +222,9 @@ class QueueGroupDispatcher(Dispatcher):
             choice.set_failing(self._members[slot], is_failing=subscriber.contact.is_silent)
         elif slot in choice.members:
             choice.remove(slot)
-        if slot in choice.members or (subscriber.trial and subscriber.contact.is_reachable):
+        if slot in choice.members or (
+            (subscriber.trial or subscriber.contact.is_congested) and subscriber.contact.is_reachable
+        ):
             self._present.add(slot)
         else:
             self._present.discard(slot)
@@ -349,12 +372,14 @@ class QueueGroupDispatcher(Dispatcher):
 
     def _note_reassigned(self, seqs: Iterable[int], slots: Iterable[int]) -> None:
         if self.limits.max_deliveries or self.triage is not None:
-            self._triage().reassigned(seqs, slots)
+            self.ensure_triage().reassigned(seqs, slots)
             self._note_tallies()
 
     # ---- new messages
 
     def capacity(self) -> int:
+        if self._congestions != self.context.probes.congestions:  # saves a call on the hot path
+            self._skip_congested()
         return 0 if self.triage is not None and self.triage.blocks_new else self._choice.capacity()
 
     def skip_to(self, seq: int) -> None:
@@ -363,7 +388,7 @@ class QueueGroupDispatcher(Dispatcher):
     def mark_acked(self, seq: int) -> bool:
         return self.window.gone(seq)
 
-    def send_new(self, first: int, messages: list[bytes]) -> None:
+    def send_new(self, first: int, messages: list[bytes], size: int) -> None:
         """Choose a member for each new message (B305), and add the messages to the output in sequence order (B319)."""
         context, schedule, holders = self.context, self._schedule, self.window.holders
         assert first == holders.last + 1
@@ -372,7 +397,7 @@ class QueueGroupDispatcher(Dispatcher):
         seqs, slots = range(first, first + len(messages)), array("H", [member.slot for member in chosen])
         holders.append(slots)
         now_ns = context.monotonic_ns()
-        self._note_sent(chosen, first, now_ns)
+        self._note_sent(chosen, messages, size, first, now_ns)
         if holders.floor >= schedule.floor:
             schedule.forget_below(holders.floor + 1)
         if len(self._ack_waits) == 1:
@@ -386,14 +411,18 @@ class QueueGroupDispatcher(Dispatcher):
         if context.trace is not None:
             self._trace(chosen, seqs, is_redelivery=False)
 
-    def _note_sent(self, chosen: list[QueueMember], next_seq: int, now_ns: int) -> None:
-        # Exact counts are slower, and are needed only when deliveries have a reply subject (`max_deliveries`).
-        numbers = Counter(chosen) if self.limits.max_deliveries else dict.fromkeys(chosen, 1)
-        for member, number in numbers.items():
-            if member.resent and member.subscriber.quiet_since_ns is None:
-                member.resent = set()
-            self.context.probes.note_sent(member.subscriber, next_seq, now_ns)
-            member.subscriber.unbounced += number
+    def _note_sent(self, chosen: list[QueueMember], sent: list[bytes], size: int, next_seq: int, now_ns: int) -> None:
+        sizes = dict.fromkeys(chosen, 0)
+        share = size // len(sizes) if size <= SMALL_BYTES * len(sent) else 0
+        for member, message in () if share else zip(chosen, sent, strict=True):
+            sizes[member] += len(message)
+        if self.limits.max_deliveries:  # only then does NATS report the deliveries that have no responders
+            for member, number in Counter(chosen).items():
+                if member.subscriber.quiet_since_ns is None:
+                    member.resent, member.subscriber.unbounced = set(), 0
+                member.subscriber.unbounced += number
+        for member, exact in sizes.items():
+            self.context.probes.note_sent(member.subscriber, next_seq, share or exact, now_ns)
 
     # ---- redelivery
 
@@ -426,6 +455,10 @@ class QueueGroupDispatcher(Dispatcher):
     def postpone(self, seqs: list[int], due_ns: int) -> None:
         if seqs:
             self._schedule.add(due_ns, array("Q", seqs), array("H", map(self.window.holders.at, seqs)))
+
+    def reschedule(self, seqs: list[int], due_ns: int) -> None:
+        self._schedule.cancel(seqs, self.window.holders.is_any_held)
+        self.postpone(seqs, due_ns)
 
     def reconsider(self, subscriber: Subscriber) -> None:
         if subscriber.contact.is_absent and subscriber.quiet_since_ns is not None and not subscriber.unbounced:
@@ -466,10 +499,9 @@ class QueueGroupDispatcher(Dispatcher):
 
     def _make_due(self, seqs: list[int]) -> None:
         if seqs:
-            self._schedule.cancel(seqs)
             for seq in seqs:
-                self._triage().undelivered(seq, self.window.holders.at(seq))
-            self.postpone(seqs, self.context.monotonic_ns())
+                self.ensure_triage().undelivered(seq, self.window.holders.at(seq))
+            self.reschedule(seqs, self.context.monotonic_ns())
 
     def cap_deadlines(self, longest_backoff_ns: int) -> Iterator[None]:
         return self._schedule.cap(self.context.monotonic_ns() + max([longest_backoff_ns, *self._ack_waits]))
@@ -486,15 +518,16 @@ class QueueGroupDispatcher(Dispatcher):
             chosen = [members.get(slot) or self._choice.redistribute([slot])[0] for slot in slots]
         else:
             chosen = self._choice.redistribute(slots)
-        self._note_sent(chosen, self.next_seq, now_ns)
+        delivery_frames_to([member.subscriber.frame_head for member in chosen], frames, self.context.output.parts)
+        self._note_sent(chosen, frames, sum(map(len, frames)), self.next_seq, now_ns)
         for seq, slot, member in zip(seqs, slots, chosen, strict=True):
-            member.resent.add(seq)
+            if member.subscriber.has_limit:
+                member.resent.add(seq)
             if member.slot != slot:
                 window.holders.put(seq, member.slot)
                 if seq <= window.reported_last:
                     window.moved.add(seq)
                     self.unreported += 1
-        delivery_frames_to([member.subscriber.frame_head for member in chosen], frames, self.context.output.parts)
         self.context.scheduler.note_change(self)
         self._trace(chosen, seqs, is_redelivery=True)
         self.note_redelivered(frames)

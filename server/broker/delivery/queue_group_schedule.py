@@ -14,7 +14,7 @@ from typing import Final
 
 from server.broker.deadlines import PrunedHeap
 from server.broker.delivery.alarms import NEVER_NS
-from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS
+from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, Cancellations
 from store.entries.holders import Holders
 
 Entry = tuple[int, int, int, int, Sequence[int], Sequence[int]]
@@ -27,41 +27,25 @@ FIRST_EPOCH: Final = 0
 """The initial epoch, which the messages get that were already pending when the schedule was created."""
 
 
-class QueueGroupSchedule:
+class QueueGroupSchedule(Cancellations):
     """A heap of the redelivery deadlines of one queue group."""
 
-    __slots__ = (
-        "_cancelled",
-        "_cancelled_until_ns",
-        "_entries",
-        "_epoch",
-        "_holders",
-        "_latest_ns",
-        "_number",
-        "_valid_from",
-        "floor",
-    )
+    __slots__ = ("_entries", "_holders", "_number", "_slot_valid_from", "floor")
 
     def __init__(self, holders: Holders) -> None:
+        super().__init__()
         self._holders = holders
         self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, holders))
         self._number = 0
         self.floor = 0
         """The ack floor at the last complete cleanup of acknowledged entries. None is needed until the floor rises."""
-        self._epoch = FIRST_EPOCH
-        self._valid_from: dict[int, int] = {}
+        self._slot_valid_from: dict[int, int] = {}
         """For each slot whose member has left, the first epoch whose deadlines are valid."""
-        self._cancelled: dict[int, int] = {}
-        """For each sequence whose deadline was cancelled, the first epoch whose deadlines are valid. The items are
-        needed until `_cancelled_until_ns`, when all cancelled deadlines have passed."""
-        self._cancelled_until_ns = self._latest_ns = -NEVER_NS
 
     def add(self, due_ns: int, seqs: Sequence[int], slots: Sequence[int], epoch: int | None = None) -> None:
         """Schedule the ascending `seqs` for redelivery at `due_ns`. `slots` gives the queue member holding each."""
         self._number += 1
-        if due_ns > self._latest_ns:  # noqa: PLR1730  `max` is several times slower
-            self._latest_ns = due_ns
-        self._entries.push((due_ns, seqs[0], self._number, self._epoch if epoch is None else epoch, seqs, slots))
+        self._entries.push((due_ns, seqs[0], self._number, self.epoch if epoch is None else epoch, seqs, slots))
 
     def add_each(self, deadlines: Iterable[Deadline], epoch: int | None = None) -> None:
         """Schedule messages that may have different deadlines. They must be in ascending sequence order."""
@@ -74,18 +58,12 @@ class QueueGroupSchedule:
 
     def suspend(self, slot: int) -> None:
         """Ignore all deadlines of a slot whose member is leaving, until `reset` discards them."""
-        self._valid_from[slot] = NEVER_NS
+        self._slot_valid_from[slot] = NEVER_NS
 
     def reset(self, slots: Iterable[int]) -> None:
         """Discard the deadlines of slots whose members have left, so that the slots can be reused."""
-        self._epoch += 1
-        self._valid_from.update(dict.fromkeys(slots, self._epoch))
-
-    def cancel(self, seqs: Iterable[int]) -> None:
-        """Cancel the scheduled redeliveries of the messages `seqs`. Deadlines that are added later are not affected."""
-        self._epoch += 1
-        self._cancelled.update(dict.fromkeys(seqs, self._epoch))
-        self._cancelled_until_ns = self._latest_ns
+        self.epoch += 1
+        self._slot_valid_from.update(dict.fromkeys(slots, self.epoch))
 
     def cap(self, due_ns: int) -> Iterator[None]:
         """Bring every deadline that is later than `due_ns` forward to `due_ns`, in steps."""
@@ -98,9 +76,9 @@ class QueueGroupSchedule:
 
     def take_due(self, now_ns: int) -> list[Deadline]:
         """Remove up to RANGE_MAX messages due for redelivery (B261), and return the unacknowledged ones in order."""
-        at, valid_from = self._holders.at, self._valid_from.get
+        at, valid_from = self._holders.at, self._slot_valid_from.get
         due: list[Deadline] = []
-        left, cancelled = RANGE_MAX, self._cancelled
+        left, cancelled = RANGE_MAX, self.valid_from
         while left and (entry := self._entries.peek()) is not None and entry[0] <= now_ns + SLACK_NS:
             due_ns, _, _, epoch, seqs, slots = self._entries.pop()
             if len(seqs) > left:
@@ -115,8 +93,6 @@ class QueueGroupSchedule:
                 and not (cancelled and cancelled.get(seq, FIRST_EPOCH) > epoch)
             ]
         due.sort()
-        if cancelled and ((earliest_ns := self.next_due_ns) is None or earliest_ns > self._cancelled_until_ns):
-            self._cancelled = {}
         return due
 
     def forget_below(self, floor: int) -> None:

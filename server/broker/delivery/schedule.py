@@ -9,6 +9,7 @@ subscription's `AckWindow` records which sequences of a range are still unacknow
 """
 
 from bisect import insort
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple
@@ -33,6 +34,29 @@ class Due(NamedTuple):
     due_ns: int
     first: int
     last: int
+    epoch: int = 0
+    """`Cancellations.epoch` when the entry was created, or 0 for the first deadline of its messages."""
+
+
+class Cancellations:
+    """Invalidates the deadlines of single messages, without a search for their entries in the schedule."""
+
+    __slots__ = ("epoch", "valid_from")
+
+    def __init__(self) -> None:
+        self.epoch = 0
+        """A counter that rises with each cancellation, and whose current value each new schedule entry stores."""
+        self.valid_from: OrderedDict[int, int] = OrderedDict()
+        """For each sequence whose deadline was cancelled, the lowest epoch that a valid entry for it can have."""
+
+    def cancel(self, seqs: Sequence[int], is_any_pending: Callable[[int, int], bool]) -> None:
+        """Cancel the current deadlines of `seqs`, and forget some earlier messages that are no longer pending."""
+        for _ in range(min(2 * len(seqs), len(self.valid_from))):
+            seq, epoch = self.valid_from.popitem(last=False)
+            if is_any_pending(seq, seq):
+                self.valid_from[seq] = epoch
+        self.epoch += 1
+        self.valid_from.update(dict.fromkeys(seqs, self.epoch))
 
 
 BACKOFF_MIN_NS: Final = 2 * SLACK_NS
@@ -53,7 +77,7 @@ def next_periodic_deadline(due_ns: int, ack_wait_ns: int, now_ns: int) -> int:
     return due_ns if due_ns > now_ns + SLACK_NS else now_ns + ack_wait_ns
 
 
-class Schedule:
+class Schedule(Cancellations):
     """The redelivery deadlines of one plain subscription.
 
     Invariant: `_entries` is sorted. All messages of a subscription have the same ack wait, so new entries are appended.
@@ -64,6 +88,7 @@ class Schedule:
     __slots__ = ("_entries", "_merge_end_ns", "_others", "_prune_at", "ack_wait_ns")
 
     def __init__(self, ack_wait_ns: int) -> None:
+        super().__init__()
         self.ack_wait_ns = ack_wait_ns
         self._entries: list[Due] = []
         self._others: list[Due] = []
@@ -82,21 +107,22 @@ class Schedule:
         """Schedule `first..last` for `due_ns`, merging it into the last entry if possible. Call in sequence order."""
         if self._entries:
             newest = self._entries[-1]
-            if newest.due_ns <= due_ns < self._merge_end_ns and newest.last + 1 == first:
+            if newest.due_ns <= due_ns < self._merge_end_ns and newest.last + 1 == first and not newest.epoch:
                 self._entries[-1] = Due(due_ns, newest.first, last)
                 return
         self._merge_end_ns = due_ns + MERGE_NS
-        self.add(due_ns, first, last)
+        self.add(due_ns, first, last, 0)
 
-    def add(self, due_ns: int, first: int, last: int) -> None:
-        if not self._entries or self._entries[-1] <= (due_ns, first, last):
-            self._entries.append(Due(due_ns, first, last))
+    def add(self, due_ns: int, first: int, last: int, epoch: int | None = None) -> None:
+        entry = Due(due_ns, first, last, self.epoch if epoch is None else epoch)
+        if not self._entries or self._entries[-1] <= entry:
+            self._entries.append(entry)
         else:
-            insort(self._entries, Due(due_ns, first, last))
+            insort(self._entries, entry)
 
     def wait(self, first: int, last: int, due_ns: int) -> None:
         """Schedule the sequences `first..last` for a deadline that is not one ack wait away, such as a backoff."""
-        heappush(self._others, Due(due_ns, first, last))
+        heappush(self._others, Due(due_ns, first, last, self.epoch))
 
     def cap(self, due_ns: int) -> Iterator[None]:
         """Shorten the backoffs that end after `due_ns` so that they end then, in steps."""
@@ -104,7 +130,7 @@ class Schedule:
         while waiting:
             for _ in range(min(len(waiting), RANGE_MAX)):
                 entry = heappop(waiting)
-                self.wait(entry.first, entry.last, min(entry.due_ns, due_ns))
+                heappush(self._others, entry._replace(due_ns=min(entry.due_ns, due_ns)))
             yield
 
     def pop_due(self, now_ns: int) -> Due | None:
@@ -116,8 +142,8 @@ class Schedule:
         end = entry.first + RANGE_MAX
         if entry.last < end:
             return entry
-        self.add(entry.due_ns, end, entry.last)
-        return Due(entry.due_ns, entry.first, end - 1)
+        self.add(entry.due_ns, end, entry.last, entry.epoch)
+        return Due(entry.due_ns, entry.first, end - 1, entry.epoch)
 
     def _earliest(self) -> list[Due]:
         """Return whichever of the two lists of entries has the next deadline. The lower sequence wins a tie (B262)."""

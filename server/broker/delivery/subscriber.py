@@ -15,6 +15,10 @@ LONG_AGO_NS: Final = -(2**62)
 ACK_SLOTS: Final = 16
 """The number of periods per ack wait in a subscriber's ack history, which keeps only one item per period."""
 
+TRANSIT_MIN_BYTES: Final = 1024 * 1024
+TRANSIT_MAX_BYTES: Final = 16 * 1024 * 1024
+"""The highest limit on the bytes in transit to one client. By default, NATS disconnects a client at 64 MB."""
+
 
 @dataclass(slots=True, eq=False)
 class Contact:
@@ -47,6 +51,27 @@ class Contact:
     channels with `max_deliveries` receive nothing (B455)."""
     unchecked: "list[Subscriber]" = field(default_factory=list)
     """The client's subscribers that may still have messages in flight. A trial begins only once there are none."""
+
+    transit_bytes: int = 0
+    """The size of the deliveries that are not known to have reached the client."""
+    transit_limit: int = TRANSIT_MIN_BYTES
+    is_congested: bool = False
+    """Whether deliveries to the client wait, because too many bytes are in transit to it (B465)."""
+    paced: "dict[int, Subscriber]" = field(default_factory=dict)
+    """The subscribers to wake when the client is no longer congested, by subscription ID."""
+    probed_bytes: int = 0
+    """The part of `transit_bytes` that was sent before the oldest unanswered probe, and that its answer confirms."""
+    last_receiver: int = 0
+    """The ID of the subscription whose delivery congested the client."""
+    confirmed_ns: int = LONG_AGO_NS
+
+    def note_arrived(self, size: int, now_ns: int) -> None:
+        """Record that `size` bytes have arrived, and limit the bytes in transit to one second at the measured rate."""
+        per_second = size * 1_000_000_000 // max(now_ns - self.confirmed_ns, 1)
+        self.transit_limit = max(min(per_second, 2 * self.transit_limit, TRANSIT_MAX_BYTES), TRANSIT_MIN_BYTES)
+        self.transit_bytes -= size
+        self.probed_bytes, self.confirmed_ns = 0, now_ns
+        self.is_congested &= self.transit_bytes >= self.transit_limit
 
     @property
     def is_reachable(self) -> bool:
@@ -94,7 +119,11 @@ class Subscriber:
         if not (seqs := [seq for seq in seqs if 0 < seq < next_seq]):
             return
         self.highest_acked = max(self.highest_acked, *seqs)
-        lowest, recent, slot_ns = min(seqs), self.recent_acks, self.ack_wait_ns // ACK_SLOTS
+        self.note_working(min(seqs), now_ns)
+
+    def note_working(self, lowest: int, now_ns: int) -> None:
+        """Record that the subscriber is working on message `lowest`, so later ones may still be in its buffer."""
+        recent, slot_ns = self.recent_acks, self.ack_wait_ns // ACK_SLOTS
         if recent and recent[-1][1] // slot_ns == now_ns // slot_ns:
             lowest = min(lowest, recent[-1][0])
         self.recent_acks = (*recent[: bisect_left(recent, (lowest,))][-ACK_SLOTS:], (lowest, now_ns))

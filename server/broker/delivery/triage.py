@@ -43,7 +43,6 @@ WIDTH_MAX: Final = 2**31
 class TriageTarget(DeadLetterOrigin, Protocol):
     """The methods of `Dispatcher` with which `Triage` inspects subscribers and sends them suspects."""
 
-    subscribers: dict[int, Subscriber]
     has_acks: bool
     last_inherited_seq: int
     inherited_interruptions: int
@@ -68,7 +67,7 @@ class Triage:
     """Enforces `max_deliveries` for one dispatcher, and runs its trials. Each call does a bounded amount of work."""
 
     def __init__(self, dispatcher: TriageTarget, attempts: Attempts, probes: Probes) -> None:
-        self._dead_lettering = DeadLettering(dispatcher, attempts)
+        self.dead_lettering = DeadLettering(dispatcher, attempts)
         self.attempts = attempts
         self._dispatcher = dispatcher
         self._probes = probes
@@ -105,7 +104,7 @@ class Triage:
         if exhausted := {seq: due_ns for seq, _, due_ns in due if histories[seq].attempts >= max_deliveries}:
             for seq in exhausted:
                 self.clear_suspicion(seq)
-            kept = set(self._dead_lettering.give_up(list(exhausted), min(exhausted.values()), now_ns))
+            kept = set(self.dead_lettering.give_up(list(exhausted), min(exhausted.values()), now_ns))
             due = [deadline for deadline in due if deadline[0] in kept or deadline[0] not in exhausted]
         if not self.attempts.idle_suspects and dispatcher.has_available():
             return due
@@ -213,6 +212,8 @@ class Triage:
 
     def forget(self, seq: int) -> None:
         self.attempts.forget(seq)
+        if seq in self.dead_lettering.terminated:
+            self.dead_lettering.terminated.pop(seq)("")
         self._end_trial(seq)
 
     def _has_arrived(self, history: History, subscriber: Subscriber) -> bool:
@@ -251,6 +252,22 @@ class Triage:
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.attempts.history_of(seq, LONG_AGO_NS)
             self._end(seq, slot, history, interruptions=history.idle_at == IN_FLIGHT)
+
+    def extended(self, seqs: list[int]) -> None:
+        """Record that a subscriber is still working on `seqs`. The caller must give them a new deadline (B461)."""
+        self.unpark(seqs)
+        for seq in seqs:
+            self.clear_suspicion(seq)
+
+    def rejected(self, subscriber: Subscriber, seq: int, now_ns: int) -> bool:
+        """Count a NAK or terminate request as an attempt, and return whether that was the message's last (B462)."""
+        history, limit = self.attempts.history_of(seq, now_ns), self._dispatcher.limits.max_deliveries
+        self.attempts.settle(
+            seq, subscriber.record.slot, attempts=history.idle_at == IN_FLIGHT, interruptions=-SUSPECT_AT
+        )
+        self._end_trial(seq)
+        self.consider(subscriber)
+        return 0 < limit == history.attempts
 
     def undelivered(self, seq: int, slot: int) -> None:
         """Record that a message's last delivery reached no subscriber, so that it is not counted as a failure."""

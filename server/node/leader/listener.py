@@ -13,6 +13,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from server.broker.requests.messages import MessageRequests
 from server.errors import SubjectError
 from server.nats.lobby import Lobby, Request
 from server.nats.reader import Message
@@ -79,8 +80,9 @@ class Listener:
             }
         only_new = set(handlers)
         ping = clients.ping if partition is None else partition.registration_check.ping
+        messages = MessageRequests(components.delivery, ping, is_partitioned=partition is not None)
         for served in components.served:
-            handlers |= {served.close: clients.close, f"{served.connect}.pings": ping}
+            handlers |= {served.close: clients.close, f"{served.connect}.pings": messages.handle}
         if partition is not None and (registration_check := partition.registration_check).group:
             handlers[f"{registration_check.subject_prefix}>"] = registration_check.answer
         handlers |= dict.fromkeys((served.connect for served in components.served), clients.connect)

@@ -8,7 +8,7 @@ from server.config.model import StoreLimits
 
 DROPPED = "Messages are dropped after max_deliveries, because dead_letters is not set for: "
 UNLISTED = "Dead letters cannot be stored, because their channel is not in this server's store_limits.channels: "
-IDLE = "dead_letters has no effect, because max_deliveries is not set for: "
+IDLE = "dead_letters is only for term requests, because max_deliveries is not set for: "
 OTHERS = "all channels that match no entry of store_limits.channels"
 
 FIVE = {"max_deliveries": 5}

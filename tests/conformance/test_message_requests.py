@@ -1,0 +1,169 @@
+"""In-progress, NAK and terminate requests, and pacing by bytes."""
+
+import asyncio
+import json
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from tests.conformance.virtual_time import in_virtual_time
+
+OK = {"ok": True}
+LIMITED = ("--max_deliveries", "2", "--dead_letters", "dead")
+either_kind = pytest.mark.parametrize("group", ["", "g"])
+
+
+async def ask(sender, action, sequence=1, **fields):
+    request = {"action": action, "client": sender.identity.client_id, "channel": "jobs", "sequence": sequence} | fields
+    return json.loads((await sender.nats.request(f"{sender.connect_subject}.pings", json.dumps(request).encode())).data)
+
+
+async def holding(client, group, count=1, ack_wait_s=1):
+    for _ in range(count):
+        await client.publish("jobs", b"job")
+    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=ack_wait_s, auto_ack=False)
+    await jobs.wait_count(count)
+    return jobs
+
+
+async def work(client, sequence):
+    for _ in range(25):
+        await asyncio.sleep(0.41)
+        assert await ask(client, "in_progress", sequence) == OK
+
+
+@either_kind
+@in_virtual_time()
+async def test_in_progress_extends_only_its_message(client, group):
+    """B461."""
+    jobs = await holding(client, group, 3)
+    await work(client, 2)
+    assert [jobs.sequences.count(seq) for seq in (1, 2, 3)] == [11, 1, 11]
+    await asyncio.sleep(2.1)
+    assert jobs.sequences.count(2) == 3
+
+
+@either_kind
+@in_virtual_time(*LIMITED)
+async def test_a_long_job_costs_no_message_an_attempt(client, group):
+    """B461."""
+    jobs = await holding(client, group, 3)
+    await work(client, 1)
+    assert jobs.sequences == [1, 2, 3]
+
+
+@either_kind
+@pytest.mark.parametrize("delay", [0, 3, 25.5])
+@in_virtual_time()
+async def test_nak_replaces_the_deadline(client, group, delay):
+    """B462."""
+    jobs, counts = await holding(client, group, ack_wait_s=10), []
+    await asyncio.sleep(1)
+    assert await ask(client, "nak", delay=delay) == OK
+    if delay:
+        await asyncio.sleep(delay - 0.1)
+        assert jobs.sequences == [1]
+    for pause_s in (0.2, 9.5, 1):
+        await asyncio.sleep(pause_s)
+        counts.append(len(jobs.sequences))
+    assert counts == [2, 2, 3]
+
+
+@either_kind
+@in_virtual_time(*LIMITED)
+async def test_a_restart_keeps_the_attempt_and_not_the_delay(server, client, group):
+    """B462, B464."""
+    jobs, dead = await holding(client, group), await client.subscribe("dead")
+    assert [await ask(client, "nak", delay=500) for _ in range(2)] == [OK, OK]
+    await asyncio.sleep(2)
+    await server.restart("kill")
+    await jobs.wait_count(2)
+    assert dead.received == []
+    await ask(client, "nak", delay=500)
+    assert "deliveries=2" in (await dead.next(timeout_s=0.2)).reply
+
+
+@either_kind
+@in_virtual_time("--dead_letters", "dead")
+async def test_term_is_committed_when_it_is_answered(server, client, group):
+    """B463, B464."""
+    jobs = await holding(client, group)
+    assert await ask(client, "term") == OK
+    await server.restart("kill")
+    dead = await client.subscribe("dead", start=pb.First, auto_ack=False)
+    await dead.wait_count(1)
+    assert "dead letter already" in (await ask(client, "term", channel="dead"))["error"]
+    await asyncio.sleep(31)
+    assert (jobs.sequences, dead.sequences) == ([1], [1, 1])
+
+
+@either_kind
+@in_virtual_time()
+async def test_term_without_dead_letters_frees_the_window(client, group):
+    """B463."""
+    jobs = await client.subscribe("jobs", queue_group=group, max_in_flight=1, auto_ack=False)
+    for _ in range(2):
+        await client.publish("jobs", b"job")
+    assert await ask(client, "term") == OK
+    await asyncio.sleep(0.1)
+    assert jobs.sequences == [1, 2]
+
+
+@in_virtual_time()
+async def test_only_the_holder_is_served(clients):
+    """B460."""
+    holder, other = await clients.connect(), await clients.connect()
+    await holding(holder, "g", ack_wait_s=30)
+    assert "no matching subscriptions" in (await ask(other, "term"))["error"]
+    await other.subscribe("jobs", queue_group="g")
+    assert "does not hold message 1" in (await ask(other, "term"))["error"]
+    await holder.subscribe("jobs")
+    assert "2 matching subscriptions" in (await ask(holder, "term"))["error"]
+    for group in ("", "g"):
+        assert "does not hold" in (await ask(holder, "nak", 2**64 - 1, group=group))["error"]
+    assert await ask(holder, "in_progress", group="g") == OK
+
+
+@in_virtual_time()
+async def test_invalid_requests_name_the_field(client):
+    """B460."""
+    for name, value in (("sequence", "1"), ("sequence", [1]), ("delay", float("nan")), ("client", None), ("group", 1)):
+        assert (await ask(client, "nak", **{name: value}))["error"].startswith(f"invalid {name} {json.dumps(value)}: ")
+    assert 'action "ack"' in (await ask(client, "ack"))["error"]
+    assert 'field "seq"' in (await ask(client, "nak", seq=1))["error"]
+    assert "no matching" in (await ask(client, "nak", channel="\ud800"))["error"]
+
+
+@either_kind
+@in_virtual_time()
+async def test_bytes_in_transit_are_bounded_and_shared(client, group):
+    """B465: a client that acknowledges nothing still gets its whole windows."""
+    for _ in range(6):
+        await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+    readers = [
+        await client.subscribe("jobs", start=pb.First, queue_group=group * number, auto_ack=False)
+        for number in (1, 2, 3)
+    ]
+    await asyncio.sleep(2)
+    assert [reader.sequences for reader in readers] == [[1, 2], [], []]
+    client.answers_heartbeats = True
+    await readers[0].wait_count(6)
+    assert all(reader.sequences for reader in readers)
+    await asyncio.sleep(1)
+    assert [reader.sequences for reader in readers] == [[1, 2, 3, 4, 5, 6]] * 3
+
+
+@either_kind
+@in_virtual_time()
+async def test_paced_redeliveries_precede_new_messages(client, group):
+    """B465, B284."""
+    first = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
+    for _ in range(7):
+        await client.publish("jobs", bytes(600_000))
+    await first.wait_count(7)
+    await client.close_subscription(first)
+    await client.publish("jobs", b"new")
+    resumed = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
+    await resumed.wait_count(8)
+    assert resumed.sequences == list(range(1, 9))
