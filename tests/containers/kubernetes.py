@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import trustme
 
+from server.version import VERSION
 from tests.containers.podman import IMAGE, ROOT, TIMEOUT_S, podman, retry, run
 from tests.support.cluster.namespaces import CLIENTS, Network, entering
 from tests.support.processes import LoggedProcess
@@ -29,13 +30,13 @@ TOKEN: Final = "administrator"
 ENTRY: Final = "all"
 """Name of the only entry in each list of a kubeconfig."""
 
-VOLUMES: Final = 12
+VOLUMES: Final = 16
 """The number of 10 GiB volumes on each machine. Volumes are not reused."""
 
 SANDBOX_IMAGE: Final = "localhost/pause:check"
 """The image of the container that holds a pod's network. It only waits."""
-SERVER_IMAGE: Final = "docker.io/library/nats-streaming-server:latest"
-"""The image that the manifests call `nats-streaming-server:latest`."""
+SERVER_IMAGE: Final = f"docker.io/library/nats-streaming-server:{VERSION}"
+"""The image that the manifests and the chart use by default."""
 
 CONTROL_GROUP: Final = "/kubernetes_check"
 """The control group of all pods. `tools/check --all containers` removes it."""

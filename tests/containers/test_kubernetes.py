@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from tests.containers.kubernetes import PROGRAMS, Kubernetes
-from tests.containers.podman import retry
+from tests.containers.podman import ROOT, retry
 from tests.support.certificates import write_authority, write_certificate
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.steady_load import CHANNEL, SteadyLoad
@@ -40,6 +40,7 @@ class Installation:
     def __init__(self, cluster: Kubernetes, clients: ClientLoop) -> None:
         self.cluster, self._clients = cluster, clients
         self._load: SteadyLoad | None = None
+        self._checked: list[tuple[int, str]] = []
 
     def kubectl(self, *words: str) -> str:
         """In the namespace."""
@@ -104,6 +105,37 @@ class Installation:
         assert self._load is not None
         found = self._clients.call(self._load.finish(), timeout_s=TIMEOUT_S)
         assert check(self._load.history, {CHANNEL: found}) == []
+        self._checked = found
+
+    def back_up(self, job: str) -> str:
+        """Run the backup CronJob now, and return its log."""
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        metadata = {"name": "stan-backups", "namespace": NAMESPACE}
+        self.cluster.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
+        self.kubectl("create", "job", job, "--from=cronjob/stan-backup")
+        return self._wait_job(job)
+
+    def check_restore(self, manifest: str) -> None:
+        """Delete all data and run the restore Job. All nodes must rejoin, and serve what `check_messages` read."""
+        self.kubectl("scale", "statefulset/stan", "--replicas=0")
+        self.kubectl("delete", "job", "--selector=app.kubernetes.io/name=stan-backup")
+        self.kubectl("delete", "pvc", *(f"data-{node}" for node in NODES))
+        self.cluster.kubectl("--namespace", NAMESPACE, "create", "-f", "-", stdin=manifest)
+        self._wait_job("stan-restore")
+        self.kubectl("delete", "job", "stan-restore")
+        self.kubectl("scale", "statefulset/stan", "--replicas=3")
+        self.wait_rollout()
+        self.wait_members()
+        self.publish()
+        assert self._load is not None
+        found = self._clients.call(self._load.finish(), timeout_s=TIMEOUT_S)
+        assert found[: len(self._checked)] == self._checked
+
+    def _wait_job(self, job: str) -> str:
+        self.kubectl("wait", f"job/{job}", "--for=jsonpath={.status.conditions[0].type}", "--timeout=110s")
+        log = self.kubectl("logs", f"job/{job}")
+        assert "Fail" not in self.kubectl("get", f"job/{job}", "--output=jsonpath={.status.conditions[*].type}"), log
+        return log
 
 
 @pytest.fixture(scope="module")
@@ -129,12 +161,12 @@ def installation(cluster: Kubernetes) -> Iterator[Installation]:
         clients.close()
         # Deleting the namespace itself would take half a minute.
         rest = "pvc,service,configmap,secret,poddisruptionbudget,networkpolicy"
-        cluster.kubectl("--namespace", NAMESPACE, "delete", "statefulset", "--all", "--cascade=foreground")
+        cluster.kubectl("--namespace", NAMESPACE, "delete", "statefulset,cronjob,job", "--all", "--cascade=foreground")
         cluster.kubectl("--namespace", NAMESPACE, "delete", rest, "--all")
 
 
 def test_three_nodes_are_operated(installation: Installation) -> None:
-    """Three nodes form one cluster and survive a rolling restart, a leader kill, a drain and a lost volume."""
+    """O842: three nodes survive a rolling restart, a leader kill, a drain and a lost volume, and are restored."""
     kubectl = installation.kubectl
     kubectl("apply", "-k", "deploy/k8s/overlays/single-node")
     installation.wait_rollout()
@@ -162,11 +194,16 @@ def test_three_nodes_are_operated(installation: Installation) -> None:
     installation.wait_served()
     installation.check_messages()
 
+    kubectl("apply", "-f", "deploy/k8s/components/backup/cron-job.yaml")
+    installation.back_up("first")
+    installation.check_restore((ROOT / "deploy/k8s/restore.yaml").read_text())
+
 
 def test_release_grows(installation: Installation) -> None:
-    """The chart scales from one node to three. The new nodes get the messages and the first can lose its copy."""
+    """O842: the chart scales from one node to three, the first node can lose its copy, and all are restored."""
     place = ("stan", "deploy/helm/stan", "--namespace", NAMESPACE)
-    installation.cluster.helm("install", *place, "--set", "image.repository=nats-streaming-server,image.tag=latest")
+    backups = "--set=backup.claimName=stan-backups,backup.schedule=@yearly,backup.keep=1"
+    installation.cluster.helm("install", *place, backups)
     installation.wait_rollout()
     installation.publish()
     installation.cluster.helm("upgrade", *place, "--reuse-values", "--set", "stan.replicas=3")
@@ -176,7 +213,13 @@ def test_release_grows(installation: Installation) -> None:
     installation.wait_members()
     installation.lose_volume(NODES[0])
     installation.wait_served()
+    installation.back_up("under-load")
     installation.check_messages()
+
+    listing = installation.back_up("last").partition("\ntotal ")[2]
+    assert listing.count(".backup") == 1
+    restore = ("--set=stan.replicas=3,backup.restore=stan.*Z.backup", "--show-only=templates/restore.yaml")
+    installation.check_restore(installation.cluster.helm("template", *place, backups, *restore))
 
 
 def test_nodes_find_one_another_with_tls(installation: Installation, tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from helm_python.errors import HelmError
 
 from tests.deploy.chart import CHART, notes, render
 from tests.deploy.kubernetes import complaints
-from tests.deploy.pods import certificate, check_configuration, prepare, the
+from tests.deploy.pods import Manifest, certificate, check_configuration, prepare, the
 from tests.support.nats_jwt import Operator
 
 VALUES: Final = {path.stem: path for path in sorted((Path(__file__).parent / "values").glob("*.yaml"))}
@@ -21,6 +21,18 @@ VALID: Final = "nats-streaming-server: configuration is valid\n"
 def sql(**values: object) -> dict[str, Any]:
     """Values of a store with a database."""
     return {"type": "sql", "sql": values}
+
+
+def after_former_chart(values: dict[str, Any]) -> list[Manifest]:
+    """Render the Helm release `bus` with former-chart.yaml, followed by these values."""
+
+    def merged(first: dict[str, Any], second: dict[str, Any]) -> dict[str, Any]:
+        nested = {key: merged(first.get(key, {}), value) for key, value in second.items() if isinstance(value, dict)}
+        return first | second | nested
+
+    objects = render(merged(yaml.safe_load((CHART.parent / "former-chart.yaml").read_text()), values), "bus")
+    assert complaints(objects) == []
+    return objects
 
 
 @pytest.fixture(params=["defaults", *VALUES])
@@ -102,6 +114,8 @@ def test_chart_is_in_order(values: dict[str, Any]) -> None:
             {"gateway": {"enabled": True}},
             "gateway.enabled: not supported: put the NATS configuration keys in nats.config",
         ),
+        ({"backup": {"schedule": "@daily"}}, "backup.claimName: name the claim"),
+        ({"backup": {"restore": "a", "claimName": "b"}, "store": {"type": "memory"}}, "require store.type=file"),
         ({"nats": {"externalAccess": True}}, "set service.type=LoadBalancer"),
     ],
 )
@@ -115,7 +129,7 @@ def test_wrong_values_are_refused(values: dict[str, Any], expected: str) -> None
 def test_values_of_the_former_chart_without_effect_are_named() -> None:
     """The values are accepted, and listed in the notes after the installation."""
     values = yaml.safe_load(VALUES["former-chart"].read_text())
-    assert "Values without effect: exporter.enabled, exporter.image, reloader, " in notes(values)
+    assert "Values without effect: exporter.enabled, exporter.image, exporter.serviceMonitor.path, " in notes(values)
     assert "Values without effect" not in notes({})
 
 
@@ -142,3 +156,48 @@ def test_change_of_configuration_restarts_nodes() -> None:
     )
     assert before == same
     assert before != after
+
+
+def test_release_of_the_former_chart_keeps_its_identity() -> None:
+    """O840: the immutable fields, the user, the cluster ID and the standalone mode are those of the former chart."""
+    objects = after_former_chart({})
+    spec = the("StatefulSet", objects, "bus")["spec"]
+    assert (spec["selector"], spec["podManagementPolicy"]) == ({"matchLabels": {"app": "bus"}}, "OrderedReady")
+    (claim,) = spec["volumeClaimTemplates"]
+    assert (claim["metadata"], claim["spec"]["resources"]) == ({"name": "bus-pvc"}, {"requests": {"storage": "1Gi"}})
+    assert "runAs" not in str(spec)
+    assert "livenessProbe" not in str(spec)
+    configuration = the("ConfigMap", objects)["data"]["stan.conf"]
+    assert 'id: "bus"' in configuration
+    assert "cluster" not in configuration
+
+
+@pytest.mark.parametrize(("is_existing", "used", "created"), [(False, "bus-pvc", ["bus-pvc"]), (True, "mine", [])])
+def test_claim_of_the_former_chart_is_kept(is_existing: bool, used: str, created: list[str]) -> None:
+    """O840: without existingClaim, that chart ignored claimName and created a claim, which Helm must not delete."""
+    claim = {"claimName": "mine", "existingClaim": is_existing}
+    objects = after_former_chart({"store": {"volume": {"persistentVolumeClaim": claim}}})
+    volumes = the("StatefulSet", objects)["spec"]["template"]["spec"]["volumes"]
+    assert {"name": "bus-pvc", "persistentVolumeClaim": {"claimName": used}} in volumes
+    assert [one["metadata"]["name"] for one in objects if one["kind"] == "PersistentVolumeClaim"] == created
+
+
+def test_ca_requires_client_certificates_except_after_the_former_chart() -> None:
+    """O840: the former chart required them only with `verify`."""
+    tls = {"secret": {"name": "certificate"}, "ca": "ca.crt"}
+    assert "verify: true" in str(render({"nats": {"tls": tls}}))
+    assert "verify: true" not in str(after_former_chart({"nats": {"tls": tls}}))
+    assert "verify: true" in str(after_former_chart({"nats": {"tls": tls | {"verify": True}}}))
+
+
+def test_additions_reach_the_pods() -> None:
+    """O841: an added label cannot replace one of the selector, and the NATS password is only in a secret."""
+    values = yaml.safe_load(VALUES["additions"].read_text())
+    objects = render(values)
+    spec = the("StatefulSet", objects)["spec"]
+    pod = spec["template"]["spec"]
+    assert spec["template"]["metadata"]["labels"] == {"team": "orders"} | spec["selector"]["matchLabels"]
+    assert pod["initContainers"] == values["initContainers"]
+    assert values["extraVolumes"][0] in pod["volumes"]
+    assert values["extraVolumeMounts"][0] in pod["containers"][0]["volumeMounts"]
+    assert [one["kind"] for one in objects if "$c #" in str(one)] == ["Secret"]

@@ -1,14 +1,16 @@
-# Values of the former `stan` chart keep their meaning. docs/reference/configuration.md describes the server settings they map to.
+# docs/reference/configuration.md describes the server settings that these values map to.
 # In `config` and `limits`, a string of the form $NAME refers to an environment variable. See `env`.
 
 image:
   repository: nats-streaming-server
-  tag: latest
+  tag: "0.5.0"
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # The name of all objects. Defaults to the Helm release name.
 nameOverride: ""
+# Whether the original's chart installed this Helm release. Set it with ../former-chart.yaml, which has that chart's defaults.
+formerChart: false
 
 stan:
   # A cluster has 1, 3, 5 or 7 nodes and requires store.cluster.enabled. 2 is allowed only with store.ft.
@@ -31,7 +33,7 @@ stan:
       client_ca: /etc/nats/certs/ca.crt
   # credentials: {secret: {name: nats-creds, key: stan.creds}}
   credentials: {}
-  # auth: {nkeySeedFile: {secret: {name: nats-nkey, key: seed}}}
+  # auth: {nkeySeedFile: {secret: {name: nats-nkey, key: seed}}}, or `username` and `password`, or `token`
   auth: {}
   # Any other key of the `streaming` section, such as hb_interval: 10s
   config: {}
@@ -110,6 +112,7 @@ nats:
   # debug, trace, logtime, connectErrorReports, reconnectErrorReports
   logging: {}
   # TLS for clients: {secret: {name: stan-tls}, cert: tls.crt, key: tls.key, ca: ca.crt}. Setting `ca` requires client certificates.
+  # The optional keys are verify, verifyAndMap, insecure, timeout and curvePreferences.
   tls: {}
   # Any other NATS configuration key, such as authorization or leafnodes.
   config: {}
@@ -122,6 +125,17 @@ cluster:
 # Environment variables of the server container, in Kubernetes format. Use them to pass credentials from secrets.
 env: []
 
+# Backups of a file store. See docs/operate/kubernetes.md.
+backup:
+  # An existing claim for the backup files. The first server's machine must be able to mount it.
+  claimName: ""
+  # The schedule of the CronJob, such as "0 3 * * *". If empty, there is no CronJob.
+  schedule: ""
+  # The number of backups to keep.
+  keep: 7
+  # The file name or pattern that the restore Job reads. Set it only for `helm template`.
+  restore: ""
+
 service:
   type: ClusterIP
   annotations: {}
@@ -132,6 +146,7 @@ exporter:
     enabled: false
     namespace: ""
     labels: {}
+    annotations: {}
     interval: ""
     scrapeTimeout: ""
 
@@ -170,7 +185,12 @@ resources:
   requests:
     cpu: 250m
     memory: 256Mi
+# Additions to the server pods, in Kubernetes format. The data volume is called `data`, or NAME-pvc with formerChart.
 podAnnotations: {}
+podLabels: {}
+initContainers: []
+extraVolumes: []
+extraVolumeMounts: []
 securityContext:
   runAsNonRoot: true
   runAsUser: 1000

@@ -7,17 +7,18 @@ stan:
   logging: {debug: true, trace: null}
   nats: {url: null, serviceRoleAuth: {enabled: false, natsClusterName: null}}
   tls: {enabled: false, secretName: null, settings: {timeout: 3}}
+  auth: {enabled: false}
 store:
   type: file
   ft: {group: null}
-  limits: {max_msgs: 0}
+  limits: {max_msgs: 0, max_bytes: "0", channels: {"orders.*": null, audit: {max_bytes: 1G, max_age: 1h}}}
   partitioning: {enabled: false}
   file: {path: /data/stan/store, options: {slice_max_msgs: 5}}
   cluster: {enabled: true, logPath: /data/stan/log}
   volume: {enabled: true, mount: /data/stan, storageSize: 1Gi, accessModes: ReadWriteOnce, storageClass: null}
   sql: {driver: postgres, source: ""}
   backup: {enabled: false}
-exporter: {enabled: true, image: "exporter:0.6.2"}
+exporter: {enabled: true, image: "exporter:0.6.2", args: [], serviceMonitor: {enabled: true, annotations: {a: b}, path: /metrics}}
 nats:
   image: nats:2
   externalAccess: false
@@ -26,7 +27,7 @@ nats:
   pingInterval: null
   limits: {maxConnections: null, maxPayload: null}
   logging: {debug: null, trace: null, logtime: null}
-cluster: {enabled: true, noAdvertise: false}
+cluster: {enabled: true, noAdvertise: false, name: orders}
 leafnodes: {enabled: false}
 gateway: {enabled: false, name: default}
 reloader: {enabled: true}
@@ -34,4 +35,5 @@ auth: {enabled: false}
 securityContext: null
 affinity: {}
 readinessProbe: {httpGet: {path: /streaming/serverz, port: monitor}, timeoutSeconds: 2}
+livenessProbe: {enabled: true, probe: {httpGet: {path: /, port: monitor}}}
 clusterReadinessProbe: {enabled: false, probe: {periodSeconds: 10}}

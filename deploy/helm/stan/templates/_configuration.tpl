@@ -63,7 +63,7 @@ streaming {
   {{- end }}
   {{- with .Values.store.limits }}
   store_limits {
-    {{- include "stan.entries" . | trim | nindent 4 }}
+    {{- include "stan.limits" . | trim | nindent 4 }}
   }
   {{- end }}
   {{- if .Values.stan.tls.enabled }}
@@ -75,7 +75,10 @@ streaming {
   {{- with .Values.stan.credentials.secret }}
   credentials: {{ printf "/etc/stan-creds/%s" .key | toRawJson }}
   {{- end }}
-  {{- with .Values.stan.auth.nkeySeedFile }}
+  {{- range $key, $_ := include "stan.login" . | fromJson }}
+  {{ $key }}: $STAN_AUTH_{{ upper $key }}
+  {{- end }}
+  {{- with (include "stan.auth" . | fromJson).nkeySeedFile }}
   nkey_seed_file: {{ printf "/etc/stan-nkey/%s" .secret.key | toRawJson }}
   {{- end }}
   {{- with .Values.stan.config }}
@@ -108,11 +111,16 @@ client_advertise: $POD_HOST
 }}
 {{- include "stan.entries" $keys }}
 {{- if .tls }}
-{{ include "stan.certificate" (dict "tls" .tls "path" "/etc/nats-certs/clients") }}
+{{ include "stan.certificate" (dict "tls" .tls "path" "/etc/nats-certs/clients" "caVerifies" (not $.Values.formerChart)) }}
 {{- end }}
 {{- include "stan.entries" .config }}
 {{- end }}
+{{- /* A single server of the former chart has no route port, and no network policy that would protect one. */}}
+{{- if or (not .Values.formerChart) (gt (int .Values.stan.replicas) 1) .Values.cluster.extraRoutes }}
 cluster {
+  {{- with .Values.cluster.name }}
+  name: {{ toRawJson . }}
+  {{- end }}
   listen: "0.0.0.0:6222"
   advertise: $POD_HOST
   no_advertise: {{ or (not .Values.nats.advertise) (.Values.cluster.noAdvertise | default false) }}
@@ -131,7 +139,27 @@ cluster {
   ]
   {{- end }}
   {{- if .Values.cluster.tls }}
-  {{- include "stan.certificate" (dict "tls" .Values.cluster.tls "path" "/etc/nats-certs/routes") | nindent 2 }}
+  {{- include "stan.certificate" (dict "tls" .Values.cluster.tls "path" "/etc/nats-certs/routes" "caVerifies" true) | nindent 2 }}
   {{- end }}
 }
+{{- end }}
+{{- end -}}
+
+{{/* The entries of store_limits or of one channel. As in the former chart, a channel may be null and a size may be a string. */}}
+{{- define "stan.limits" -}}
+{{- range $key, $value := . }}
+{{- if and (eq $key "channels") (kindIs "map" $value) }}
+channels {
+  {{- range $channel, $limits := $value }}
+  {{ trimAll "\"" $channel | toRawJson }}: {
+    {{- with $limits }}{{ include "stan.limits" . | trim | nindent 4 }}{{ end }}
+  }
+  {{- end }}
+}
+{{- else if and (eq $key "max_bytes") (kindIs "string" $value) }}
+max_bytes: {{ $value }}
+{{- else }}
+{{- include "stan.entries" (dict $key $value) }}
+{{- end }}
+{{- end }}
 {{- end -}}

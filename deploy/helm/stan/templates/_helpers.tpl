@@ -2,13 +2,26 @@
 {{- .Values.nameOverride | default .Release.Name | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
-{{- define "stan.selector" -}}
+{{- define "stan.identity" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ include "stan.name" . }}
 {{- end -}}
 
+{{- define "stan.selector" -}}
+{{- if .Values.formerChart -}}
+app: {{ include "stan.name" . }}
+{{- else -}}
+{{ include "stan.identity" . }}
+{{- end -}}
+{{- end -}}
+
+{{/* The labels of the server pods, which podLabels cannot override. */}}
+{{- define "stan.podLabels" -}}
+{{- merge (include "stan.selector" . | fromYaml) (include "stan.identity" . | fromYaml) | toYaml -}}
+{{- end -}}
+
 {{- define "stan.labels" -}}
-{{ include "stan.selector" . }}
+{{ include "stan.podLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
@@ -33,6 +46,58 @@ partitioning without a cluster group name.
 {{- if or (eq .Values.store.type "file") (include "stan.clustered" .) -}}yes{{- end -}}
 {{- end -}}
 
+{{/* The name of the data volume and of its claim template. */}}
+{{- define "stan.volume" -}}
+{{- if .Values.formerChart -}}{{ include "stan.name" . }}-pvc{{- else -}}data{{- end -}}
+{{- end -}}
+
+{{/* "yes" if the data volume is a single claim that belongs to the Helm release. Only the former chart created one. */}}
+{{- define "stan.ownsClaim" -}}
+{{- with .Values.store.volume.persistentVolumeClaim -}}
+{{- if and $.Values.formerChart (not .existingClaim) -}}yes{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The name of the claim that holds the first server's data. */}}
+{{- define "stan.claim" -}}
+{{- if include "stan.ownsClaim" . -}}
+{{- include "stan.volume" . -}}
+{{- else if .Values.store.volume.persistentVolumeClaim -}}
+{{- required "store.volume.persistentVolumeClaim: set claimName" .Values.store.volume.persistentVolumeClaim.claimName -}}
+{{- else -}}
+{{- include "stan.volume" . }}-{{ include "stan.name" . }}-0
+{{- end -}}
+{{- end -}}
+
+{{- define "stan.claimSpec" -}}
+{{- with .Values.store.volume -}}
+accessModes: {{ (kindIs "string" .accessModes | ternary (list .accessModes) .accessModes) | toJson }}
+{{- with .storageClass }}
+storageClassName: {{ . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .storageSize }}
+{{- end -}}
+{{- end -}}
+
+{{/* stan.auth as JSON, without empty values. The map is empty if `enabled` is false. */}}
+{{- define "stan.auth" -}}
+{{- $auth := .Values.stan.auth | default dict -}}
+{{- $found := dict -}}
+{{- if dig "enabled" true $auth -}}
+{{- range $key, $value := omit $auth "enabled" -}}
+{{- if $value -}}{{- $_ := set $found $key $value -}}{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $found -}}
+{{- end -}}
+
+{{/* The user name, password and token of "stan.auth", as JSON. They reach the server through a secret. */}}
+{{- define "stan.login" -}}
+{{- omit (include "stan.auth" . | fromJson) "nkeySeedFile" | toJson -}}
+{{- end -}}
+
 {{- define "stan.image" -}}
 {{- .Values.stan.image | default (printf "%s:%s" .Values.image.repository .Values.image.tag) -}}
 {{- end -}}
@@ -46,14 +111,21 @@ partitioning without a cluster group name.
 {{- end }}
 {{- end -}}
 
-{{/* A `tls` section for the certificate files mounted at `path`. */}}
+{{/* A `tls` section for the certificate files mounted at `path`. With `caVerifies`, a CA implies `verify`. */}}
 {{- define "stan.certificate" -}}
 tls {
   cert_file: {{ printf "%s/%s" .path (.tls.cert | default "tls.crt") | toRawJson }}
   key_file: {{ printf "%s/%s" .path (.tls.key | default "tls.key") | toRawJson }}
   {{- with .tls.ca }}
   ca_file: {{ printf "%s/%s" $.path . | toRawJson }}
+  {{- end }}
+  {{- if dig "verify" (and .tls.ca .caVerifies) .tls }}
   verify: true
+  {{- end }}
+  {{- range $key, $value := pick .tls "verifyAndMap" "insecure" "timeout" "curvePreferences" }}
+  {{- if $value }}
+  {{ snakecase $key }}: {{ toRawJson $value }}
+  {{- end }}
   {{- end }}
 }
 {{- end -}}
@@ -68,7 +140,7 @@ tls {
 {{- with .credentials.secret -}}
 {{- $found = append $found (dict "volume" "credentials" "path" "/etc/stan-creds" "secret" .name) -}}
 {{- end -}}
-{{- with .auth.nkeySeedFile -}}
+{{- with (include "stan.auth" $ | fromJson).nkeySeedFile -}}
 {{- $found = append $found (dict "volume" "nkey" "path" "/etc/stan-nkey" "secret" .secret.name) -}}
 {{- end -}}
 {{- end -}}

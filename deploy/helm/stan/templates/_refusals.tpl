@@ -4,9 +4,18 @@
 {{- $stan := .Values.stan -}}
 {{- $replicas := int $stan.replicas -}}
 {{- if regexMatch "^(docker\\.io/)?(library/)?nats-streaming([:@]|$)" ($stan.image | default "") -}}
-{{- fail (printf "stan.image: %s is the original server: remove this value and set image.repository" $stan.image) -}}
+{{- fail (printf "stan.image: %s is the original server: set it to an image of this server" $stan.image) -}}
 {{- end -}}
+{{- include "stan.refuse.upgrade" . -}}
 {{- $group := include "stan.group" . -}}
+{{- with .Values.backup -}}
+{{- if and (or .schedule .restore) (not (and (eq $store.type "file") $store.volume.enabled)) -}}
+{{- fail "backup: backups require store.type=file and store.volume.enabled=true" -}}
+{{- end -}}
+{{- if and .schedule $group -}}
+{{- fail "backup.schedule: not supported for an FT group: run `stan-admin backup` in the active server's pod" -}}
+{{- end -}}
+{{- end -}}
 {{- if and $group (eq $store.type "memory") -}}
 {{- fail "store.ft.group: an FT group requires a shared store: set store.type to file or sql" -}}
 {{- end -}}
@@ -47,7 +56,7 @@
 {{- fail "store.file.options.slice_archive_script: cannot be combined with store.backup.enabled, which uses store.backup.backupScript: set only one of them" -}}
 {{- end -}}
 {{- end -}}
-{{- if and $store.volume.persistentVolumeClaim (not (and $group (eq $store.type "file"))) -}}
+{{- if and $store.volume.persistentVolumeClaim (not (and $group (eq $store.type "file"))) (or (not .Values.formerChart) (include "stan.clustered" .)) -}}
 {{- fail "store.volume.persistentVolumeClaim: only an FT group with a file store shares a volume: remove this value, other nodes get their own claims" -}}
 {{- end -}}
 {{- if dig "serviceRoleAuth" "enabled" false $stan.nats -}}
@@ -82,6 +91,20 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Kubernetes rejects a change of a StatefulSet's selector, but only after Helm has replaced the configuration and the service. */}}
+{{- define "stan.refuse.upgrade" -}}
+{{- if .Release.IsUpgrade -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "stan.name" .) -}}
+{{- $isFormer := not (hasKey .spec.selector.matchLabels "app.kubernetes.io/instance") -}}
+{{- if and $isFormer (not $.Values.formerChart) -}}
+{{- fail "this Helm release was installed with the former chart: pass `--values deploy/helm/former-chart.yaml` before your own values" -}}
+{{- else if and $.Values.formerChart (not $isFormer) -}}
+{{- fail "formerChart: this Helm release was not installed with the former chart: omit former-chart.yaml" -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The checks of "stan.refuse" that apply to a SQL store. */}}
 {{- define "stan.refuse.sql" -}}
 {{- $sql := .Values.store.sql -}}
@@ -94,7 +117,7 @@
 {{- if and (include "stan.clustered" .) (not (contains "$(POD_NAME)" ($sql.source | default ""))) -}}
 {{- fail "store.sql.source: each node of a cluster needs its own database: use $(POD_NAME) in the database name, or set store.ft.group to share one database" -}}
 {{- end -}}
-{{- if dig "initdb" "enabled" false $sql -}}
+{{- if and (dig "initdb" "enabled" false $sql) (not .Values.formerChart) -}}
 {{- fail "store.sql.initdb.enabled: create the tables before installing, using the SQL that `stan-admin tables` prints" -}}
 {{- end -}}
 {{- end -}}
@@ -102,7 +125,7 @@
 {{/* A comma-separated list of the former chart's values that are set but have no effect. */}}
 {{- define "stan.ignored" -}}
 {{- $found := list -}}
-{{- range $path := list "exporter.enabled" "exporter.image" "exporter.pullPolicy" "exporter.resources" "exporter.securityContext" "reloader" "bootconfig" "clusterReadinessProbe" "nats.image" "nats.pullPolicy" "store.sql.dbName" "store.sql.dbUser" "store.sql.dbPassword" "store.sql.dbHost" "store.sql.dbPort" "stan.tls.settings.timeout" -}}
+{{- range $path := list "exporter.enabled" "exporter.image" "exporter.args" "exporter.serviceMonitor.path" "exporter.pullPolicy" "exporter.resources" "exporter.securityContext" "reloader" "bootconfig" "clusterReadinessProbe" "nats.image" "nats.pullPolicy" "store.sql.initdb.enabled" "store.sql.dbName" "store.sql.dbUser" "store.sql.dbPassword" "store.sql.dbHost" "store.sql.dbPort" "stan.tls.settings.timeout" -}}
 {{- $value := $.Values.AsMap -}}
 {{- range $key := splitList "." $path -}}
 {{- $value = get ($value | default dict) $key -}}

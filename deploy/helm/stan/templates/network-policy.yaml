@@ -29,6 +29,14 @@ spec:
               {{- include "stan.selector" . | nindent 14 }}
               {{- end }}
     {{- end }}
+    {{- if (.Values.backup).schedule }}
+    - ports:
+        - port: monitor
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "stan.jobLabels" . | nindent 14 }}
+    {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - ports:
         - port: monitor

@@ -9,7 +9,7 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ int .Values.stan.replicas }}
-  podManagementPolicy: Parallel
+  podManagementPolicy: {{ if .Values.formerChart }}OrderedReady{{ else }}Parallel{{ end }}
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -17,31 +17,16 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "stan.selector" . | nindent 8 }}
+        {{- merge (include "stan.podLabels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         # A configuration change alters this checksum, which triggers a rolling restart.
-        checksum/config: {{ cat (include "stan.configuration" .) .Values.store.sql.source | sha256sum }}
+        checksum/config: {{ cat (include "stan.configuration" .) .Values.store.sql.source (include "stan.login" .) | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "stan.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 30
-      {{- with .Values.serviceAccountName }}
-      serviceAccountName: {{ . }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.securityContext }}
-      securityContext:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       affinity:
         {{- if .Values.affinity }}
         {{- toYaml .Values.affinity | nindent 8 }}
@@ -62,18 +47,13 @@ spec:
           {{- toYaml (merge (omit . "labelSelector") (dict "whenUnsatisfiable" "DoNotSchedule")) | nindent 10 }}
         {{- end }}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
+      {{- with .Values.initContainers }}
+      initContainers:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
         - name: stan
-          image: {{ include "stan.image" . | quote }}
-          imagePullPolicy: {{ .Values.stan.pullPolicy | default .Values.image.pullPolicy }}
+          {{- include "stan.container" . | nindent 10 }}
           args: ["-c", "/etc/stan-config/stan.conf"]
           env:
             - name: POD_NAME
@@ -86,17 +66,16 @@ spec:
                   fieldPath: metadata.namespace
             - name: POD_HOST
               value: $(POD_NAME).{{ $name }}.$(POD_NAMESPACE).svc
-            {{- with .Values.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- with include "stan.env" . | trim }}{{ nindent 12 . }}{{ end }}
             {{- if eq .Values.store.type "sql" }}
             {{- include "stan.database" . | trim | nindent 12 }}
             {{- end }}
-            {{- with .Values.store.encryption.secret }}
-            - name: NATS_STREAMING_ENCRYPTION_KEY
+            {{- range $key, $_ := include "stan.login" . | fromJson }}
+            - name: STAN_AUTH_{{ upper $key }}
               valueFrom:
                 secretKeyRef:
-                  {{- toYaml . | nindent 18 }}
+                  name: {{ $name }}-nats-login
+                  key: {{ $key }}
             {{- end }}
           ports:
             {{- if not .Values.stan.nats.url }}
@@ -109,21 +88,17 @@ spec:
               containerPort: 8222
           startupProbe:
             {{- toYaml .Values.startupProbe | nindent 12 }}
+          {{- with .Values.livenessProbe }}
+          {{- if dig "enabled" true . }}
           livenessProbe:
-            {{- toYaml .Values.livenessProbe | nindent 12 }}
+            {{- .probe | default (omit . "enabled" "probe") | toYaml | nindent 12 }}
+          {{- end }}
+          {{- end }}
           readinessProbe:
             {{- toYaml .Values.readinessProbe | nindent 12 }}
-          {{- with .Values.resources }}
-          resources:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- with .Values.stan.securityContext }}
-          securityContext:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
           volumeMounts:
             {{- if include "stan.disk" . }}
-            - name: data
+            - name: {{ include "stan.volume" . }}
               mountPath: {{ .Values.store.volume.mount }}
             {{- end }}
             - name: config
@@ -135,7 +110,13 @@ spec:
               mountPath: {{ .path }}
               readOnly: true
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - name: config
           configMap:
             name: {{ $name }}-config
@@ -148,29 +129,21 @@ spec:
         - name: {{ .volume }}
           secret:
             secretName: {{ .secret }}
-            defaultMode: 0440
+            {{- /* The former chart's pods may have a user but no fsGroup. */}}
+            defaultMode: {{ if $.Values.formerChart }}0444{{ else }}0440{{ end }}
         {{- end }}
         {{- if and (include "stan.disk" .) (not .Values.store.volume.enabled) }}
-        - name: data
+        - name: {{ include "stan.volume" . }}
           emptyDir: {}
-        {{- end }}
-        {{- if and (include "stan.disk" .) (include "stan.group" .) }}
-        - name: data
+        {{- else if and (include "stan.disk" .) .Values.store.volume.persistentVolumeClaim }}
+        - name: {{ include "stan.volume" . }}
           persistentVolumeClaim:
-            {{- toYaml .Values.store.volume.persistentVolumeClaim | nindent 12 }}
+            claimName: {{ include "stan.claim" . | quote }}
         {{- end }}
-  {{- if and (include "stan.disk" .) .Values.store.volume.enabled (not (include "stan.group" .)) }}
-  {{- with .Values.store.volume }}
+  {{- if and (include "stan.disk" .) .Values.store.volume.enabled (not .Values.store.volume.persistentVolumeClaim) }}
   volumeClaimTemplates:
     - metadata:
-        name: data
+        name: {{ include "stan.volume" . }}
       spec:
-        accessModes: {{ (kindIs "string" .accessModes | ternary (list .accessModes) .accessModes) | toJson }}
-        {{- with .storageClass }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .storageSize }}
-  {{- end }}
+        {{- include "stan.claimSpec" . | nindent 8 }}
   {{- end }}

@@ -12,4 +12,4 @@ configMapGenerator:
 images:
   - name: nats-streaming-server
     newName: nats-streaming-server
-    newTag: latest
+    newTag: "0.5.0"

@@ -10,4 +10,4 @@ resources:
 images:
   - name: nats-streaming-server
     newName: nats-streaming-server
-    newTag: latest
+    newTag: "0.5.0"

@@ -15,4 +15,4 @@ replicas:
 images:
   - name: nats-streaming-server
     newName: nats-streaming-server
-    newTag: latest
+    newTag: "0.5.0"

@@ -1,0 +1,55 @@
+# Restores stan-0 from the claim `stan-backups` into a new volume. See docs/operate/kubernetes.md.
+# Give the claim the size and storage class of your StatefulSet's claims, and the Job your image.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-stan-0
+  labels:
+    app.kubernetes.io/name: stan
+spec:
+  accessModes: ["ReadWriteOnce"]
+  resources:
+    requests:
+      storage: 10Gi
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: stan-restore
+  labels:
+    app.kubernetes.io/name: stan-backup
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      automountServiceAccountToken: false
+      restartPolicy: Never
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - {name: data, persistentVolumeClaim: {claimName: data-stan-0}}
+        - {name: backups, persistentVolumeClaim: {claimName: stan-backups}}
+      containers:
+        - name: stan-admin
+          image: nats-streaming-server:0.5.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: ["ALL"]}
+          workingDir: /backups
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: backups, mountPath: /backups}
+          # The first argument is a file name or a pattern, of which the last match is restored.
+          command: [sh, -ec, 'for file in $0; do :; done; exec stan-admin restore "$file" "$@"']
+          args:
+            - stan.*Z.backup
+            - --dir=/data/store
+            - --clustered
+            - --node-id=stan-0
+            - --log-path=/data/log
