@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from server.broker.channels import Channels
+from server.broker.delivery.ages import Ages
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.scheduler import Scheduler
@@ -46,6 +47,8 @@ class DeliveryContext:
     dropped: int = 0
     """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
     given_up: GivenUpCounts = field(default_factory=GivenUpCounts)
+    ages: dict[int, Ages] = field(default_factory=dict)
+    """The watchdog's samples, by the ID of each subscription or queue group that has pending messages."""
     unflushed_bytes: int = 0
     sent_bytes: int = 0
 

@@ -304,6 +304,7 @@ class DeliveryRouter:
             self._groups,
             self._by_channel,
             self.context.scheduler.changed,
+            self.context.ages,
             self.dispatchers,
         ):
             yield from clear_in_steps(kept)

@@ -5,11 +5,14 @@ bounded number of dispatchers, so a *pass* over all of them can take several che
 """
 
 import logging
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from server.broker.delivery.ages import Ages
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.router import DeliveryRouter
+from server.broker.ingest.ack_windows import GroupWindow
 from server.broker.shell import Shell
 
 logger = logging.getLogger(__name__)
@@ -43,6 +46,8 @@ class Watchdog:
     """(next sequence, redelivery total) by ID of each dispatcher that seemed stuck. No change confirms it next time."""
     _sums: tuple[int, int, int] = (0, 0, 0)
     """The current pass's running totals of pending messages, subscriptions at MaxInflight and stuck dispatchers."""
+    _aged: list[int] = field(default_factory=list)
+    """The keys of `DeliveryContext.ages` that have yet to be checked for removed subscriptions."""
 
     def start(self) -> None:
         self.shell.set_timeout(INTERVAL_S, self._check)
@@ -57,6 +62,7 @@ class Watchdog:
             self._keys = list(dispatchers)
         seen, self._keys = self._keys[:CHECK_MAX], self._keys[CHECK_MAX:]
         self._count([dispatchers[key] for key in seen if key in dispatchers], is_behind=is_behind)
+        self._forget_removed()
         if is_behind:
             return
         for key in {*suspects, *seen}:
@@ -74,14 +80,44 @@ class Watchdog:
             else:
                 self._suspects[key] = position
 
+    def _sample(self, dispatchers: list[Dispatcher]) -> Iterator[None]:
+        context = self.delivery.context
+        for dispatcher in dispatchers:
+            if self.delivery.dispatchers.get(dispatcher.key) is dispatcher and dispatcher.subscribers:
+                window = dispatcher.window
+                oldest = window.holders.floor + 1 if isinstance(window, GroupWindow) else window.floor
+                context.ages.setdefault(dispatcher.key, Ages()).sample(
+                    range(oldest, dispatcher.next_seq),
+                    dispatcher.statistics()[0],
+                    dispatcher.extensions,
+                    next(iter(dispatcher.subscribers.values())).subscribed_ns,
+                    context.monotonic_ns(),
+                )
+            yield
+
+    def _forget_removed(self) -> None:
+        ages, state = self.delivery.context.ages, self.delivery.context.store.state
+        self._aged = self._aged or list(ages)
+        for key in self._aged[-CHECK_MAX:]:
+            if key not in state.subscriptions and key not in state.groups:
+                ages.pop(key, None)
+        del self._aged[-CHECK_MAX:]
+
     def _count(self, seen: list[Dispatcher], *, is_behind: bool) -> None:
         """Add `seen` to the pass's statistics (O311). If the scheduler `is_behind`, none of them counts as stuck."""
         pending, stalled, waiting = self._sums
+        ages, holding = self.delivery.context.ages, []
         for dispatcher in seen:
             held, full = dispatcher.statistics()
+            if held:
+                holding.append(dispatcher)
+            elif dispatcher.subscribers and not dispatcher.in_first_pass:
+                ages.pop(dispatcher.key, None)
             pending += held
             stalled += full
             waiting += not is_behind and dispatcher.is_stuck()
+        if holding:
+            self.shell.schedule_in_slices(self._sample(holding))
         self._sums = (pending, stalled, waiting)
         if not self._keys:  # the pass is complete
             self.pending, self.stalled, self.waiting = self._sums
