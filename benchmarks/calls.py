@@ -28,7 +28,7 @@ COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
 
 PUBLISHES = 16
 
-LIMITS = {(1, "leader"): (163, 1), (3, "leader"): (313, 4), (3, "follower"): (156, 1)}
+LIMITS = {(1, "leader"): (163, 1), (3, "leader"): (313, 4), (3, "follower"): (104, 1)}
 """Calls (about 5% above the count) and loop iterations, by cluster size and role.
 
 A cluster leader needs an iteration for the publish, one for its journal write, and one for each follower's response.

@@ -85,6 +85,8 @@ class Replica:
         self._sample_due_s = float("-inf")  # the leader's commit index is sampled once per heartbeat interval
         self.sender: LogSender | None = None
         """The leader's replication state, or None if this node is not the leader."""
+        self.spares: list[Member] = []
+        """The followers that the quorum does not need at present. They get no new entries until `flush`."""
         self._learners: tuple[Member, ...] = ()
         self._defers_until_s = float("-inf")  # after resigning, this node starts no election until then
         self._leader_term = 0  # the latest term in which this node heard from a leader or was the leader
@@ -203,8 +205,23 @@ class Replica:
         self._log_configuration(configuration, 0)
 
     def flush(self) -> None:
+        self.spares = []
         if self.sender is not None:
             self.sender.send(is_heartbeat=False)
+
+    def flush_to_quorum(self) -> None:
+        """Send new entries only to the most up-to-date followers that make a quorum. `flush` must follow soon."""
+        sender, configuration = self.sender, self._configurations.current
+        assert sender is not None
+        assert configuration is not None
+        followers = sender.progress()
+        if not self.spares:
+            voters = [progress for progress in followers if progress.member in configuration.members]
+            voters.sort(key=attrgetter("match_index"), reverse=True)
+            self.spares = [progress.member for progress in voters[configuration.majority - self.is_voter :]]
+        for progress in followers:
+            if progress.member not in self.spares:
+                sender.send_to(progress.member)
 
     @property
     def is_alone(self) -> bool:
@@ -411,7 +428,8 @@ class Replica:
         configuration = self._configurations.current
         if configuration is not None and member in configuration.members:
             self.consensus.acknowledged(member, progress.match_index)
-        sender.send_to(member)
+        if member not in self.spares:
+            sender.send_to(member)
 
     def _snapshot_offer(self, member: Member, message: SnapshotOffer) -> None:
         if not self._accepts_leader(member, message.term):

@@ -15,7 +15,7 @@ import math
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from raft.consensus.replica import Replica
 from raft.engine import Role
@@ -33,6 +33,16 @@ from .wakeup import Scheduler, Wakeup
 
 GATED = (AppendResponse, VoteRequest, VoteResponse)
 """The message types that report this node's log or vote, and so are sent only after the journal's fsync."""
+
+SPARE_INTERVAL_S: Final = 0.003
+"""The interval at which small entries go to the followers that the quorum does not need. Sending and writing several
+together saves CPU time. A follower that stalls delays a commit by about this long, and another then replaces it."""
+
+SMALL_BYTES: Final = 16 * 1024
+"""The size of an entry or a journal write below which its fixed cost dominates, so that batching pays."""
+
+UNAPPLIED_MAX: Final = 32
+"""The number of small committed entries that a busy follower applies together. The next heartbeat applies the rest."""
 
 
 class FsyncGate:
@@ -112,6 +122,8 @@ class Driver:
         self._loop = loop
         self._follow_ups = follow_ups
         self._wakeup = Wakeup(loop, self._on_timer)
+        self._spare_wakeup = Wakeup(loop, self._flush_spares)
+        self._spares_due_s = -math.inf
         self._timer_role = Role.FOLLOWER
         """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
         self._is_writing = False
@@ -141,6 +153,7 @@ class Driver:
         """Cancel the timer, and ignore all further requests for work."""
         self.is_closed = self._is_idle = True
         self._wakeup.set(None)
+        self._spare_wakeup.set(None)
         if self._became_idle is not None:
             self._became_idle.set()
 
@@ -189,6 +202,20 @@ class Driver:
     def replicate(self) -> None:
         """Send newly proposed entries to the followers, and start writing them to the journal."""
         self._is_about_to_flush = True
+        if self._peers is None:
+            self.write()
+        # While this node's own disk is behind, the quorum needs one more follower.
+        elif self._is_writing or self._loop.time() >= self._spares_due_s or len(self._log[-1].command) >= SMALL_BYTES:
+            self._flush_spares()
+        else:
+            had_spares = bool(self._replica.spares)
+            self._replica.flush_to_quorum()
+            if self._replica.spares and not had_spares:
+                self._spare_wakeup.set(self._spares_due_s)
+            self.write()
+
+    def _flush_spares(self) -> None:
+        self._is_about_to_flush, self._spares_due_s = True, self._loop.time() + SPARE_INTERVAL_S
         self._replica.flush()
         self.write()
 
@@ -232,11 +259,16 @@ class Driver:
     def _step(self) -> None:  # noqa: C901  each stage is skipped if it has nothing to do
         """Send, write, commit and apply, and schedule another step if that leaves work."""
         self._step_is_due = True
-        has_backlog = False
+        has_backlog = can_wait = False
         try:
             if self._written is None:
                 self.write()
             if self._written is not None and not self.is_closed:
+                can_wait = (
+                    self._consensus.role is Role.FOLLOWER
+                    and self._written.record_bytes < SMALL_BYTES
+                    and self._consensus.commit_index - self._consensus.applied_index < UNAPPLIED_MAX
+                )
                 self._log.done(self._written)
                 self._is_writing, self._written = False, None
                 if self._gate.waiting:
@@ -244,7 +276,7 @@ class Driver:
                         self._node.send_now(member, message)
                 self.write()  # the disk writes the next records while these are applied
             was_due, self._tick_is_due = self._tick_is_due, False
-            if not self.is_closed and (was_due or self._consensus.can_advance):
+            if not self.is_closed and (was_due or (not can_wait and self._consensus.can_advance)):
                 self.ticks += 1
                 self._replica.tick()
                 self.write()

@@ -131,10 +131,12 @@ class Simulation:
 
     def settle(self, unrest: Callable[[], str]) -> None:
         """Run until `unrest`, which is too expensive to call after every callback, has nothing to report."""
-        end = self.time.now + CONVERGENCE_S
+        # A poison message behind another one counts no attempts during its grace period (B458).
+        within_s = CONVERGENCE_S + 5 * self.profile.max_deliveries * self.profile.ack_wait_s
+        end = self.time.now + within_s
         while text := unrest():
             if self.time.now > end:
-                raise ViolationError("R19", f"after {CONVERGENCE_S} s, {text}: {'; '.join(map(str, self.groups))}")
+                raise ViolationError("R19", f"after {within_s} s, {text}: {'; '.join(map(str, self.groups))}")
             self.wait(5 * LOOK_S)
 
     def do(self, work: Coroutine[Any, Any, Any], text: str = "a client did not finish", within_s: float = 60.0) -> Any:
