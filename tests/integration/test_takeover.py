@@ -89,6 +89,7 @@ async def test_rolling_replacement(cluster):
         assert response.status == 200
     second.start()
     assert await stored_before(cluster.url, b"x") == [b"data"] * 3
+    assert all((node.directory / "stan..data" / FENCE_FILE).exists() for node in (first, second))
     last.spawn()
     cluster.wait_leader().wait_for_log('node "a" has caught up')
     second.stop()

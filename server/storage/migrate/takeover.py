@@ -53,8 +53,8 @@ logger = logging.getLogger(__name__)
 RECORD_FILE: Final = "takeover.json"
 STAGING_DIRECTORY: Final = "importing"
 
-FENCE_FILE: Final = "msgs.taken-over--export-the-data-or-delete-this-file.dat"
-"""A file that keeps the original from starting. It takes this for a misnamed message file, and logs the name."""
+FENCE_FILE: Final = "msgs.taken-over--export-or-move-this-directory-first.dat"
+"""A file that makes the original exit at startup, with an error that shows this name as an invalid message file."""
 
 STAMP_BYTES: Final = 8192
 """The number of bytes at each end of a file that are checksummed to detect that the original has written to it."""
@@ -195,10 +195,10 @@ class Takeover:
 
     def _check_unchanged(self) -> None:
         """Raise DataError if the original has written to its files since the import. Deleted files do not count."""
-        if (self._own / FENCE_FILE).exists():  # an attempt to start may have trimmed files, but has served nothing
-            return
+        is_fenced = (self._own / FENCE_FILE).exists()  # a failed start of the original may still have trimmed files
         for name, stamp in self._stamps().items():
-            if self.record.stamps.get(name) != stamp:
+            known = self.record.stamps.get(name, (0, 0))
+            if stamp != known and not (is_fenced and stamp[0] < known[0]):
                 rest = "" if self._log_path is None else f" and {quote(str(self._journal))} of every node"
                 raise DataError(
                     f"the original server has written to {name} since this server took over its data, so each may have"
@@ -215,8 +215,10 @@ class Takeover:
 
     def _install(self) -> None:
         options, record = self._options, self.record
-        # A leftover FT standby would serve the outdated files, and max_inactivity would delete the own directory.
-        if (options.ft_group or options.limits.max_inactivity_ns) and not (self._own / FENCE_FILE).exists():
+        # One leftover standby or reverted node could make the original serve its outdated files and reuse sequences.
+        # With max_inactivity, it would delete the own directory as an unused channel.
+        must_fence = options.ft_group or options.cluster or options.limits.max_inactivity_ns
+        if must_fence and not (self._own / FENCE_FILE).exists():
             (self._own / FENCE_FILE).touch()
             sync_directory(self._own)
         if not self._staging.exists():

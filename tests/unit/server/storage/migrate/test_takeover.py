@@ -69,9 +69,11 @@ def test_a_refusal_changes_nothing(old, monkeypatch, cause):
     assert contents(old.directory) == before
 
 
-def test_the_original_has_run_again(old):
+@pytest.mark.parametrize("ft_group", ["", "g"])
+def test_the_original_has_run_again(old, ft_group):
     """O531."""
-    start(old.directory)
+    (old.directory / "stan..data").mkdir()
+    start(old.directory, ft_group=ft_group)
     old.channel("store").slice(1, seqs=range(4, 5))
     with pytest.raises(DataError, match=r"has written to 'store/msgs.1.dat'.* move .* rename "):
         start(old.directory)
