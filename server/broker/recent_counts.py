@@ -45,7 +45,7 @@ class RefusedWrite(NamedTuple):
 
 
 class RecentRefusals(OrderedDict[RefusedWrite, RecentCount]):
-    """The numbers of refused messages by cause, the most recent cause last."""
+    """Counts refused publishes or dead letters per channel and reason, with the most recently updated count last."""
 
     def count(self, refusal: RefusedWrite, now_ns: int) -> None:
         self.setdefault(refusal, RecentCount()).add(1, now_ns)

@@ -9,6 +9,7 @@ Only the command line parser is imported up front. The other imports take about 
 help, version or opening the client port (see `head_start`). Ctrl-C during those imports exits cleanly.
 """
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -57,6 +58,7 @@ def _run(argv: Sequence[str]) -> int:
         from . import signal_command  # noqa: PLC0415  only this option needs it
 
         return signal_command.run(str(signals[-1]))
+    gc.set_threshold(100_000)  # imports make little garbage; `memory.resume_gc` sets the thresholds for serving
     from server.runtime.signals import held  # noqa: PLC0415  only needed to run the server
 
     with held():

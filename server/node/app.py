@@ -12,9 +12,6 @@ from typing import TYPE_CHECKING
 
 from raft.errors import RaftError
 from server.clock import SystemClock
-from server.cluster.ft.group import FtGroup
-from server.cluster.node import ClusterNode
-from server.cluster.partitioning.exchange import CLUSTER_GROUP, Exchange
 from server.cluster.partitioning.ownership import Ownership
 from server.cluster.step_down import database_watch
 from server.config.cluster import ClusterOptions
@@ -43,6 +40,9 @@ from store.errors import StoreError
 from store.files.directory import FOREIGN_FILE, own_directory
 
 if TYPE_CHECKING:
+    from server.cluster.ft.group import FtGroup
+    from server.cluster.node import ClusterNode
+    from server.cluster.partitioning.exchange import Exchange
     from server.extensions.jetstream.mirrors import JetStreamConnection
     from server.monitoring.status.watch import StatusWatch
 
@@ -102,6 +102,8 @@ class Server:
         if not options.ft_group:
             await self._serve(nats, router)
             return
+        from server.cluster.ft.group import FtGroup  # noqa: PLC0415  often unused
+
         self._ft_group = self._source.ft_group = group = FtGroup(
             options,
             server_id=self._server_id,
@@ -228,8 +230,10 @@ class Server:
 
     async def _start_partitioning(
         self, options: Options, nats: NatsAccess, router: ClientRouter, data: Data
-    ) -> Exchange:
+    ) -> "Exchange":
         """Start exchanging channel lists with the other servers. Raises PartitioningError if they overlap (O467)."""
+        from server.cluster.partitioning.exchange import CLUSTER_GROUP, Exchange  # noqa: PLC0415  often unused
+
         server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
         if options.cluster is not None:
             server_id = CLUSTER_GROUP + options.cluster.group
@@ -254,7 +258,9 @@ class Server:
 
     async def _join_cluster(
         self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: Data
-    ) -> ClusterNode:
+    ) -> "ClusterNode":
+        from server.cluster.node import ClusterNode  # noqa: PLC0415  often unused
+
         node = ClusterNode(
             cluster,
             cluster_id=options.cluster_id,

@@ -15,7 +15,6 @@ from server.broker.delivery.router import DeliveryStatistics
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
-from server.cluster.ft.group import FtGroup
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
@@ -31,6 +30,7 @@ from store.files.volume import SIZELESS, read_volume
 from store.machine.state import State
 
 if TYPE_CHECKING:
+    from server.cluster.ft.group import FtGroup
     from server.extensions.moves.service import RunningMove
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
@@ -51,7 +51,7 @@ class NodeMonitoringSource:
     selector: TimedSelector
     nats: NatsAccess | None = None
     router: ClientRouter | None = None
-    ft_group: FtGroup | None = None
+    ft_group: "FtGroup | None" = None
     takeover: NatsConnection | None = None
     """The NATS connection of a node that waits for more of the original's nodes to be replaced.
 

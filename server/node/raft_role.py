@@ -12,9 +12,6 @@ from raft.node import RaftNode
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.clock import clock_functions
 from server.cluster.feature_level import FeatureLevel
-from server.cluster.ft.group import FtGroup
-from server.cluster.node import ClusterNode
-from server.cluster.partitioning.exchange import Exchange
 from server.cluster.step_down import TRANSFER_TIMEOUT_S, StepDown
 from server.errors import NatsUnavailableError
 from server.extensions.port import BuildExtensions
@@ -34,6 +31,9 @@ from store.errors import CorruptionError
 from store.files.volume import read_volume
 
 if TYPE_CHECKING:
+    from server.cluster.ft.group import FtGroup
+    from server.cluster.node import ClusterNode
+    from server.cluster.partitioning.exchange import Exchange
     from server.monitoring.status.watch import StatusWatch
 
 logger = logging.getLogger(__name__)
@@ -55,12 +55,12 @@ class RaftRole:
         self,
         reloader: Reloader,
         data: Data,
-        cluster: ClusterNode | None,
-        group: FtGroup | None,
+        cluster: "ClusterNode | None",
+        group: "FtGroup | None",
         router: ClientRouter,
         shutdown: Shutdown,
         extensions: BuildExtensions,
-        exchange: Exchange | None,
+        exchange: "Exchange | None",
     ) -> None:
         self._exchange = exchange
         self._extensions = extensions

@@ -72,6 +72,9 @@ def test_nobody_pays_for_what_he_does_not_use() -> None:
     unused = {
         "aiohttp",
         "msgpack",
+        "nkeys",
+        "server.cluster.ft",
+        "server.cluster.node",
         "psycopg",
         "pymysql",
         "rich",

@@ -1,6 +1,6 @@
 """Builds the arguments and the configuration file of the embedded nats-server. Pure.
 
-All settings, and secrets in particular, are in the generated file (O112, O115), and the command line only names that
+All settings except the JetStream key are in the generated file (O112, O115), and the command line only names that
 file. The file combines the operator's NATS settings, the command-line options that override them, and the settings that
 this server needs.
 """

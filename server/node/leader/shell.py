@@ -14,16 +14,18 @@ from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from raft.node import RaftNode
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
-from server.cluster.ft.group import FtGroup
 from server.nats.connection import NatsConnection
 from server.nats.output_buffer import OutputBuffer
 from server.node.leader.commit_gate import CommitGate
 from server.runtime.time_slices import TIME_SLICE_MAX_NS, run_slice
+
+if TYPE_CHECKING:
+    from server.cluster.ft.group import FtGroup
 
 logger = logging.getLogger(__name__)
 
@@ -54,7 +56,7 @@ class FtLease:
     """The lease of an FT group's active server: valid while Raft's lease is, and no standby can have taken over."""
 
     raft: RaftNode
-    ft_group: FtGroup
+    ft_group: "FtGroup"
 
     def check_lease(self) -> bool:
         return self.raft.check_lease() and self.ft_group.is_certain
