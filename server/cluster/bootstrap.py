@@ -83,8 +83,11 @@ class Bootstrap:
         """
         node = self._node
         if node.is_new and is_taken_over:
-            while node.is_new and await self._request_join() is None:
-                logger.debug("waiting for the leader of the imported cluster")
+            # The imported cluster contacts all the original's members. A join request could reach another cluster.
+            self._connection.listen(self._connection.subjects.join, lambda _payload, _reply: None)
+            while not any(info.genesis for info in node.peer_infos().values()):
+                await self._wait(JOIN_INTERVAL_S)
+
         elif node.is_new and peers:
             await self._form_with_peers(peers)
         elif node.is_new and bootstrap:

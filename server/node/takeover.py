@@ -129,6 +129,8 @@ class _Election:
         self._inbox = new_inbox()
         self._sid = link.listen(self._inbox, self._on_answer)
         link.listen(self._subject, self._on_poll)
+        # This shows an empty node with --cluster_bootstrap that a cluster exists (O620).
+        link.listen(RaftSubjects(cluster_id, cluster.group).join, lambda _payload, _reply: None)
 
     async def run(self) -> None:
         failure: Exception | None = None

@@ -87,6 +87,10 @@ async def test_rolling_replacement(cluster):
     first.wait_for_log("nodes is replaced; missing: a, b")
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/healthz?kind=ready") as response:
         assert response.status == 200
+    empty = cluster.make("d", extra=["-cluster_bootstrap"])
+    empty.spawn()
+    empty.wait_for_log("a cluster exists")
+    empty.stop()
     second.start()
     assert await stored_before(cluster.url, b"x") == [b"data"] * 3
     assert all((node.directory / "stan..data" / FENCE_FILE).exists() for node in (first, second))
