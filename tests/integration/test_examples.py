@@ -1,10 +1,11 @@
 """The programs of examples/, run as their README says, in every language."""
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from tests.support.ports import HOST, free_port
 from tests.support.server_process import ServerProcess
 
 LANGUAGES = ("c", "node", "python")
-TASKS = ("publish", "subscribe", "durable", "worker", "replay")
+TASKS = ("publish", "subscribe", "durable", "worker", "long_job", "replay")
 TIMEOUT_S = 60.0
 
 
@@ -98,6 +99,21 @@ def test_every_task(language: str, server: ServerProcess, names: str) -> None:
             all_of_them.wait_for("#4 four", timeout_s=TIMEOUT_S)
         assert len(messages(all_of_them)) == 4
     assert sorted(messages(one) + messages(other)) == ["#1 one", "#2 two", "#3 three", "#4 four"]
+
+
+def test_a_job_of_ten_ack_waits_runs_once() -> None:
+    """B461, B463. Without extensions the job would be dropped, but the limit allows for a few stalls of the machine."""
+    with ServerProcess(options=("--max_deliveries", "5")) as server, ExitStack() as stack:
+        workers = {one: stack.enter_context(Examples(one, server.url).running("long_job", one)) for one in LANGUAGES}
+        for channel in workers:
+            Examples("c", server.url).publish(channel, "10", "invalid", "0")
+        for output in workers.values():
+            output.wait_for("#3 done", timeout_s=TIMEOUT_S)
+            assert [line for line in messages(output) if not line.startswith("#3")] == ["#1 started", "#1 done"]
+    dropped = re.findall(r'Message (\d) of channel "(\w+)" .* after (\d) deliveries', server.log)
+    assert sorted((seq, channel) for seq, channel, count in dropped if count != "5") == [
+        ("2", one) for one in LANGUAGES
+    ]
 
 
 @pytest.mark.parametrize("language", LANGUAGES)

@@ -85,6 +85,7 @@ class Client:
         self.client_id = ""
         self.unsubscribe_subject = ""
         self.close_subscription_subject = ""
+        self.ping_subject = ""
         self.subscriptions: dict[str, Subscription] = {}
         """The open subscriptions, keyed by delivery inbox."""
         self._sub_map = self.subscriptions  # libraries such as faststan use this name, and `_nc`
@@ -189,6 +190,7 @@ class Client:
         self._subscribe_subject = answer.subRequests
         self.unsubscribe_subject = answer.unsubRequests
         self.close_subscription_subject = answer.subCloseRequests
+        self.ping_subject = answer.pingRequests
         self._close_subject = answer.closeRequests
         self._is_open = True
         self._ended = asyncio.get_running_loop().create_future()
@@ -297,6 +299,7 @@ class Client:
         max_inflight: int = DEFAULT_MAX_INFLIGHT,
         durable_name: str | None = None,
         pending_limits: int = DEFAULT_PENDING_LIMIT,
+        keep_alive: bool = False,
     ) -> Subscription:
         """Subscribe to the channel `subject`.
 
@@ -314,6 +317,8 @@ class Client:
             error_cb: called with any exception that `cb` raises.
             max_inflight: maximum number of unacknowledged messages.
             pending_limits: number of messages that may be buffered for `cb`. At least twice `max_inflight` is used.
+            keep_alive: extend the ack wait of a message while it is handled or waits behind one that is, and ignore
+                its redeliveries meanwhile. The handler must not block the event loop.
 
         Raises:
             StanError: the server refused the subscription.
@@ -332,7 +337,7 @@ class Client:
         )
         subscription = Subscription(
             self, subject, queue, durable_name, cb, error_cb, manual_acks=manual_acks, inbox=request.inbox,
-            pending_limit=max(pending_limits, 2 * max_inflight),
+            pending_limit=max(pending_limits, 2 * max_inflight), keep_alive_s=ack_wait if keep_alive else 0,
         )  # fmt: skip
         self._check_open()
         # An earlier subscription that the server still has could hold the durable name.

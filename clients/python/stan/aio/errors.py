@@ -31,3 +31,10 @@ class NoServerError(RequestTimeoutError, NoRespondersError):  # type: ignore[mis
 
     def __str__(self) -> str:
         return str(NoRespondersError())
+
+
+class MessageRequestTimeoutError(RequestTimeoutError):
+    """The server did not reply to `in_progress`, `nak` or `term`. The original nats-streaming-server never does."""
+
+    def __str__(self) -> str:
+        return f"stan: no reply to {self.args[0]}: the server is unreachable, or does not support this request"

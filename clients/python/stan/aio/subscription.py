@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Generic, Protocol, TypeVar
 
 from stan.aio.callbacks import caller, is_cancelled, logger
-from stan.aio.errors import StanError
+from stan.aio.errors import MessageRequestTimeoutError, StanError
+from stan.aio.keep_alive import KeepAlive
 from stan.aio.wire import encoded_field, varint
 from stan.pb.protocol_pb2 import MsgProto, UnsubscribeRequest
 
@@ -37,6 +40,7 @@ class Session(Protocol):
     cancels_callbacks: bool
     unsubscribe_subject: str
     close_subscription_subject: str
+    ping_subject: str
     subscriptions: dict[str, Subscription]
 
     @property
@@ -68,6 +72,9 @@ class Msg:
 
     Unit tests can create an empty `Msg()` and assign its `proto`.
     """
+
+    _is_rejected = False
+    """Whether `nak` or `term` was called, which rules out the automatic ack."""
 
     def __init__(self, proto: MsgProto = None, sub: Subscription = None) -> None:  # type: ignore[assignment]
         self.proto = proto
@@ -107,6 +114,27 @@ class Msg:
         """Acknowledge the message. This is needed only with `manual_acks`."""
         await self.sub.ack(self)
 
+    async def in_progress(self) -> None:
+        """Restart the message's ack wait.
+
+        Like `nak` and `term`, this raises StanError if the subscription no longer holds the message, and
+        asyncio.TimeoutError if the server is unreachable or does not support the request.
+        """
+        await self.sub.request_action("in_progress", self.proto.sequence)
+
+    async def nak(self, delay: float = 0) -> None:
+        """Request redelivery after `delay` seconds. Even if this fails, there is no automatic ack."""
+        await self._reject("nak", delay)
+
+    async def term(self) -> None:
+        """Make the message a dead letter, or drop it. Even if this fails, there is no automatic ack."""
+        await self._reject("term", 0)
+
+    async def _reject(self, action: str, delay: float) -> None:
+        self._is_rejected = True
+        self.sub.stop_extending(self)
+        await self.sub.request_action(action, self.proto.sequence, delay)
+
     def __repr__(self) -> str:
         return f"<nats streaming msg sequence={self.proto.sequence}, time={self.proto.timestamp}>"
 
@@ -130,6 +158,7 @@ class Subscription:
         manual_acks: bool,
         inbox: str,
         pending_limit: int,
+        keep_alive_s: float = 0,
     ) -> None:
         self.subject = subject
         self.queue = queue
@@ -144,6 +173,9 @@ class Subscription:
         """The underlying nats-py subscription to the delivery inbox."""
         self._client = client
         self._pending_limit = pending_limit
+        self._keep_alive = (
+            KeepAlive(partial(self.request_action, "in_progress"), keep_alive_s) if keep_alive_s else None
+        )
         self._messages: deque[bytes] = deque()
         self._wakeup = asyncio.Event()
         """An event that is set when messages arrive or the subscription stops."""
@@ -166,7 +198,7 @@ class Subscription:
         """Buffer incoming messages for the application, or drop them if the buffer is full."""
         if len(self._messages) >= self._pending_limit or self._is_stopped:
             return  # the server redelivers them
-        self._messages.extend(payloads)
+        self._messages.extend(payloads if self._keep_alive is None else self._keep_alive.admit(payloads))
         self._wakeup.set()
 
     def start(self, ack_inbox: str) -> None:
@@ -189,7 +221,10 @@ class Subscription:
                 raise self._stop_error or StopAsyncIteration
             self._wakeup.clear()
             await self._wakeup.wait()
-        return Msg(MsgProto.FromString(self._messages.popleft()), self)
+        message = Msg(MsgProto.FromString(self._messages.popleft()), self)
+        if self._keep_alive is not None:
+            self._keep_alive.begin(message, message.proto.sequence)
+        return message
 
     async def _serve(self) -> None:
         """Pass each message to `cb`. If it raises, call `error_cb` and leave the message unacknowledged."""
@@ -201,7 +236,7 @@ class Subscription:
                 return  # the client reports a lost connection through `conn_lost_cb`
             try:
                 await self.cb(message)  # type: ignore[misc]  # the application may replace it
-                if not self.manual_acks:
+                if not (self.manual_acks or message._is_rejected):  # noqa: SLF001
                     await self.ack(message)
             except asyncio.CancelledError:
                 if is_cancelled(if_unknown=True):
@@ -209,6 +244,9 @@ class Subscription:
                 await self._failed(StanError("stan: an operation that the callback awaited was cancelled"))
             except Exception as error:  # noqa: BLE001  the callback may raise anything
                 await self._failed(error)
+            finally:
+                if self._keep_alive is not None:
+                    self._keep_alive.finish(message)
 
     async def _failed(self, error: Exception) -> None:
         if self.error_cb is None:
@@ -221,7 +259,32 @@ class Subscription:
 
     async def ack(self, message: Msg) -> None:
         """Acknowledge a message, so that the server does not redeliver it."""
+        if self._keep_alive is not None:
+            self._keep_alive.finish(message)
         await self._client.lane.publish(self.ack_inbox, self._ack_head + varint(message.proto.sequence))
+
+    def stop_extending(self, message: Msg) -> None:
+        """End `keep_alive` for one message."""
+        if self._keep_alive is not None:
+            self._keep_alive.finish(message)
+
+    async def request_action(self, action: str, sequence: int | list[int], delay: float = 0) -> None:
+        """Send an `in_progress`, `nak` or `term` request, and raise unless the server confirms it."""
+        client, unsupported = self._client, f"stan: the server does not support {action}"
+        if self._is_stopped:
+            raise StanError(f"stan: cannot send {action}: the subscription has ended")
+        if not client.ping_subject:
+            raise StanError(unsupported)
+        fields = {"action": action, "client": client.client_id, "channel": self.subject, "inbox": self.inbox}
+        payload = json.dumps({**fields, "sequence": sequence, "delay": delay}).encode()
+        try:
+            reply = await client.lane.request(client.ping_subject, payload, client.request_timeout_s)
+        except asyncio.TimeoutError as error:
+            raise MessageRequestTimeoutError(action) from error
+        if not reply.startswith(b"{"):  # the request happened to be a valid ping of an unknown connection
+            raise StanError(unsupported)
+        if refusal := json.loads(reply).get("error"):
+            raise StanError(f"stan: {action} refused: {refusal}")
 
     def __aiter__(self) -> AsyncIterator[Msg]:
         """Iterate over the messages of a subscription that has no callback.
@@ -275,6 +338,8 @@ class Subscription:
             return
         self._is_stopped, self._stop_error = True, error
         self._messages.clear()
+        if self._keep_alive is not None:
+            self._keep_alive.stop()
         self._wakeup.set()
         if self._task is not None and self._client.cancels_callbacks and caller.get() is not self:
             self._task.cancel()
@@ -302,12 +367,19 @@ class _Messages:
         self._subscription = subscription
         self._last: Msg | None = None
 
+    def __del__(self) -> None:
+        if self._last is not None:  # `break` or an exception has ended the loop
+            self._subscription.stop_extending(self._last)
+
     def __aiter__(self) -> _Messages:
         return self
 
     async def __anext__(self) -> Msg:
         last, self._last = self._last, None
-        if last is not None and not self._subscription.manual_acks:
-            await last.ack()
+        if last is not None:
+            if self._subscription.manual_acks or last._is_rejected:  # noqa: SLF001
+                self._subscription.stop_extending(last)
+            else:
+                await last.ack()
         message = self._last = await self._subscription.next()
         return message
