@@ -167,3 +167,74 @@ async def test_paced_redeliveries_precede_new_messages(client, group):
     resumed = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
     await resumed.wait_count(8)
     assert resumed.sequences == list(range(1, 9))
+
+
+@either_kind
+@in_virtual_time()
+async def test_redeliveries_on_a_slow_link_leave_room_for_the_window(client, group):
+    """B466: the link carries fewer messages per ack wait than the window holds."""
+    for _ in range(8):
+        await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+
+    def answer_slowly(probe):
+        asyncio.get_running_loop().call_later(1.2, client.nats.publish, probe.reply, b"")
+
+    client.nats.subscribe(client.identity.heartbeat_inbox, answer_slowly)
+    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=1, auto_ack=False)
+    await asyncio.sleep(20)
+    assert set(jobs.sequences) == set(range(1, 9))
+    assert jobs.sequences.index(1, 1) < jobs.sequences.index(8)
+
+
+@either_kind
+@in_virtual_time()
+async def test_a_paced_redelivery_gets_a_full_ack_wait(client, group):
+    """B466."""
+    for _ in range(2):
+        await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=4, auto_ack=False)
+    await asyncio.sleep(7)
+    client.answers_heartbeats = True
+    await asyncio.sleep(3.5)
+    assert jobs.sequences == [1, 2, 1, 2]
+
+
+@in_virtual_time()
+async def test_term_does_not_make_suspects_without_max_deliveries(client):
+    """B463, B307: a message that two departing members held does not hold up new ones."""
+    member = await holding(client, "g", 2, ack_wait_s=30)
+    assert await ask(client, "term") == OK
+    for _ in range(2):
+        await member.wait_count(1)
+        former, member = member, await client.subscribe("jobs", queue_group="g", auto_ack=False)
+        await client.close_subscription(former)
+    await client.publish("jobs", b"new")
+    await member.wait_count(2)
+    assert member.sequences == [3, 2]
+
+
+@in_virtual_time()
+async def test_a_request_needs_no_reply_subject(client):
+    """B460."""
+    jobs = await holding(client, "", ack_wait_s=30)
+    request = {"action": "nak", "client": client.identity.client_id, "channel": "jobs", "sequence": 1}
+    client.nats.publish(f"{client.connect_subject}.pings", json.dumps(request).encode())
+    await asyncio.sleep(0.1)
+    assert jobs.sequences == [1, 1]
+
+
+@in_virtual_time()
+async def test_a_restart_returns_large_messages_to_their_holder(server, clients):
+    """B466, B363: another queue member would run the jobs a second time."""
+    holder, other = await clients.connect(), await clients.connect()
+    jobs = await holder.subscribe("jobs", queue_group="g", ack_wait_s=5, auto_ack=False)
+    for _ in range(6):
+        await holder.publish("jobs", bytes(600_000))
+    await jobs.wait_count(6)
+    idle = await other.subscribe("jobs", queue_group="g")
+    await work(holder, [1, 2, 3, 4, 5, 6])
+    await server.restart("kill")
+    await asyncio.sleep(2)
+    assert (jobs.sequences, idle.sequences) == ([1, 2, 3, 4, 5, 6] * 2, [])

@@ -100,7 +100,9 @@ class Dispatcher(ABC):
         self._step_budget = 0
         """The number of bytes that the current call of `serve` may still read from the store for redelivery."""
         self._paused_until_ns = LONG_AGO_NS
-        """The time when redelivery last resumed after no subscriber was reachable. NEVER_NS during such a pause."""
+        """The time when redelivery last resumed after an outage or a congestion. NEVER_NS during such a pause."""
+        self._prefers_new = False
+        """Whether redeliveries have congested the client, so that new messages go first once it recovers (B466)."""
         self._retry_ns = 0
         """The time at which the failed read of a new message is retried."""
 
@@ -304,11 +306,16 @@ class Dispatcher(ABC):
             return
         if self.in_first_pass and self._bookkeeping_step():
             return
+        if self._prefers_new and not self.is_congested():
+            self._prefers_new = False
+            self.deliver()
         if self.is_congested():
+            self._paused_until_ns = NEVER_NS
             self._bookkeeping_step()
             return
         now_ns = self.context.monotonic_ns()
         due_ns = now_ns if self._reschedule_step() else self._redeliver_step(now_ns)
+        self._prefers_new = self.is_congested()
         if self.in_first_pass:
             self._first_pass_ns = min(self._first_pass_ns, now_ns + SLACK_NS)
             self.in_first_pass = due_ns is not None and due_ns <= self._first_pass_ns

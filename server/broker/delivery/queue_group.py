@@ -200,9 +200,10 @@ class QueueGroupDispatcher(Dispatcher):
 
     def is_congested(self) -> bool:
         self._skip_congested()
-        if self._choice.members or not self._present:
+        if (self._choice.members and not self.in_first_pass) or not self._present:
             return False
-        return all(self.subscribers[slot].contact.is_congested for slot in self._present)
+        congested = (self.subscribers[slot].contact.is_congested for slot in self._present)
+        return any(congested) if self.in_first_pass else all(congested)  # the first pass goes to the holders (B363)
 
     def _skip_congested(self) -> None:
         if self._congestions != self.context.probes.congestions:

@@ -249,9 +249,10 @@ class Triage:
 
     def reassigned(self, seqs: Iterable[int], slots: Iterable[int]) -> None:
         """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
+        has_limit = self._dispatcher.limits.max_deliveries > 0
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.attempts.history_of(seq, LONG_AGO_NS)
-            self._end(seq, slot, history, interruptions=history.idle_at == IN_FLIGHT)
+            self._end(seq, slot, history, interruptions=has_limit and history.idle_at == IN_FLIGHT)
 
     def extended(self, seqs: list[int]) -> None:
         """Record that a subscriber is still working on `seqs`. The caller must give them a new deadline (B461)."""
