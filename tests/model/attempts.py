@@ -130,6 +130,17 @@ class Attempts:
         """The chances are kept, because a crash of the server may undo the ack."""
         self._close((place, seq), now_ns)
 
+    def extended(self, place: Place, seq: int, now_ns: int) -> None:
+        """B461: the delivery cannot fail before another ack wait has passed."""
+        if (one := self._open.get((place, seq))) is not None:
+            self._look(one, now_ns)
+            one.due_ns = now_ns + one.listener.ack_wait_ns - 2 * SLACK_NS
+
+    def rejected(self, place: Place, seq: int, *, is_final: bool) -> None:
+        """A `nak` makes the delivery a chance (B462), and a `term` forgoes the remaining ones (B463)."""
+        is_open = self._open.pop((place, seq), None) is not None
+        self.chances[place, seq] += self.max_deliveries if is_final else is_open
+
     def given_up(self, place: Place, seq: int, now_ns: int) -> None:
         """Raises unless the message had all its chances."""
         self._close((place, seq), now_ns)

@@ -38,7 +38,7 @@ class Comparison:
             max_msgs=variant.max_msgs, max_bytes=variant.max_bytes, max_subs=variant.max_subs,
             max_age_ns=variant.max_age_ns, max_inactivity_ns=variant.max_inactivity_ns,
             redelivery_backoff_ns=variant.backoff_ns, max_deliveries=variant.max_deliveries,
-            dead_letters=f"{DEAD}{{channel}}",
+            dead_letters=f"{DEAD}{{channel}}" * variant.has_dead_letters,
         )  # fmt: skip
         self.core = Core(
             limits,

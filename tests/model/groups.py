@@ -101,7 +101,7 @@ class Group:
         for number, seq in enumerate(sorted(member.pending) if self.members else ()):
             pending = member.pending[seq]
             pending.low, pending.high = now_ns, now_ns + TRANSFER_NS
-            pending.inherited_ns = now_ns
+            pending.inherited_ns, pending.requested_ns = now_ns, 0
             self.members[number % len(self.members)].pending[seq] = pending
             self.moved[seq] = now_ns
         member.pending = {}

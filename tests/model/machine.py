@@ -1,5 +1,6 @@
 """The random operations that drive the reference model and the real core, which are compared after each."""
 
+import json
 from dataclasses import replace
 from typing import Final
 
@@ -7,12 +8,15 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from server.protocol import stan_pb2 as pb
+from server.protocol.subjects import Subjects
+from tests.model import requests
 from tests.model.comparison import MS, Comparison
 from tests.model.core import POISON
 from tests.model.groups import Group
 from tests.model.rules import PROGRESS_NS, Condition, DisagreementError, Rules, Subscription
 from tests.model.wishes import CLIENTS, Wish, channels, clients, wishes
 from tests.model.witness import History
+from tests.support.leader_harness import CLUSTER_ID
 from tests.support.moved_loop import NS
 
 CALM: Final = 4
@@ -314,6 +318,38 @@ class DeliveryMachine(Comparison, RuleBasedStateMachine):
             channel = online[0].channel.name if online else one.channel.name
             self.core.feed(self._ack_frame(self.ack_inboxes[target], channel, seq))
         self._compare()
+
+    @precondition(lambda self: self.is_free and self.has_subscription)
+    @rule(
+        index=st.integers(0, 9),
+        actions=st.lists(st.sampled_from(["in_progress", "nak", "nak", "term"]), min_size=1, max_size=5),
+        picks=st.lists(st.integers(0, 9), min_size=1, max_size=3),
+        delay_ms=st.sampled_from([0, 0, 300, 2500]),
+        ms=st.integers(0, 900),
+    )
+    def request(self, index: int, actions: list[str], picks: list[int], delay_ms: int, ms: int) -> None:
+        """Extend, reject or terminate messages, including those of other queue members and unsent ones."""
+        one = self._subscription(index)
+        for action in actions:
+            if not one.is_online:
+                return
+            choices = [*sorted(one.pending)[:6], *sorted(self.model.place(one).pending)[:3], one.channel.last + 1]
+            seqs = [choices[pick % len(choices)] for pick in (picks if action == "in_progress" else picks[:1])]
+            if requests.is_predictable(self.model, one, action, seqs):
+                self._request(one, action, seqs, delay_ms if action == "nak" else 0)
+            self.move(ms)
+
+    def _request(self, one: Subscription, action: str, seqs: list[int], delay_ms: int) -> None:
+        is_held = requests.apply(self.model, one, action, seqs, delay_ms * MS)
+        if is_held and action == "term":
+            self.histories[id(self.model.place(one))].ack(seqs[0], self.model.now_ns)
+        fields = {"action": action, "client": one.client_id, "channel": one.channel.name, "inbox": one.inbox}
+        payload = json.dumps(fields | {"sequence": seqs if seqs[1:] else seqs[0], "delay": delay_ms / 1000})
+        self.core.feed(self.core.leader.message(Subjects(CLUSTER_ID).ping, payload.encode(), "r.request"))
+        self.move(requests.TERM_NS // MS if action == "term" else 0)
+        reply = json.loads(self._answer("r.request"))
+        if ("ok" in reply) != is_held or (is_held and action == "term" and seqs[0] in one.pending):
+            raise DisagreementError(f"B460 B463 {payload} got {reply}: {one}")
 
     # ---- ends
 

@@ -399,6 +399,8 @@ class Model:
         pending.count = count
 
     def _count_delivery(self, place: Subscription | Group, pending: Pending, shown: str) -> None:
+        if self.now_ns < pending.requested_ns - SLACK_NS:
+            raise DisagreementError(f"B461 B462 B463 {shown}: its holder asked for {pending.requested_ns}")
         pending.is_excused |= len(place.pending) > 1
         if pending.may_move(self.rules.max_deliveries) and not (place.disturbed_ns or pending.is_excused):
             raise DisagreementError(f"B276 {shown}: came {pending.deliveries} times before")
@@ -498,7 +500,8 @@ class Model:
         if not place.pending and max(place.next_seq, place.channel.first) > place.channel.last:
             place.disturbed_ns = 0
             return
-        since_ns = max(place.disturbed_ns, self.opened_ns, self._committed_ns)
+        delayed_ns = max((one.requested_ns for one in place.pending.values()), default=0)
+        since_ns = max(place.disturbed_ns, self.opened_ns, self._committed_ns, delayed_ns)
         if self.now_ns - since_ns > max(one.ack_wait_ns for one in self.online()) + STALL_NS:
             raise DisagreementError(f"B455 at {self.now_ns}: no progress since {since_ns}: {place}")
 

@@ -74,6 +74,11 @@ class Rules:
     max_deliveries: int = 0
     """The number of deliveries after which a message becomes a dead letter."""
 
+    @property
+    def has_dead_letters(self) -> bool:
+        """Whether `dead_letters` is set. It is not if limits would remove dead letters, which the model ignores."""
+        return not (self.max_msgs or self.max_bytes or self.max_age_ns or self.max_inactivity_ns)
+
 
 @dataclass
 class Client:
@@ -207,6 +212,8 @@ class Pending:
     """It has not been sent since the server started."""
     inherited_ns: int = -1
     """When a queue member last left it to another."""
+    requested_ns: int = 0
+    """The time before which its holder has asked not to receive it again (B461 to B463)."""
 
     def may_move(self, max_deliveries: int) -> bool:
         """Whether it becomes a dead letter when it is due, if all its deliveries were attempts (B276)."""
@@ -215,7 +222,7 @@ class Pending:
     def resume(self, now_ns: int, ack_wait_ns: int) -> None:
         """Make the message overdue (B264)."""
         self.low = self.high = now_ns - ack_wait_ns
-        self.sent_ns = 0
+        self.sent_ns = self.requested_ns = 0
 
 
 def next_due(pending: Pending, ack_wait_ns: int, now_ns: int, backoff_ns: tuple[int, ...] = ()) -> tuple[int, int]:

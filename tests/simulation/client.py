@@ -304,8 +304,11 @@ class Subscription:
             self._recording.add(
                 Received(self._time.now_ns, self._inbox, seq, message.redelivered, count, unique_id(message.data))
             )
+        self._handle(message)
+
+    def _handle(self, message: pb.MsgProto) -> None:
         if not message.data.startswith(b"poison"):
-            self._time.later(self._ack_delay(), self.ack, seq)
+            self._time.later(self._ack_delay(), self.ack, message.sequence)
 
     def ack(self, seq: int) -> None:
         """Acknowledge a message, unless the subscription is not open."""

@@ -20,6 +20,7 @@ from unittest.mock import patch
 from raft.engine import consensus
 from raft.membership import Member
 from raft.node import RaftNode
+from server.broker.delivery.subscriber import Contact
 from server.config.model import Options
 from server.errors import JoinError, NatsUnavailableError
 from server.monitoring.node_status import ready
@@ -317,6 +318,12 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "shutil.disk_usage": lambda _path: (2**40, 2**39, 2**39),
         "random._urandom": Random(random.random()).randbytes,
     }
+    if limit := world.profile.transit_bytes:
+        replacements |= {
+            "server.broker.delivery.subscriber.TRANSIT_MIN_BYTES": limit,
+            "server.broker.delivery.subscriber.TRANSIT_MAX_BYTES": 4 * limit,
+            "server.broker.delivery.probes.Contact": functools.partial(Contact, transit_limit=limit),
+        }
     with ExitStack() as stack:
         for target, value in replacements.items():
             stack.enter_context(patch(target, value))

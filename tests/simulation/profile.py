@@ -98,6 +98,10 @@ class Profile:
     """The average lifetime of a subscription."""
     ack_wait_s: int = 2
     command_interval_s: float = 1.0
+    request_share: float = 0.0
+    """The share of deliveries that a subscriber answers with `in_progress`, `nak` or `term`."""
+    transit_bytes: int = 0
+    """A small replacement for the lowest limit on the bytes in transit to a client (B465), or 0."""
 
     def limits(self) -> dict[str, ChannelLimits]:
         """Return the limits of every channel."""
@@ -113,7 +117,7 @@ class Profile:
 def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Profile:
     """Return the profile of a seed. `node_counts` and `weather` are drawn too, unless they are given."""
     random = Random(f"profile {seed}")
-    choice = random.choice
+    choice, delivery = random.choice, Random(f"delivery {seed}")
     drawn_counts = random.choices(((1,), (3,), (5,), (1, 1), (3, 1), (1, 3), (3, 3)), (3, 10, 1, 3, 1, 1, 1))[0]
     drawn_weather = random.choices(WEATHERS, (17, 1, 2))[0]
     node_counts, weather = node_counts or drawn_counts, weather or drawn_weather
@@ -143,6 +147,8 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         stay_s=choice((1.0, 3.0, 100.0)),
         ack_wait_s=choice((1, 1, 2)),
         command_interval_s=choice((0.4, 1.5)),
+        request_share=delivery.choice((0.0, 0.05, 0.3, 0.3)),
+        transit_bytes=delivery.choice((0, 0, 100, 5000)),
     )
     if len(node_counts) > 1:
         profile = replace(

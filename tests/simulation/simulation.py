@@ -31,6 +31,7 @@ from .profile import JUDGED, LISTS, Profile
 from .stores import Pace
 from .users import Users
 from .violation import ViolationError
+from .worker import check_terminated, dropped
 
 RECOVERY_S: Final = 20.0
 FAILOVER_S: Final = 5.0
@@ -240,6 +241,7 @@ class Simulation:
                 done = {one.sequence for one in recording.events if isinstance(one, Acked)} | {
                     *dict(recording.dead_letters)
                 }
+                done |= dropped(recording)
                 if not recording.is_abandoned and (left := {*range(recording.first_kept, channel.last_seq + 1)} - done):
                     return f"{recording.name} has neither acked nor given up {min(left)} of {recording.channel}"
         return ""
@@ -262,6 +264,8 @@ class Simulation:
         )
         for violation in check(self.history, read, conditions):
             raise ViolationError(violation.invariant, f"{violation.channel}: {violation.text}")
+        for recording in self.history.recordings:
+            check_terminated(recording)
         self.counts["acked publishes"] = self.history.count(Outcome.OK)
         self.counts["dead letters"] = len(self._read("dead.jobs"))
 

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from tests.support.history import Kind, Recording
 
-from .client import SUBJECTS, Client, Link, Subscription
+from .client import SUBJECTS, Client, Link
+from .worker import Worker
 
 if TYPE_CHECKING:
     from .group import Group
@@ -125,7 +126,7 @@ class Users:
         recording = group if kind is Kind.GROUP else self._recording(channel, kind)
         while not (self.is_over and channel == "scratch"):
             await client.connect()
-            subscription = Subscription(client, recording, self._ack_delay)
+            subscription = Worker(client, recording, self._ack_delay)
             await subscription.open()
             end = time.now + random.expovariate(1 / self._profile.stay_s)
             while client.is_connected and (self.is_over or time.now < end):

@@ -110,7 +110,19 @@ class Ended:
     member: str
 
 
-Event = Opened | Received | Acked | Ended
+@dataclass(slots=True)
+class Requested:
+    """A member sent `in_progress`, `nak` or `term`. If that succeeds, the message is not due before `due_ns`."""
+
+    at_ns: int
+    member: str
+    sequence: int
+    action: str
+    due_ns: int
+    outcome: Outcome = Outcome.UNKNOWN
+
+
+Event = Opened | Received | Acked | Requested | Ended
 
 
 @dataclass(slots=True)
@@ -342,6 +354,8 @@ class _Reference:
         self._highest = recording.start_sequence - 1
         self._previous_ns: int | None = None
         self._surely_acked_ns: dict[int, int] = {}
+        self._requests: dict[int, Requested] = {}
+        self._nak_ns: dict[int, int] = {}
         self._held: set[int] = set()
         self._released = {*range(recording.first_kept), *(seq for seq, _ in recording.dead_letters)}
         """The messages that the server may no longer count as pending."""
@@ -365,7 +379,10 @@ class _Reference:
                     yield from self._check_end(event)
                     yield from self._check_new(event)
                     yield from self._check_again(event)
+                    yield from self._check_requested(event)
                     self._note(event)
+                case Requested():
+                    self._request(event)
                 case Acked():
                     self._ack(event)
                 case Ended():
@@ -397,6 +414,27 @@ class _Reference:
         since_ns = self._last.get(event.sequence, event).at_ns - self._slack_ns
         if event.member not in self._ended_ns and self._calm.covers(since_ns, event.at_ns + self._slack_ns):
             self._surely_acked_ns.setdefault(event.sequence, event.at_ns)
+
+    def _request(self, event: Requested) -> None:
+        if event.outcome is Outcome.ERROR:
+            return
+        self._requests[event.sequence] = event
+        if event.action == "nak":
+            self._nak_ns[event.sequence] = event.at_ns
+        elif event.action == "term":
+            self._held.discard(event.sequence)
+            self._released.add(event.sequence)
+
+    def _check_requested(self, event: Received) -> Iterator[tuple[str, str]]:
+        request, slack_ns = self._requests.get(event.sequence), self._slack_ns
+        if (
+            request is not None
+            and request.outcome is Outcome.OK
+            and request.at_ns + slack_ns < event.at_ns < request.due_ns - slack_ns // 2
+            and self._calm.covers(request.at_ns - slack_ns, event.at_ns)
+        ):
+            rule = {"in_progress": "B461", "nak": "B462", "term": "B463"}[request.action]
+            yield rule, f"sequence {event.sequence} came at {event.at_ns}, despite {request}"
 
     def _check_flag(self, event: Received) -> Iterator[tuple[str, str]]:
         if event.redelivered != (event.count > 0):
@@ -452,6 +490,8 @@ class _Reference:
             return
         if event.count <= last.count:
             yield "R16", f"sequence {event.sequence}: count {event.count} after {last.count}"
+        if event.sequence in self._nak_ns and self._nak_ns[event.sequence] >= last.at_ns - self._slack_ns:
+            return
         is_due_ns = last.at_ns + self._recording.ack_wait_ns - self._slack_ns // 2
         if self._recording.kind is not Kind.GROUP and last.member == event.member and event.at_ns < is_due_ns:
             early_ms = (event.at_ns - last.at_ns) / 1e6

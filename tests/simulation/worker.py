@@ -1,0 +1,91 @@
+"""A subscriber that sends `in_progress`, `nak` and `term` at random (B460 to B464)."""
+
+import asyncio
+import json
+from typing import Final
+
+from server.protocol import stan_pb2 as pb
+from tests.support.history import Acked, Outcome, Recording, Requested
+
+from .client import SUBJECTS, Subscription
+from .violation import ViolationError
+
+NEVER_NS: Final = 2**62
+
+
+class Worker(Subscription):
+    """Answers `Profile.request_share` of its deliveries with requests, some of them too late or for other messages."""
+
+    def _handle(self, message: pb.MsgProto) -> None:
+        world = self._client.world
+        if (
+            world.profile.request_share
+            and not world.users.is_over
+            and world.random.random() < world.profile.request_share
+        ):
+            world.loop.start(self._work(message))
+        else:
+            super()._handle(message)
+
+    async def _work(self, message: pb.MsgProto) -> None:
+        random, seq, ack_wait_s = self._client.world.random, message.sequence, self._recording.ack_wait_ns / 1e9
+        for _ in range(random.choice((0, 0, 0, 1, 5))):
+            await asyncio.sleep(ack_wait_s / 3)
+            await self._request("in_progress", seq)
+        await asyncio.sleep(self._ack_delay())
+        match random.randrange(6):
+            case 0 | 1:
+                await self._request("nak", seq, random.choice((0.0, 0.0, 0.6, 2.0)) * ack_wait_s)
+                return
+            case 2:
+                await self._request("term", seq)
+                return
+            case 3:  # the next message may be unsent, acknowledged, or with another queue member
+                await self._request("in_progress", seq + 1)
+            case 4:
+                if await self._ask(action="term", sequence=seq, client="p0") is Outcome.OK:
+                    self._time.fail(ViolationError("B460", f"a publisher terminated {seq} of {self._recording.name}"))
+        super()._handle(message)
+
+    async def _request(self, action: str, seq: int, delay_s: float = 0.0) -> None:
+        if not self._ack_inbox:
+            return
+        now_ns, ack_wait_ns = self._time.now_ns, self._recording.ack_wait_ns
+        wait_ns = {"in_progress": ack_wait_ns, "nak": round(delay_s * 1e9), "term": NEVER_NS}[action]
+        if action == "nak" and len(self._client.world.groups) > 1:  # a channel move replaces the delay (B464)
+            wait_ns = min(wait_ns, ack_wait_ns)
+        self._recording.add(request := Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns))
+        request.outcome = await self._ask(action=action, sequence=seq, delay=delay_s, client=self._client.name)
+
+    async def _ask(self, **fields: object) -> Outcome:
+        world = self._client.world
+        payload = json.dumps(fields | {"channel": self._recording.channel, "inbox": self._inbox})
+        world.note(f"{self._recording.name} sends {payload}")
+        reply = await self._client.ask(SUBJECTS.ping, payload.encode())
+        outcome = Outcome.UNKNOWN if reply is None else Outcome.OK if "ok" in json.loads(reply) else Outcome.ERROR
+        world.counts[f"{fields['action']} {outcome}"] += 1
+        return outcome
+
+    async def end(self, subject: str) -> None:
+        """End the subscription, and with it the extensions and delays that it has requested (B464)."""
+        for event in self._recording.events:
+            if isinstance(event, Requested) and event.member == self._inbox and event.action != "term":
+                event.due_ns = min(event.due_ns, self._time.now_ns)
+        await super().end(subject)
+
+
+def _terminated(recording: Recording, *outcomes: Outcome) -> set[int]:
+    requests = (one for one in recording.events if isinstance(one, Requested))
+    return {one.sequence for one in requests if one.action == "term" and one.outcome in outcomes}
+
+
+def dropped(recording: Recording) -> set[int]:
+    """Return the messages that `term` may have ended without a dead letter."""
+    return set() if recording.channel == "jobs" else _terminated(recording, Outcome.OK, Outcome.UNKNOWN)
+
+
+def check_terminated(recording: Recording) -> None:
+    """B463: a confirmed `term` leaves a dead letter under any faults, unless the message was also acknowledged."""
+    acked = {one.sequence for one in recording.events if isinstance(one, Acked)}
+    if lost := _terminated(recording, Outcome.OK) - dropped(recording) - acked - dict(recording.dead_letters).keys():
+        raise ViolationError("B463", f"{recording.name} terminated {sorted(lost)}, which have no dead letters")
