@@ -41,7 +41,7 @@ from server.config.units import SIZE_ALLOWED, parse_size, quote
 from server.errors import OptionError
 from server.nats.embedded import binary
 
-from . import dead_letter_warnings, typed_values
+from . import dead_letter_warnings, tolerated, typed_values
 from .flag_table import BY_NAME, FLAGS, is_enabled
 from .flags import Flag, FlagValue
 from .nats_settings import settings_of
@@ -98,6 +98,7 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
         raise OptionError(files.misplaced, option="jetstream")
     try:
         value_warnings += typed_values.check({target: values.by_target[target] for target in values.positions})
+        value_warnings += tolerated.remove_unusable(values.by_target)
         found = _build_options(values, files, flags, given, environ)
         return replace(found, warnings=(*value_warnings, *found.warnings))
     except OptionError as error:
@@ -121,7 +122,7 @@ def _build_options(
     file_options = FileOptions.model_validate(file_fields)
     client_tls = ClientTls.model_validate(values.group("client_tls"))
     cluster, secret_warnings = _cluster(values) if is_clustered else (None, ())
-    settings = settings_of(files.nats.child, flags)
+    settings, nats_warnings = settings_of(files.nats.child, flags)
     if values.by_target.get("nats_trace_verbose"):
         settings["trace_verbose"] = True
     tls = settings.get("tls")
@@ -129,7 +130,7 @@ def _build_options(
     options = Options.model_validate(
         {
             **fields,
-            **_credentials(values, flags, has_users=files.nats.has_users),
+            **_credentials(files, flags, is_external=bool(fields.get("nats_urls"))),
             "limits": StoreLimits.model_validate(values.group("limits")),
             "cluster": cluster,
             "file": file_options,
@@ -147,6 +148,7 @@ def _build_options(
         *files.warnings,
         *files.streaming.warnings,
         *files.nats.own.warnings,
+        *nats_warnings,
         *_warnings(given, options),
         *_ineffective(given, files),
         *_inapplicable(values.by_target, options),
@@ -222,23 +224,28 @@ def _cluster(values: _Values) -> tuple[ClusterOptions, tuple[str, ...]]:
     return ClusterOptions.model_validate(fields), warnings
 
 
-def _credentials(values: _Values, flags: Mapping[str, FlagValue], *, has_users: bool) -> dict[str, object]:
+def _credentials(files: FileSettings, flags: Mapping[str, FlagValue], *, is_external: bool) -> dict[str, object]:
     """Return the `Options` fields for this server's NATS credentials (O245).
 
     The credentials come from the command line, else from the `streaming` section, else from the single user or token in
     the NATS `authorization` section. `demands_login` is true if the embedded NATS server must be configured to require
-    the same credentials from every client.
+    the same credentials from every client. The file completes a user or password that is given alone (O821).
     """
-    by_flag = {name: flags[f"login.{name}"] for name in _CREDENTIAL_FIELDS if f"login.{name}" in flags}
-    if by_flag:
-        return {**by_flag, "demands_login": not has_users}
-    for prefix in ("login.", "nats_login."):
-        found = {
-            name: values.by_target[prefix + name] for name in _CREDENTIAL_FIELDS if prefix + name in values.by_target
-        }
-        if found:
-            return {**found, "demands_login": False}
-    return {}
+    by_flag = {name: flags[f"login.{name}"] for name in _CREDENTIAL_FIELDS if flags.get(f"login.{name}")}
+    streaming, nats = (
+        {name: found[prefix + name] for name in _CREDENTIAL_FIELDS if found.get(prefix + name)}
+        for prefix, found in (("login.", files.streaming.values), ("nats_login.", files.nats.own.values))
+    )
+    in_file = streaming or nats
+    demands_login = not files.nats.has_users
+    if not by_flag:
+        return {**in_file, "demands_login": False} if in_file else {}
+    if by_flag.keys() == {"password"}:
+        return {**(nats or streaming), **by_flag, "demands_login": demands_login and "user" in nats}
+    is_same_user = by_flag.keys() == {"user"} and in_file.get("user") in (None, by_flag["user"])
+    if is_same_user and (is_external or not demands_login):
+        return {"password": in_file.get("password", ""), **by_flag, "demands_login": demands_login}
+    return {**by_flag, "demands_login": demands_login}
 
 
 def _size(name: str, text: str) -> int:
@@ -265,6 +272,10 @@ def _warnings(given: Mapping[str, FlagValue], options: Options) -> tuple[str, ..
             f"Cluster ID {quote(options.cluster_id)} contains dots: a cluster whose ID is the part before a dot would "
             "receive this cluster's publishes and reject them"
         )
+    if options.password.get_secret_value() and not options.user:
+        warnings.append("Option --pass has no effect without --user: it does not enable authentication")
+    if options.user and options.token.get_secret_value() and options.demands_login and not options.nats_urls:
+        warnings.append("Option --user has no effect together with --auth: clients must present the token")
     if options.cluster is not None:
         warnings += options.cluster.warnings()
     if options.ft_group and not (options.nats_urls or "cluster" in options.nats_settings):

@@ -124,7 +124,8 @@ def _value(kind: FlagKind, name: str, text: str) -> FlagValue:
             return text
         case FlagKind.LIST:
             items = tuple(item.strip() for item in text.split(",") if item.strip())
-            if text and not items:  # "$A,$B" with both variables unset must not be treated as an omitted option
+            # "$A,$B" with both variables unset is not an omitted option. The original starts with such routes (O6).
+            if text and not items and name != "routes":
                 raise FlagError(f"invalid value {quote(text)} for flag -{name}: parse error")
             return items
         case FlagKind.INTEGER:

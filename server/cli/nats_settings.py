@@ -3,8 +3,8 @@
 Flags can also remove settings (O97, O102, O103). `--tls=false` removes `tls`, although a certificate on the command
 line enables it again. An empty `--cluster` removes `cluster`, and an empty `--routes` removes the file's routes.
 
-nats-server accepts a malformed route URL and then never connects, so such URLs are rejected here. Their credentials are
-percent-encoded, as in any URL, and never appear in error messages.
+nats-server accepts a malformed route URL and then never connects, so such URLs are omitted with a warning. Their
+credentials are percent-encoded, as in any URL, and never appear in messages.
 """
 
 import re
@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote
 
 from server.config.checks import is_utf8
 from server.config.grammar import PlainValue
+from server.config.nats_adapted import without_spaces
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ESCAPES, PORT_MAX, PORT_RANDOM, redact_url
 from server.config.option_table import CHILD_PREFIX, LISTEN_TARGET, ROUTES_TARGET, TLS_TARGET
@@ -23,6 +24,7 @@ from server.errors import OptionError
 from .flags import FlagValue
 
 _ADDRESS_KEYS: Final = ("listen", "host", "net", "port")
+_NAME_TARGETS: Final = (f"{CHILD_PREFIX}server_name", f"{CHILD_PREFIX}cluster.name")
 
 LISTEN_OPTION: Final = "--cluster"
 ROUTES_OPTION: Final = "--routes"
@@ -31,18 +33,21 @@ _LISTEN_ALLOWED: Final = f"nats://[user:pass@]host:port with a port from 1 to {P
 _ROUTE_ALLOWED: Final = f"nats://[user:pass@]host:port with a port from 1 to {PORT_MAX}, several separated by commas"
 
 _URL: Final = re.compile(
-    r"nats(?:-route)?://(?:(?P<login>[^/?#]*)@)?"
+    r"[A-Za-z][A-Za-z0-9+.-]*://(?:(?P<login>[^/?#]*)@)?"
     r"(?P<host>\[[0-9A-Fa-f:.%\w]+\]|[^\s:/?#@\[\]]*):(?P<port>-1|[0-9]{1,5})/?"
 )
-"""Matches a route URL. The scheme does not control encryption, so `tls://` would be misleading and is rejected."""
+"""Matches a route URL. NATS ignores its scheme."""
 
 
-def settings_of(file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]) -> dict[str, PlainValue]:
-    """Return the embedded NATS server's settings from `file`, overridden by the command line. Raises OptionError.
+def settings_of(
+    file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]
+) -> tuple[dict[str, PlainValue], list[str]]:
+    """Return the embedded NATS server's settings from `file`, overridden by the command line, and any warnings.
 
-    `flags` holds the command line values, keyed by the name of the setting.
+    `flags` holds the command line values, keyed by the name of the setting. Raises OptionError.
     """
     settings = dict(file)
+    warnings: list[str] = []
     if flags.get(TLS_TARGET) is False:
         settings.pop("tls", None)
     if LISTEN_TARGET in flags:
@@ -50,13 +55,27 @@ def settings_of(file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]) 
     for target, value in flags.items():
         if target == ROUTES_TARGET:
             assert isinstance(value, tuple)
-            _route(settings, tuple(map(str, value)))
+            warnings += _route(settings, tuple(map(str, value)))
+        elif target in _NAME_TARGETS:
+            path = target.removeprefix(CHILD_PREFIX)
+            _put(settings, path, without_spaces(path, str(value), warnings))
         elif target.startswith(CHILD_PREFIX) and target != LISTEN_TARGET:
             _put(settings, target.removeprefix(CHILD_PREFIX), value)
     tls_flags = [target for target in flags if target.startswith(f"{CHILD_PREFIX}tls.") or target == TLS_TARGET]
     if tls_flags and flags.get(TLS_TARGET) is not False:
         _check_tls(_section(settings, "tls"))
-    return settings
+    if flags.get(f"{CHILD_PREFIX}store_dir") and (jetstream := _section(settings, "jetstream")):
+        settings["jetstream"] = without(jetstream, ("store", "store_dir", "storedir"))  # NATS refuses two directories
+    return settings, [*warnings, *_warnings(file, flags)]
+
+
+def _warnings(file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]) -> list[str]:
+    warnings = []
+    if flags.get(f"{CHILD_PREFIX}jetstream") and _section(file, "jetstream"):
+        warnings.append("Option --jetstream replaces the file's jetstream section: omit the option to use that section")
+    if str(flags.get(LISTEN_TARGET)).startswith("tls:") and not _section(_section(file, "cluster"), "tls"):
+        warnings.append("Routes are not encrypted: tls:// in --cluster has no effect without a cluster.tls section")
+    return warnings
 
 
 def _section(settings: Mapping[str, PlainValue], name: str) -> dict[str, PlainValue]:
@@ -84,7 +103,7 @@ def _listen(settings: dict[str, PlainValue], url: str) -> None:
     """
     cluster = _section(settings, "cluster")
     settings.pop("cluster", None)
-    if url:
+    if url and not url.endswith(":0"):  # port 0 disables routes
         address, credentials = parse_listen(url)
         authorization = _section(cluster, "authorization")
         if credentials:
@@ -94,12 +113,22 @@ def _listen(settings: dict[str, PlainValue], url: str) -> None:
             _put(settings, "cluster.authorization", authorization)
 
 
-def _route(settings: dict[str, PlainValue], urls: tuple[str, ...]) -> None:
-    """Apply `--routes`: replace the file's routes with `urls`. Raises OptionError if no route port is configured."""
+def _route(settings: dict[str, PlainValue], urls: tuple[str, ...]) -> list[str]:
+    """Apply `--routes`: replace the file's routes with `urls`, and return a warning for each unusable one.
+
+    Raises OptionError if no route port is configured.
+    """
+    routes, warnings = [], []
+    for number, url in enumerate(urls, 1):
+        try:
+            routes.append(complete_route(url))
+        except OptionError:  # the URL is not shown, because it may be part of a password that contains a comma
+            warnings.append(f"URL {number} of {ROUTES_OPTION} is ignored: expected {_ROUTE_ALLOWED}; {ESCAPES}")
     if "cluster" in settings or urls:
-        _put(settings, "cluster.routes", complete_routes(urls))
+        _put(settings, "cluster.routes", tuple(routes))
     if urls and not any(key.lower() in _ADDRESS_KEYS for key in _section(settings, "cluster")):
         raise OptionError("solicited routes require cluster capabilities, e.g. --cluster", option=ROUTES_OPTION)
+    return warnings
 
 
 def _check_tls(tls: Mapping[str, PlainValue]) -> None:
@@ -133,17 +162,13 @@ def parse_listen(url: str) -> tuple[str, dict[str, PlainValue]]:
     return found.address, found.login
 
 
-def complete_routes(urls: tuple[str, ...]) -> tuple[str, ...]:
-    """Validate the URLs of `--routes` and return them in normalised form. Raises OptionError."""
-    return tuple(map(_complete_route, urls))
-
-
-def _complete_route(url: str) -> str:
+def complete_route(url: str) -> str:
+    """Validate a URL of `--routes` and return it in normalised form. Raises OptionError."""
     found = _parse_route(url, ROUTES_OPTION, _ROUTE_ALLOWED)
-    if not found.host or not 0 < found.port <= PORT_MAX:
+    if not 0 < found.port <= PORT_MAX:
         raise _route_error(url, ROUTES_OPTION, _ROUTE_ALLOWED)
     login = ":".join(quote(str(part), safe="") for part in found.login.values())
-    return f"nats://{login}{'@' if login else ''}{found.address}"
+    return f"nats://{login}{'@' if login else ''}{found.host or 'localhost'}:{found.port}"
 
 
 def _parse_route(url: str, option: str, allowed: str) -> _RouteUrl:
@@ -151,7 +176,7 @@ def _parse_route(url: str, option: str, allowed: str) -> _RouteUrl:
     if match is None or not is_utf8(url):
         raise _route_error(url, option, allowed)
     login: dict[str, PlainValue] = {}
-    if match["login"] is not None:
+    if match["login"] not in (None, ":"):  # a template leaves ":" if it has no credentials
         user, _, password = match["login"].partition(":")
         try:
             login = {"user": unquote(user, errors="strict"), "password": unquote(password, errors="strict")}

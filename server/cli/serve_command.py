@@ -23,6 +23,7 @@ from .evaluate import evaluate
 from .flag_table import is_enabled
 from .flags import ParsedLine
 from .head_start import HeadStart
+from .nats_check import without_unknown_keys
 from .printing import EXIT_FAILED, fail
 
 logger = logging.getLogger(__name__)
@@ -38,13 +39,14 @@ def run(line: ParsedLine, head: HeadStart) -> int:
     except ConfigError as error:
         return fail(str(error))
     key_placeholders = take_keys(os.environ)
+    evaluation = without_unknown_keys(evaluation)
     if is_enabled(line.given, TEST_TARGET):
         from . import check_command  # noqa: PLC0415  imports rich and typer, which a server does not need
 
         return check_command.run(evaluation, as_json=is_enabled(line.given, JSON_TARGET))
     if sys.flags.optimize:
         return fail("refusing to run under python -O: the server relies on its assertions")
-    return _serve(evaluation, lambda: evaluate(line.given, os.environ | key_placeholders), head)
+    return _serve(evaluation, lambda: without_unknown_keys(evaluate(line.given, os.environ | key_placeholders)), head)
 
 
 def _serve(evaluation: Evaluation, read_again: Callable[[], Evaluation], head: HeadStart) -> int:

@@ -1,8 +1,7 @@
 """Checks option values for copy-and-paste artifacts and for mistakes in shell expansion. Pure.
 
-Invisible or typographic characters and paths with an unexpanded `~` are rejected. Values that could be intentional only
-cause a warning: unusual characters in credentials, keys and channel names, and values such as `null` or `$NAME`, which
-existing servers may be running with.
+Such values only cause a warning, because existing servers may be running with them. Invisible or typographic characters
+are rejected where they cannot work: in addresses and in the store type.
 """
 
 import re
@@ -19,14 +18,14 @@ from server.config.option_table import (
     SECRET_FILE_TARGET,
     STAN_CONFIG_TARGET,
 )
-from server.config.pasted_text import check_path, odd_character, reject_odd_characters
+from server.config.pasted_text import literal_warnings, odd_character, reject_odd_characters
 from server.config.units import quote
 
 from .flag_table import FLAGS
 
 _PATHS: Final = frozenset(
     [
-        "dir", "credentials", "nkey_seed_file", "log_file", "pid_file", "ports_file_dir", "cluster.log_path",
+        "dir", "log_file", "pid_file", "ports_file_dir", "cluster.log_path",
         SECRET_FILE_TARGET, "client_tls.cert", "client_tls.key", "client_tls.ca", "file.slice_archive_script",
         CONFIG_TARGET, STAN_CONFIG_TARGET,
         *(f"{CHILD_PREFIX}{name}" for name in ("store_dir", "tls.cert_file", "tls.key_file", "tls.ca_file")),
@@ -89,8 +88,9 @@ def _check_string(target: str, text: str, name: str) -> Iterator[str]:
     elif target in _URLS:
         reject_odd_characters(text.rpartition("@")[2], name, "its address")
     else:
-        check = check_path if target in _PATHS else reject_odd_characters
-        check(text, name)
+        if target in ("store", "host", "http_host"):
+            reject_odd_characters(text, name)
+        yield from literal_warnings(text, name, is_path=target in _PATHS)
         yield from _suspicious_value_warnings(text, name)
 
 

@@ -87,7 +87,7 @@ class ClusterOptions(Frozen):
         The timeout was probably chosen for the original, and might conflict with this server's own defaults.
         """
         if isinstance(fields, dict) and ORIGINAL_TIMEOUTS_NS.keys() & fields.keys():
-            return ORIGINAL_TIMEOUTS_NS | fields
+            return fields | {name: fields.get(name) or value for name, value in ORIGINAL_TIMEOUTS_NS.items()}
         return fields
 
     @field_validator("peers", mode="after")
@@ -116,24 +116,22 @@ class ClusterOptions(Frozen):
         if not is_utf8(secret) or len(secret.encode()) > SECRET_MAX_BYTES:
             allowed = f"at most {SECRET_MAX_BYTES} bytes of UTF-8"
             raise OptionError(f"cluster secret must be {allowed}", option="--cluster_secret_file")
-        self._check_timeouts()
+        if not self._safe_timeouts_ns()[1]:
+            raise OptionError("the Raft timeouts are too short: check their units", option="raft_heartbeat_timeout")
         return self
 
-    def _check_timeouts(self) -> None:
-        """Raise OptionError unless the Raft timeouts allow safe failover (O435-O437).
+    def _safe_timeouts_ns(self) -> tuple[int, int]:
+        """Return the lease timeout and the commit timeout, lowered if safe failover requires it (O436, O437).
 
         The election timeout must span several heartbeats, and the lease must lapse before an election can start.
         """
-        heartbeat, election = self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns
+        election_min = min(self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns)
         lease, commit = self.raft_lease_timeout_ns, self.raft_commit_timeout_ns
-        election_min = min(heartbeat, election)
-        shorter = f"the shorter of raft_heartbeat_timeout and raft_election_timeout, {format_duration(election_min)}"
-        if 3 * commit >= election_min:
-            allowed = f"less than a third of {shorter}"
-            raise _timeout_error("raft_commit_timeout", commit, allowed)
-        if not commit < lease < election_min:
-            allowed = f"more than raft_commit_timeout, {format_duration(commit)}, and less than {shorter}"
-            raise _timeout_error("raft_lease_timeout", lease, allowed)
+        if lease >= election_min:
+            lease = election_min * 4 // 5
+        if 3 * commit >= election_min or commit >= lease:
+            commit = lease // 4
+        return lease, commit
 
     def check_max_payload(self, max_payload: int, node_id: str, name: str = "max_payload") -> None:
         """Raise OptionError if the NATS `max_payload` is too small for Raft messages from `node_id` to any node (O623).
@@ -173,11 +171,12 @@ class ClusterOptions(Frozen):
 
         election_min_ns, spread_ns = sorted((self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns))
         election_max_ns = election_min_ns + spread_ns
+        lease_ns, commit_ns = self._safe_timeouts_ns()
         return Timing(
             election_min_s=election_min_ns / SECOND_NS,
             election_max_s=election_max_ns / SECOND_NS,
-            heartbeat_s=self.raft_commit_timeout_ns / SECOND_NS,
-            lease_s=self.raft_lease_timeout_ns / SECOND_NS,
+            heartbeat_s=commit_ns / SECOND_NS,
+            lease_s=lease_ns / SECOND_NS,
             # With long timeouts, stepping down before the others can elect a leader would only prolong the outage.
             quorum_silence_s=max(_QUORUM_SILENCE_MIN_NS, election_max_ns) / SECOND_NS,
         )
@@ -189,8 +188,18 @@ class ClusterOptions(Frozen):
             ("--cluster_proceed_on_restore_failure", self.proceed_on_restore_failure, _PROCEED_REASON),
         )
         commas = [_COMMA_WARNING] if any("," in peer for peer in self.peers) else []
+        lease_ns, commit_ns = self._safe_timeouts_ns()
+        timeouts = (
+            ("raft_lease_timeout", self.raft_lease_timeout_ns, lease_ns),
+            ("raft_commit_timeout", self.raft_commit_timeout_ns, commit_ns),
+        )
         return (
             *commas,
+            *(
+                f"{key} is lowered from {format_duration(given)} to {format_duration(used)} to fit the other timeouts"
+                for key, given, used in timeouts
+                if used != given
+            ),
             *(() if self.sync else ("Option --cluster_sync=false: a power failure may lose acknowledged messages",)),
             *(f"Option {name} has no effect: {why}" for name, is_given, why in no_effect if is_given),
         )
@@ -222,8 +231,3 @@ def _check_directory_name(name: str, kind: str, option: str) -> None:
         raise OptionError(
             f"invalid {kind} {quote(name)}: it names a directory and must be {_NAME_ALLOWED}", option=option
         )
-
-
-def _timeout_error(key: str, value_ns: int, allowed: str) -> OptionError:
-    shown = format_duration(value_ns)
-    return OptionError(f"{key} must be {allowed}, got {shown}", option=key)

@@ -7,6 +7,7 @@ and the streaming settings only from `-sc`.
 import codecs
 import errno
 import os
+import re
 import stat
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -27,6 +28,8 @@ from .streaming_section import Settings
 from .units import quote
 
 FILE_MAX_BYTES: Final = 16 * 1024 * 1024
+
+_STRING_OR_COMMENT: Final = re.compile(rb""""(?:[^"\\\n]|\\.)*"|'[^'\n]*'|(?<!\S)(?P<comment>(?:#|//)[^\r\n]*)""")
 
 
 @dataclass(slots=True)
@@ -123,6 +126,10 @@ def _read(path: str, *, warnings: list[str]) -> str:
     if len(content) > FILE_MAX_BYTES:
         raise OSError(errno.EFBIG, f"larger than {FILE_MAX_BYTES} bytes", path)
     encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+    if encoding == "utf-8":  # comments may have any encoding (O822)
+        content = _STRING_OR_COMMENT.sub(
+            lambda match: match[0].decode(errors="replace").encode() if match["comment"] else match[0], content
+        )
     try:
         written = content.decode(encoding)
     except UnicodeDecodeError as error:

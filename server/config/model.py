@@ -226,7 +226,6 @@ class Options(Frozen):
         self._check_monitoring()
         self._check_log()
         self._check_utf8()
-        self._check_credentials()
         if not self.nats_urls:
             self._check_embedded_nats()
         return self
@@ -259,12 +258,7 @@ class Options(Frozen):
     def _check_clustered(self) -> None:
         if self.store == "MEMORY":
             raise OptionError("stan: clustering mode not supported with MEMORY store type", option="--store")
-        if self.store == "FILE" and self.file.truncate_bad_eof:
-            raise OptionError(
-                "option --file_truncate_bad_eof cannot be used in a cluster: the other nodes would assume that this"
-                " node still has the discarded data; replace a damaged node with an empty one",
-                option="--file_truncate_bad_eof",
-            )
+        assert not self.file.truncate_bad_eof, "`remove_unusable` disables it in a cluster"
         check_cluster_id(self.cluster_id)
         if self.jetstream.is_used and not self.nats_urls and self.cluster is not None and not self.cluster.node_id:
             raise OptionError(
@@ -273,9 +267,7 @@ class Options(Frozen):
             )
 
     def _check_ft_group(self) -> None:
-        """Raise OptionError if the FT group's name is invalid, or the store type or clustering rules out FT (O400)."""
-        if self.cluster is not None:
-            raise OptionError("stan: fault tolerance in clustering mode is not supported", option="--ft_group")
+        """Raise OptionError if the FT group's name is invalid, or the store type rules out FT (O400)."""
         if self.store == "MEMORY":
             raise OptionError("ft: only FILE or SQL stores supported in FT mode", option="--ft_group")
         check_subject(self.ft_group, "fault tolerance group", "--ft_group")
@@ -292,15 +284,6 @@ class Options(Frozen):
         for option, text in texts:
             if not is_utf8(text):
                 raise OptionError(f"option {option} must be valid UTF-8", option=option)
-
-    def _check_credentials(self) -> None:
-        if self.password.get_secret_value() and not self.user:
-            raise OptionError("option --pass has no effect without --user", option="--pass")
-        if self.user and self.token.get_secret_value():
-            raise OptionError(
-                "option --auth cannot be combined with --user: a NATS server accepts either a token or a user",
-                option="--auth",
-            )
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from typing import Final
 
 from .grammar import PlainValue
 from .nats_checks import lower_keys
-from .pasted_text import check_path
+from .pasted_text import literal_warnings
 from .units import SECOND_NS, parse_duration, parse_size, quote
 
 WRITE_DEADLINE_S: Final = 60
@@ -75,12 +75,10 @@ def _adapted(  # noqa: PLR0911  a table of cases
             if path[-1] == "remotes":  # NATS Server 2.9 treated duplicate leaf node remotes as one
                 return [item for index, item in enumerate(items) if item not in items[:index]]
             return items
-        case str() if path in _NAME_KEYS and " " in value:
-            name = value.replace(" ", "_")
-            warnings.append(f"{'.'.join(path)} {quote(value)} is changed to {quote(name)}: NATS does not allow spaces")
-            return name
+        case str() if path in _NAME_KEYS:
+            return without_spaces(".".join(path), value, warnings)
         case str() if path in _DIRECTORY_KEYS:
-            check_path(value, ".".join(path))
+            warnings += literal_warnings(value, ".".join(path), is_path=True)
         case int() if path in _CONNECTION_LIMIT_KEYS and value <= 0:
             return CONNECTIONS_MAX
         case int() | str() if path == ("write_deadline",) and _is_short(value):
@@ -91,6 +89,14 @@ def _adapted(  # noqa: PLR0911  a table of cases
             )
             return longer
     return value
+
+
+def without_spaces(key: str, value: str, warnings: list[str]) -> str:
+    """Return a server, cluster or gateway name with underscores for spaces, and add a warning if that changes it."""
+    name = value.replace(" ", "_")
+    if name != value:
+        warnings.append(f"{key} {quote(value)} is changed to {quote(name)}: NATS does not allow spaces")
+    return name
 
 
 def _is_short(deadline: int | str) -> bool:

@@ -73,7 +73,7 @@ def redact_url(url: str) -> str:
 
 def _single(url: str) -> str:
     scheme, separator, address = url.partition("://")
-    match = _AUTHORITY.fullmatch(address)
+    match = _AUTHORITY.fullmatch(f"localhost{address}" if address.startswith(":") else address)
     if not separator or match is None:
         raise _malformed(url)
     if match["port"] is None:

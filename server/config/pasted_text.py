@@ -93,6 +93,22 @@ def check_path(path: str, name: str) -> None:
         )
 
 
+def literal_warnings(text: str, name: str, *, is_path: bool) -> tuple[str, ...]:
+    """Return a warning if the value of the option `name` has an odd character, or is a path with an unexpanded `~`.
+
+    The original uses such values literally, so a deployment may depend on them (O19). Raises OptionError for NUL.
+    """
+    if "\0" in text:
+        reject_odd_characters(text, name)
+    if odd := odd_character(text):
+        reason = f"it contains {odd}"
+    elif is_path and (unexpanded := _HOME.match(text)):
+        reason = f"{unexpanded[0]} was not expanded"
+    else:
+        return ()
+    return (f"Option {name} is set to the literal value {quote(text)}: {reason}",)
+
+
 def describe_character(char: str) -> str:
     """Return the code point and Unicode name of `char`, such as `U+2013 EN DASH`."""
     return f"U+{ord(char):04X} {unicodedata.name(char, 'control character')}"

@@ -53,11 +53,23 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
         token=options.token.get_secret_value() if demands else "",
         debug=options.nats_debug,
         trace=options.nats_trace,
-        cluster_name=options.cluster_id,
+        cluster_name="" if _negotiates_cluster_name(options) else options.cluster_id,
         settings=cast("Mapping[str, PlainValue]", settings),  # `evaluate` produces only plain values
         has_temporary_streams=storage.is_temporary and not nats.store_dir,
         jetstream_key=storage.key,
     )
+
+
+def _negotiates_cluster_name(options: Options) -> bool:
+    """Return whether the embedded NATS server takes its default cluster name from its routes (O823).
+
+    A standalone server's routes lead to NATS servers that do not share its cluster ID. All others need a fixed name:
+    NATS drops routes whenever a negotiated name changes, and JetStream and leaf nodes identify a cluster by it.
+    """
+    settings = options.nats_settings
+    has_peers = options.cluster is not None or options.ft_group or options.partitioning
+    needs_name = NatsJetStream.of(options).is_enabled or settings.keys() & {"leaf", "leafnodes", "mqtt"}
+    return "cluster" in settings and not (has_peers or needs_name)
 
 
 def security(options: Options) -> Security:

@@ -133,7 +133,7 @@ class Reloader:
     async def _reload(self, child: Supervisor | None) -> None:
         old = self.options
         try:
-            new = self.read()
+            new = await asyncio.to_thread(self.read)  # it may run nats-server (O824)
             changes = plan(old, new.options)
             _refuse_empty(new.empty_file, changes)
             check_reload(old, changes.options, self.stream_storage)

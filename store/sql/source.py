@@ -59,7 +59,7 @@ def parse_source(driver: str, text: str) -> Source:
 MYSQL_PORT: Final = 3306
 MYSQL_SOCKET: Final = "/tmp/mysql.sock"  # noqa: S108  the Go driver's default
 
-_NETWORKS: Final = ("ip", "ip4", "ip6", "tcp4", "tcp6", "udp", "udp4", "udp6", "unixgram", "unixpacket")
+_NETWORKS: Final = ("ip", "ip4", "ip6", "udp", "udp4", "udp6", "unixgram", "unixpacket")
 """Protocols in a MySQL DSN that Go accepts but this server does not. Errors may quote these, as they are no secret."""
 
 _GO_MYSQL_PARAMETERS: Final = frozenset(
@@ -97,9 +97,10 @@ def _parse_mysql(text: str) -> Source:
         raise SourceError("invalid DSN: missing the slash separating the database name")
     credentials, _, server = head.rpartition("@")
     user, _, password = credentials.partition(":")
-    if "@" in tail:  # the slash was in the password, which must not be shown or resolved as a host name
-        raise SourceError("invalid DSN: missing the slash separating the database name")
     name, _, query = tail.partition("?")
+    has_address = bool(credentials) and server.endswith(")")
+    if "@" in (name if has_address else tail):  # the slash was in the password, which must not be shown or resolved
+        raise SourceError("invalid DSN: missing the slash separating the database name")
     database = unquote(name)
     parameters = dict(item.split("=", 1) for item in query.split("&") if "=" in item)
     arguments: dict[str, str | int] = {"user": user, "password": password, "database": database}
@@ -148,7 +149,7 @@ def _mysql_address(server: str) -> dict[str, str | int]:
     match protocol or "tcp":
         case "unix":
             return {"unix_socket": address or MYSQL_SOCKET}
-        case "tcp":
+        case "tcp" | "tcp4" | "tcp6":
             host, port = _host_and_port(address)
             return {"host": host or "127.0.0.1", "port": _port(port) if port else MYSQL_PORT}
     shown = quote(protocol) if protocol in _NETWORKS else "[REDACTED]"  # it may be part of the credentials
@@ -206,7 +207,12 @@ _LIBPQ: Final = frozenset(
 _GO_POSTGRES_PARAMETERS: Final = frozenset(("binary_parameters", "disable_prepared_binary_result"))
 """Ignored parameters, which affect only the internals of the Go PostgreSQL driver."""
 
-_LIBPQ_ITEM = re.compile(r"\s*([A-Za-z_][\w.$]*)\s*=(?:'((?:[^'\\]|\\.)*)'(?=\s|$)|((?!')(?:[^\s\\]|\\.)*))", re.DOTALL)
+_LIBPQ_ITEM = re.compile(
+    r"\s*([A-Za-z_][\w.$]*)\s*="
+    r"(?:\s++(?![A-Za-z_][\w.$]*\s*=))?"  # spaces may precede the value, which is empty if another pair follows
+    r"(?:'((?:[^'\\]|\\.)*)'(?=\s|$)|((?!')(?:[^\s\\]|\\.)*))",
+    re.DOTALL,
+)
 
 _URL_SERVER = re.compile(r"(?:\[[^\]]*\]|[\w.%~-]*)(?::[0-9]*)?")
 
@@ -215,6 +221,8 @@ def _parse_postgres(text: str) -> Source:
     """Parse `name=value …` pairs or a URL. Missing values come from the environment (`PGHOST`, `PGPASSWORD`, …)."""
     is_url = text.startswith(("postgres://", "postgresql://"))
     given = _postgres_url(text) if is_url else _postgres_items(text)
+    if "database" in given:  # the Go driver sends it in the startup packet, where it selects the database
+        given.setdefault("dbname", given.pop("database"))
     limits: dict[str, float | None] = {}
     for name in [name for name in given if name.lower() in ("readtimeout", "writetimeout")]:
         kind = "readTimeout" if name.lower() == "readtimeout" else "writeTimeout"

@@ -56,8 +56,6 @@ STREAMING: list[Row] = [
     ),
     ("-ns localhost:4222", "malformed url: localhost:4222"),
     ("-ns nats://localhost", "address localhost: missing port in address"),
-    ("-hbi 0", "option --hb_interval must be positive, got 0s"),
-    ("-hbf -1", "option --hb_fail_count must be 0 or more, got -1"),
     ("-c /nowhere/x.conf", "error opening config file: open /nowhere/x.conf: no such file or directory"),
     ("-sc /nowhere/x.conf", "error opening config file: open /nowhere/x.conf: no such file or directory"),
     ("-c .", "error opening config file: open .: is a directory"),
@@ -89,7 +87,6 @@ DATABASES_AND_GROUPS: list[Row] = [
     ("-st sql --sql_driver mysql", "for SQL stores, a data source must be specified"),
     ("-st sql --sql_driver mysql --sql_source x", "invalid DSN: missing the slash separating the database name"),
     ("--ft_group g", "ft: only FILE or SQL stores supported in FT mode"),
-    (CLUSTERED + "--ft_group g", "stan: fault tolerance in clustering mode is not supported"),
     (
         FILE + "--ft_group a..b",
         (
@@ -100,15 +97,7 @@ DATABASES_AND_GROUPS: list[Row] = [
 ]
 CLUSTER: list[Row] = [
     ("--clustered", "stan: clustering mode not supported with MEMORY store type"),
-    (
-        CLUSTERED + "--file_truncate_bad_eof",
-        (
-            "option --file_truncate_bad_eof cannot be used in a cluster: the other nodes would assume that this node"
-            " still has the discarded data; replace a damaged node with an empty one"
-        ),
-    ),
     (CLUSTERED + "--cluster_log_snapshots 0", "option --cluster_log_snapshots must be 1 or more, got 0"),
-    (CLUSTERED + "--cluster_trailing_logs -1", "option --cluster_trailing_logs must be 0 or more, got -1"),
     (CLUSTERED + "--cluster_node_id join", 'invalid node ID "join": the name is reserved'),
     (
         CLUSTERED + "--cluster_secret_file /nowhere/s",
@@ -126,23 +115,13 @@ NATS: list[Row] = [
     ("-ns nats://h:1 --tlscacert c", "TLS Server certificate must be present and valid"),
     ("--routes nats://h:1", "solicited routes require cluster capabilities, e.g. --cluster"),
     ("--cluster nats://u@h:1", "expected cluster password to be set"),
-    ("--pass p", "option --pass has no effect without --user"),
-    (
-        "--user u --auth t",
-        "option --auth cannot be combined with --user: a NATS server accepts either a token or a user",
-    ),
     (
         "--tls_client_cert c",
         "option --tls_client_cert cannot be used without --tls_client_key: a client certificate needs its key",
     ),
-    (
-        "--tls_client_key k",
-        "option --tls_client_key cannot be used without --tls_client_cert: a client certificate needs its key",
-    ),
     ("-l /nowhere/log", "error opening file: open /nowhere/log: no such file or directory"),
     ("-r http://h:1", 'error invalid network type: "http"'),
     ("-r tcp://127.0.0.1:1", "error connecting to syslog: 127.0.0.1:1: Connection refused"),
-    ("--log_size_limit -1", "option --log_size_limit must be 0 or more, got -1"),
     ("--log_json -s", "option --log_json cannot be combined with syslog"),
 ]
 IN_FILE: list[Row] = [
@@ -186,13 +165,6 @@ IN_FILE: list[Row] = [
     (
         "streaming { store: file, dir: d, cluster { group: eu } }",
         "1:51: option --cluster_group requires partitioning, which assigns channels to cluster groups",
-    ),
-    (
-        'streaming { store: file, dir: d, cluster { raft_lease_timeout: "5s" } }',
-        (
-            "1:64: raft_lease_timeout must be more than raft_commit_timeout, 100ms, and less than the shorter of "
-            "raft_heartbeat_timeout and raft_election_timeout, 2s, got 5s"
-        ),
     ),
     ("include nothing.conf", "nothing.conf"),
 ]

@@ -92,7 +92,7 @@ def test_what_nobody_has(server: ServerProcess) -> None:
         reply = fetch(server.monitoring_url + path)
         assert (reply.status, reply.text) == (404, text)
     assert fetch(f"{server.monitoring_url}/streaming/isFTActive").status == 204
-    assert fetch(f"{server.monitoring_url}/streaming/serverz", method="POST").status == 405
+    assert fetch(f"{server.monitoring_url}/streaming/serverz", method="POST").status == 200
 
 
 def test_metrics_of_our_nats_server(server: ServerProcess) -> None:

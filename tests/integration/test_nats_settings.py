@@ -248,7 +248,16 @@ def test_a_plain_nats_file_starts_no_cluster(tmp_path: Path) -> None:
     with configured(tmp_path / "c", text, cluster_id="flat") as server:
         assert page(f"{server.monitoring_url}/streaming/storez")["limits"]["max_channels"] == 7
         assert page(f"{server.monitoring_url}/streaming/serverz")["state"] == "STANDALONE"
-        assert page(f"{server.monitoring_url}/varz")["cluster"]["name"] == "flat"
+        assert page(f"{server.monitoring_url}/varz")["cluster"]["cluster_port"] > 0
+
+
+def test_standalone_server_joins_a_named_nats_cluster(tmp_path: Path) -> None:
+    """O823, O824: the server takes the name of the NATS cluster, and starts despite the unknown key."""
+    route = f"nats://{HOST}:{free_port()}"
+    text = f'cluster {{ listen: "{HOST}:-1", routes: ["{route}"], what: 1 }}\n'
+    with NatsProcess(options=("--cluster", route, "--cluster_name", "n")), configured(tmp_path / "c", text) as server:
+        wait_until(lambda: page(f"{server.monitoring_url}/routez")["num_routes"] > 0, "a route")
+        assert 'unknown key "cluster.what" is ignored' in server.log
 
 
 def test_json_is_a_configuration(tmp_path: Path) -> None:

@@ -68,11 +68,9 @@ Files use the NATS configuration syntax:
   for powers of 1024. Digit separators are not allowed: write `10000`, not `10,000`.
 - **Quote durations**, because an unquoted `10m` means ten million. The units are `ns us ms s m h d`.
 - A number or boolean may be quoted.
-- Paths are not expanded as in a shell, so `~/data` is rejected. For a directory that is really named `~`, write
-  `./~/data`.
+- Paths are not expanded as in a shell, so `~/data` is in a directory named `~`, and causes a warning.
 - Typographic characters in text pasted from a web page, such as curly quotes and non-breaking spaces, are read as their
-  plain equivalents. Inside straight quotes, invisible characters and curly quotes are rejected, except in credentials,
-  keys and channel names.
+  plain equivalents. Inside straight quotes, invisible characters and curly quotes are kept, with a warning.
 - `$NAME` expands to the value of an earlier key `NAME` in the same map or an enclosing map, or else to the environment
   variable `NAME`. The result is parsed like any value in the file. To keep a number as a string, include quotes in the
   variable: `NAME='"0123"'`. Variables are not expanded inside quotes.

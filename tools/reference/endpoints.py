@@ -33,7 +33,7 @@ _ANYWHERE: Final = "callback"
 _INTRODUCTION: Final = """\
 Open the monitoring port with `-m PORT`, or with `-ms PORT` for HTTPS, which uses the certificate from `--tlscert`. The
 configuration keys are [`http` and `https`](configuration.md#nats-keys-that-act-on-this-server). The endpoints accept
-GET and HEAD requests. They have no authentication, so restrict access at the network level.
+requests without a body. They have no authentication, so restrict access at the network level.
 """
 
 _OWN: Final = "this server"

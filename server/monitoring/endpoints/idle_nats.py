@@ -19,6 +19,8 @@ _FIELDS: Final[Mapping[str, Mapping[str, object]]] = {
     "/connz": {"num_connections": 0, "total": 0, "connections": []},
     "/routez": {"num_routes": 0, "routes": []},
     "/subsz": {"num_subscriptions": 0},
+    "/subscriptionsz": {"num_subscriptions": 0},
+    "/accstatz": {"account_statz": []},
     "/gatewayz": {"outbound_gateways": {}, "inbound_gateways": {}},
     "/leafz": {"leafnodes": 0, "leafs": None},
     "/accountz": {"accounts": []},

@@ -1,7 +1,6 @@
 """The HTTP server, which validates each request and passes it to the endpoint that `routes` selects (O300-O311).
 
-Unlike the original, it rejects methods other than GET and HEAD, and requests with a body, because no endpoint needs
-them (O305).
+Any method is answered like GET. Unlike the original, it rejects requests with a body, which no endpoint needs (O305).
 """
 
 import asyncio
@@ -107,7 +106,7 @@ class MonitoringServer:
     async def _validate_and_route(self, request: web.BaseRequest) -> web.StreamResponse:
         if request.version not in SUPPORTED_VERSIONS:
             return await send_text(request, 505, "505 HTTP version not supported: use HTTP/1.0 or HTTP/1.1")
-        if request.method not in (hdrs.METH_GET, hdrs.METH_HEAD):
+        if request.method == hdrs.METH_CONNECT:  # a successful response would open a tunnel
             return await send_text(request, 405, "405 method not allowed: use GET or HEAD", (("Allow", "GET, HEAD"),))
         if request.body_exists:
             return await send_text(request, 413, "413 requests with a body are not accepted")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.cli.nats_settings import complete_routes, parse_listen
+from server.cli.nats_settings import complete_route, parse_listen
 from server.config.nats_urls import ESCAPES
 from server.errors import OptionError
 
@@ -30,7 +30,6 @@ def test_listen_address_is_read(url: str, address: str, login: dict[str, str]) -
     ("url", "shown"),
     [
         ("h:1", "h:1"),
-        ("tls://h:1", "tls://h:1"),
         ("nats://h", "nats://h"),
         ("nats://h:0", "nats://h:0"),
         ("nats://h:-2", "nats://h:-2"),
@@ -60,7 +59,7 @@ def test_unusable_listen_address_is_refused(url: str, shown: str) -> None:
 @pytest.mark.parametrize("url", ["nats://u@h:1", "nats://u:@h:1"])
 def test_user_needs_a_password(url: str) -> None:
     """The text of O103; for routes, too."""
-    for read in (parse_listen, lambda url: complete_routes((url,))):
+    for read in (parse_listen, complete_route):
         with pytest.raises(OptionError) as caught:
             read(url)
         assert str(caught.value) == "expected cluster password to be set"
@@ -69,7 +68,7 @@ def test_user_needs_a_password(url: str) -> None:
 def test_routes_are_completed() -> None:
     """O102: routes are normalised for the NATS server, whatever the scheme and the characters in the credentials."""
     urls = ("nats://a:1", "nats-route://[::1]:2", "nats://u:p@b:3/", "nats://u ü:p%40$&@c:4")
-    assert complete_routes(urls) == (
+    assert tuple(map(complete_route, urls)) == (
         "nats://a:1",
         "nats://[::1]:2",
         "nats://u:p@b:3",
@@ -77,11 +76,11 @@ def test_routes_are_completed() -> None:
     )
 
 
-@pytest.mark.parametrize("url", ["a:1", "nats://:1", "nats://a:-1", "nats://a:0", "nats://u:hidden@a"])
+@pytest.mark.parametrize("url", ["a:1", "nats://a:-1", "nats://a:0", "nats://u:hidden@a"])
 def test_unusable_route_is_refused(url: str) -> None:
     """A route leads to one port of one host; the NATS server would try for ever."""
     with pytest.raises(OptionError) as caught:
-        complete_routes(("nats://fine:1", url))
+        complete_route(url)
     shown = url.rpartition("@")[2]
     allowed = "nats://[user:pass@]host:port with a port from 1 to 65535, several separated by commas"
     hint = "" if shown == url else f": {ESCAPES}"

@@ -25,6 +25,8 @@ TOGETHER: dict[str, dict[str, FlagValue]] = {
     "encryption": {"encryption_key": "k", "encrypt": True, "encryption_cipher": "AES"},
     "sql": {"store": "SQL", "sql_driver": "mysql", "sql_source": "x"},
     "limits": {"max_deliveries": 5, "dead_letters": "dead"},
+    "login": {"user": "u", "nats_server": ("nats://h:1",)},
+    "client_tls": {"tls_client_cert": "c"},
     JSON_TARGET: {"t": True},
 }
 """What a group of options needs to be looked at."""

@@ -29,13 +29,7 @@ def refusal(*words: str) -> str:
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (["--dir=“/x”"], f'option --dir has {QUOTE} in "“/x”": retype the value'),
         (["-st", "“FILE”"], f'option --store has {QUOTE} in "“FILE”": retype the value'),
-        (
-            ["-cid", "ord\u200bers"],
-            'option --cluster_id has U+200B ZERO WIDTH SPACE in "ord\\u200bers": retype the value',
-        ),
-        (["--cluster_peers", "a,“b”"], f'option --cluster_peers has {QUOTE} in "“b”": retype the value'),
         (
             ["-ns", "“nats://u:p@h:1”"],
             "option --nats_server has U+201D RIGHT DOUBLE QUOTATION MARK in its address: retype the value",
@@ -43,20 +37,6 @@ def refusal(*words: str) -> str:
         (
             ["-ns", "nats://u:p@h\u200b:1"],
             "option --nats_server has U+200B ZERO WIDTH SPACE in its address: retype the value",
-        ),
-        (
-            ["--dir=~/data"],
-            (
-                'option --dir cannot be "~/data": ~ was not expanded; use an absolute path, '
-                'or "./~/data" if you mean this literal name'
-            ),
-        ),
-        (
-            ["-c", "~anna/c"],
-            (
-                'option --config cannot be "~anna/c": ~anna was not expanded; use an absolute path, '
-                'or "./~anna/c" if you mean this literal name'
-            ),
         ),
     ],
 )
@@ -75,11 +55,9 @@ def test_paths_as_they_are(path: str) -> None:
 def test_in_a_file(tmp_path: Path) -> None:
     """O19: the place is named, unless the command line decides."""
     path = tmp_path / "c"
-    path.write_text('streaming {\n  store: file\n  dir: "~/data"\n}')
-    assert refusal("-c", str(path)).startswith(f'{path}:3:8: option --dir cannot be "~/data": ')
-    assert evaluated("-c", str(path), "-dir", "d").options.dir == "d"
-    path.write_text('streaming {\n  id: "“orders”"\n}')
-    assert refusal("-c", str(path)) == f'{path}:2:7: option --cluster_id has {QUOTE} in "“orders”": retype the value'
+    path.write_text('host: "“h”"')
+    assert refusal("-c", str(path)) == f'{path}:1:7: option --net has {QUOTE} in "“h”": retype the value'
+    assert evaluated("-c", str(path), "-a", "h").options.host == "h"
 
 
 def test_what_may_be_meant(tmp_path: Path) -> None:
@@ -106,6 +84,9 @@ def test_what_may_be_meant(tmp_path: Path) -> None:
     [
         ('"/data"', "the quotes are part of the value"),
         ("$HOME/data", "the variable was not expanded"),
+        ("~/data", "~ was not expanded"),
+        ("“/x”", f"it contains {QUOTE}"),
+        ("data ", "it contains U+0020 SPACE"),
         ("$(DATA)", "the variable was not expanded"),
         ("null", "it looks like a template's output for an unset value"),
     ],

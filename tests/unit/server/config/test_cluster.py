@@ -201,43 +201,28 @@ def test_one_timeout_brings_the_originals_others(key: str, value: int) -> None:
     assert ClusterOptions().raft_lease_timeout_ns == 500 * MS
 
 
-SHORTER = "the shorter of raft_heartbeat_timeout and raft_election_timeout"
-
-
 @pytest.mark.parametrize(
-    ("fields", "key", "value", "text"),
+    ("fields", "lease_s", "heartbeat_s", "lowered"),
     [
-        (timeouts(0, 800, 500, 150), "raft_heartbeat_timeout", "0s", "option {} must be positive, got 0s"),
-        (timeouts(600, -1, 500, 150), "raft_election_timeout", "-1ms", "option {} must be positive, got -1ms"),
-        (timeouts(600, 800, 0, 150), "raft_lease_timeout", "0s", "option {} must be positive, got 0s"),
-        (timeouts(600, 800, 500, 0), "raft_commit_timeout", "0s", "option {} must be positive, got 0s"),
-        (
-            timeouts(800, 600, 500, 200),
-            "raft_commit_timeout",
-            "200ms",
-            f"{{}} must be less than a third of {SHORTER}, 600ms, got 200ms",
-        ),
-        (
-            timeouts(600, 800, 600, 150),
-            "raft_lease_timeout",
-            "600ms",
-            f"{{}} must be more than raft_commit_timeout, 150ms, and less than {SHORTER}, 600ms, got 600ms",
-        ),
-        (
-            timeouts(1000, 600, 150, 150),
-            "raft_lease_timeout",
-            "150ms",
-            f"{{}} must be more than raft_commit_timeout, 150ms, and less than {SHORTER}, 600ms, got 150ms",
-        ),
+        (timeouts(0, 0, 0, 0), 1.0, 0.1, []),
+        (timeouts(1000, 2000, 1000, 100), 0.8, 0.1, ["raft_lease_timeout"]),
+        (timeouts(800, 600, 500, 200), 0.5, 0.125, ["raft_commit_timeout"]),
+        (timeouts(1000, 1000, 100, 100), 0.1, 0.025, ["raft_commit_timeout"]),
+        (timeouts(5, 5, 5, 100), 0.004, 0.001, ["raft_lease_timeout", "raft_commit_timeout"]),
     ],
 )
-def test_timeouts_that_contradict_each_other_are_refused(
-    fields: dict[str, object], key: str, value: str, text: str
+def test_timeouts_are_lowered_to_fit(
+    fields: dict[str, object], lease_s: float, heartbeat_s: float, lowered: list[str]
 ) -> None:
-    """O435-O437: the text names the key, the value and what is allowed."""
-    error = refusal(**fields)
-    assert str(error) == text.format(key)
-    assert error.option == key
+    """O435-O437: the lease always lapses before an election can start."""
+    options = ClusterOptions.model_validate(fields)
+    assert (options.timing().lease_s, options.timing().heartbeat_s) == (lease_s, heartbeat_s)
+    assert [warning.split()[0] for warning in options.warnings()] == lowered
+
+
+def test_unusable_timeouts_are_refused() -> None:
+    assert str(refusal(**timeouts(600, -1, 500, 150))) == "option raft_election_timeout must be positive, got -1ms"
+    assert "too short" in str(refusal(raft_lease_timeout_ns=1))
 
 
 def test_narrowest_timeouts_are_accepted_by_the_engine() -> None:

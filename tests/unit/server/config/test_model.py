@@ -208,16 +208,6 @@ def test_external_urls_are_completed() -> None:
     assert Options(nats_urls=("n1", "n2")).nats_urls == ("nats://n1:4222", "nats://n2:4222")
 
 
-def test_password_needs_a_user() -> None:
-    """A password that would protect nothing is refused (O94, O95)."""
-    assert refusal(password="pw") == "option --pass has no effect without --user"
-
-
-def test_token_and_user_exclude_each_other() -> None:
-    """A NATS server takes one or the other (O94, O96)."""
-    assert refusal(user="u", token="t").startswith("option --auth cannot be combined with --user")
-
-
 def test_secrets_are_not_shown() -> None:
     """Passwords, tokens and logins in URLs appear in no representation (O243)."""
     shown = repr(Options.model_validate({"user": "u", "password": "hidden", "nats_urls": ("nats://u:hidden@h:1",)}))

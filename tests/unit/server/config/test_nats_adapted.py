@@ -9,7 +9,6 @@ from server.config.grammar import PlainValue, parse_file
 from server.config.nats_adapted import CONNECTIONS_MAX
 from server.config.nats_section import NatsSettings, read
 from server.config.render import render
-from server.errors import OptionError
 from tests.support.certificates import CertificateFiles, write_certificate
 from tests.unit.server.config.nats_judge import judge
 
@@ -120,5 +119,4 @@ def test_sizes_in_quotes(tmp_path: Path) -> None:
 )
 def test_folders_that_a_shell_should_have_named(text: str) -> None:
     """O180: they would be made where the server was started."""
-    with pytest.raises(OptionError, match=r"^f:1:\d+: option \S+ cannot be .*: ~\S* was not expanded"):
-        settings(text)
+    assert "~ was not expanded" in str(settings(text))

@@ -216,3 +216,17 @@ def test_passwords_are_in_no_text(driver: str, text: str, place: str) -> None:
     source = parse_source(driver, text)
     assert source.place == place
     assert SECRET not in repr(source)
+
+
+@pytest.mark.parametrize(
+    ("driver", "text", "usual"),
+    [
+        ("postgres", "host = db password= 'a b' dbname =nss", "host=db password='a b' dbname=nss"),
+        ("postgres", "database=nss", "dbname=nss"),
+        ("mysql", "u:p@tcp4(db:1)/nss", "u:p@tcp(db:1)/nss"),
+        ("mysql", "u:p@tcp(db)/nss?sql_mode=@@global.sql_mode", "u:p@tcp(db)/nss?sql_mode=%40%40global.sql_mode"),
+    ],
+)
+def test_other_spellings_of_the_go_drivers(driver: str, text: str, usual: str) -> None:
+    """O563, O564."""
+    assert parse_source(driver, text) == parse_source(driver, usual)

@@ -119,7 +119,7 @@ async def test_a_refused_body_is_not_parsed(parsed: list[int]) -> None:
     chunks = b"1\r\na\r\n" * 200
     async with serving() as server, Client(server.port) as client:
         client.ask("/streaming/small", "POST", "Transfer-Encoding: chunked")
-        assert (await client.reply()).status == 405
+        assert (await client.reply()).status == 413
         parsed.clear()
         ended = asyncio.ensure_future(client.end())
         while not ended.done():

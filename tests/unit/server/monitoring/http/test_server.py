@@ -171,21 +171,18 @@ async def test_head_has_no_body(target: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "CONNECT"])
-async def test_other_methods_are_refused(method: str) -> None:
-    """A deliberate difference from O305: 405, which names the methods that are allowed."""
-    pages = Pages()
-    async with serving(pages) as server:
+async def test_other_methods_are_answered(method: str) -> None:
+    """O305: load balancers may probe with OPTIONS. Only CONNECT is refused."""
+    async with serving() as server:
         reply = await fetch(server.port, "/streaming/small" if method != "CONNECT" else "host:80", method)
-    assert reply.status == 405
-    assert reply.headers["allow"] == "GET, HEAD"
-    assert pages.asked == []
+    assert reply.status == (405 if method == "CONNECT" else 200)
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "lines", [("Content-Length: 3", "", "abc"), ("Transfer-Encoding: chunked", "", "3\r\nabc\r\n0", "")]
 )
-@pytest.mark.parametrize(("method", "status"), [("GET", 413), ("HEAD", 413), ("POST", 405)])
+@pytest.mark.parametrize(("method", "status"), [("GET", 413), ("HEAD", 413), ("POST", 413)])
 async def test_bodies_are_refused(method: str, status: int, lines: tuple[str, ...]) -> None:
     """A request with a body is refused, and its connection closed."""
     pages = Pages()
