@@ -40,6 +40,7 @@ The request is repeated in case the leader has changed. Otherwise it has no effe
 REPORT_DELAY_S: Final = 3.0
 """The delay before a node logs why it has no cluster yet, so that nodes that start together log nothing."""
 
+TAKEOVER_REPORT_S: Final = 15.0
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
 """The interval at which a node tells the others that it was started with --cluster_bootstrap (O408)."""
@@ -85,6 +86,7 @@ class Bootstrap:
         if node.is_new and is_taken_over:
             # The imported cluster contacts all the original's members. A join request could reach another cluster.
             self._connection.listen(self._connection.subjects.join, lambda _payload, _reply: None)
+            self._loop.call_later(TAKEOVER_REPORT_S, self._report_stalled_takeover)
             while not any(info.genesis for info in node.peer_infos().values()):
                 await self._wait(JOIN_INTERVAL_S)
 
@@ -114,6 +116,13 @@ class Bootstrap:
         """Whether this node is a member according to its own copy of the cluster configuration."""
         configuration = self._node.configuration
         return configuration is not None and self._node.member in configuration.members
+
+    def _report_stalled_takeover(self) -> None:
+        if self._node.is_new and self._node.leader is None:
+            logger.warning(
+                "the imported cluster has no leader: start the nodes that took part in the import. If the original has"
+                ' served since then, stop all nodes and move their "stan..data" directories away to import again'
+            )
 
     async def _form_with_peers(self, peers: Sequence[str]) -> None:
         node = self._node
