@@ -21,6 +21,8 @@ class BuildHook(BuildHookInterface):
             names += modules
             build_data.update(infer_tag=True, pure_python=False)
         build_data["force_include"].update({str(scratch / name): name for name in names})
+        if self.target_name == "wheel" and not is_editable:  # for `stan-admin manual`
+            build_data["force_include"][str(Path(self.root, "docs", "operate"))] = "server/admin/pages"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:  # noqa: ARG002
         """Remove the temporary directory."""

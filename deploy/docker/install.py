@@ -36,6 +36,7 @@ def main() -> int:
         # The directory is read-only at run time, and startup takes twice as long without cached bytecode.
         if not compileall.compile_dir(library / package, quiet=1):
             return 1
+    shutil.copytree("docs/operate", library / "server" / "admin" / "pages")  # for `stan-admin manual`
     names = runpy.run_path(str(library / "server" / "version.py"))
     (library / "server" / names["COMMIT_FILE"]).write_text(names["checked_out"](Path()), encoding="utf-8")
     for name, entry in project["project"]["scripts"].items():

@@ -528,7 +528,7 @@ tests:
           - exp_labels: {severity: critical, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a is nearly full"
-              description: "a is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected. JetStream streams occupy the volume: orders (376MiB). Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source."
+              description: "a is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected. To free space, run `stan-admin channels purge CHANNEL --keep 1000 --server local://` on a node. JetStream streams occupy the volume: orders (376MiB). Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source."
       - alertname: StanDiskFillsUp
         eval_time: 25m
         exp_alerts: []
@@ -631,7 +631,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "a is close to its capacity"
-              description: "Its event loop, which handles all messages, has been more than 70% busy for 10 minutes and is now at 83%. If the machine has idle CPU, partition the channels among several servers or clusters (docs/operate/partitioning.md). Otherwise, give the server more CPU."
+              description: "Its event loop, which handles all messages, has been more than 70% busy for 10 minutes and is now at 83%. If the machine has idle CPU, partition the channels among several servers or clusters (`stan-admin manual partitioning`). Otherwise, give the server more CPU."
       - alertname: StanDescriptorsLow
         eval_time: 4m45s
         exp_alerts: []

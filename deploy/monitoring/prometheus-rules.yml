@@ -196,7 +196,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "{{ $labels.instance }} is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected.{{ with printf `sort_desc(stan_disk_stream_bytes{job=%q,instance=%q})` $labels.job $labels.instance | query }} JetStream streams occupy the volume:{{ range . }} {{ .Labels.stream }} ({{ .Value | humanize1024 }}B){{ end }}. Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source.{{ end }}"
+          description: "{{ $labels.instance }} is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected. To free space, run `stan-admin channels purge CHANNEL --keep 1000 --server local://` on a node.{{ with printf `sort_desc(stan_disk_stream_bytes{job=%q,instance=%q})` $labels.job $labels.instance | query }} JetStream streams occupy the volume:{{ range . }} {{ .Labels.stream }} ({{ .Value | humanize1024 }}B){{ end }}. Purging a channel does not shrink its stream: lower a mirrored channel's limits and reload, or use `nats stream purge` on a stream that is not a mirror or has been a source.{{ end }}"
 
       - alert: StanDiskFillsUp
         expr: predict_linear(stan_disk_free_bytes[6h], 24 * 3600) < 0
@@ -259,7 +259,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is close to its capacity"
-          description: "Its event loop, which handles all messages, has been more than 70% busy for 10 minutes and is now at {{ $value | humanizePercentage }}. If the machine has idle CPU, partition the channels among several servers or clusters (docs/operate/partitioning.md). Otherwise, give the server more CPU."
+          description: "Its event loop, which handles all messages, has been more than 70% busy for 10 minutes and is now at {{ $value | humanizePercentage }}. If the machine has idle CPU, partition the channels among several servers or clusters (`stan-admin manual partitioning`). Otherwise, give the server more CPU."
 
       - alert: StanDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) stan_build_info

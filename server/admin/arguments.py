@@ -110,7 +110,7 @@ def check_arguments(ctx: Any, args: list[str]) -> None:
 
 def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str]) -> None:
     given = list(_values(parameters, words))
-    if any(label == "--help" for _, label, _ in given):
+    if any(label in ("-h", "--help") for _, label, _ in given):
         return
     seen: dict[Parameter, str] = {}
     has_owner = any(value for _, label, value in given if label in _OWNERS)
@@ -154,7 +154,7 @@ def _values(parameters: list[Parameter], words: list[str]) -> Iterator[tuple[Par
                 continue
             value = next(remaining, None)
             following = (value or "").partition("=")[0]
-            if following in options:
+            if following in options and following != "-h":  # earlier releases accept -h as a value
                 fail(
                     f"{name} has no value: it is followed by the option {following},"
                     f" allowed: {name} VALUE, or {name}=VALUE if the value looks like an option"

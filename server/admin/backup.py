@@ -16,6 +16,7 @@ from pydantic import SecretStr
 from rich.table import Table
 
 from raft.errors import RaftError
+from server.admin.arguments import addresses
 from server.admin.encryption_key import KeyOption, operator_key
 from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, progress, show
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
@@ -66,9 +67,11 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
     monitoring: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="URL",
-            help="Monitoring URL of a node, used to find out from the leader which data is acknowledged."
-            " Repeat it for each node.",
+            "--monitor",
+            "--monitoring",
+            "-m",
+            metavar="URL[,URL]",
+            help="Monitoring URLs of all nodes, used to find out from the leader which data is acknowledged.",
         ),
     ] = None,
     wait: Annotated[
@@ -110,7 +113,8 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
                 typer.echo(UNCERTAIN_TEXT.format(made), err=True)
             _warn_of_streams(made)
             return made
-        report = make_backup(directory, target, wait_s=wait, monitoring_urls=monitoring or ())
+        urls = [url if "://" in url else f"http://{url}" for text in monitoring or () for url in addresses(text)]
+        report = make_backup(directory, target, wait_s=wait, monitoring_urls=urls)
         _warn_of_streams(report)
         return report
 

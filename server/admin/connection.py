@@ -20,6 +20,7 @@ from server.nats import control
 from server.nats.address import ALLOWED, AddressError, Login, parse
 from server.nats.dial import Security, build_security
 from server.nats.link import Link, new_inbox
+from server.protocol import local_socket
 from server.protocol.responses import CLIENT_REPLACED
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
@@ -49,7 +50,8 @@ class ClusterAddress:
         str,
         _option(
             "--server",
-            "URLs of the cluster's NATS servers, separated by commas. At least one must be reachable.",
+            "URLs of the cluster's NATS servers, separated by commas. At least one must be reachable."
+            " Use local:// or local://PID for the data of a server on this machine, without NATS.",
             metavar="URL[,URL]",
             variable="STAN_SERVER",
         ),
@@ -96,6 +98,8 @@ class ClusterAddress:
     @property
     def urls(self) -> tuple[str, ...]:
         """The URLs in --server. Raises ServerError if one is not a valid NATS URL."""
+        if self.server.startswith(local_socket.URL):
+            raise ServerError(local_socket.NEEDS_NATS)
         found = addresses(self.server)
         try:
             for url in found:

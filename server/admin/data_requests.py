@@ -1,5 +1,6 @@
 """Sends data API requests, which read or change stored data, to a cluster's leader or a standalone server."""
 
+import asyncio
 import getpass
 import json
 import socket
@@ -7,11 +8,13 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from server.admin import local
 from server.admin.connection import ClusterAddress, refuse_original, request_all, request_once, run_connected
+from server.admin.output import fail
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import Link
-from server.protocol import responses
+from server.protocol import local_socket, responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
 from server.protocol.data_requests import ReadLeader, ReadServer, ServerInfo
 from server.protocol.group_requests import CopyRequest
@@ -31,14 +34,29 @@ ROUNDS_MAX: Final = 5
 class DataLink:
     """A client for one cluster's data API. A request that is refused or not answered raises ServerError."""
 
-    def __init__(self, link: Link, cluster_id: str) -> None:
-        self._link = link
+    def __init__(self, link: Link | None, cluster_id: str) -> None:
+        self._nats = link
         self._cluster_id = cluster_id
         self._operator = f"{_user()}@{socket.gethostname()}"
         self._may_probe = True
         self._has_polled = False
         self._retries: dict[object, Retries[object]] = {}
         """The object that retries the requests for each channel. With partitioning, channels have different leaders."""
+
+    @property
+    def _link(self) -> Link:
+        if self._nats is None:
+            raise ServerError(local_socket.NEEDS_NATS)
+        return self._nats
+
+    def _new_retries(self, channel: object) -> Retries[object]:
+        return Retries(
+            lambda: self._probe(channel),
+            f'no server of cluster "{self._cluster_id}" accepts data requests: wrong cluster ID, no leader,'
+            " or servers started without -allow_data_requests. On a server's machine or in its container,"
+            " --server local:// works without that option",
+            lambda: refuse_original(self._link, self._cluster_id),
+        )
 
     async def request(self, request: Request[Result]) -> Result:
         """Send a request and return its result. If the leader is lost, retry with the next one where that is safe."""
@@ -47,12 +65,7 @@ class DataLink:
             effect = Effect.READ
         channel = None if isinstance(request, CopyRequest) else getattr(request, "channel", None)
         if channel not in self._retries:
-            self._retries[channel] = Retries(
-                lambda: self._probe(channel),
-                f'no server of cluster "{self._cluster_id}" accepts data requests: wrong cluster ID, no leader,'
-                " or servers started without -allow_data_requests",
-                lambda: refuse_original(self._link, self._cluster_id),
-            )
+            self._retries[channel] = self._new_retries(channel)
 
         async def send(_leader: object) -> Result:
             found = await self._exchange(request)
@@ -130,6 +143,25 @@ class DataLink:
         return json.dumps(request.document() | {"from": f"{self._operator} {self._link.connection.client}"}).encode()
 
 
+class LocalDataLink(DataLink):
+    """Sends the requests to a server's local socket. Those that must reach several servers raise ServerError."""
+
+    def __init__(self, address: ClusterAddress) -> None:
+        super().__init__(None, "" if address.cluster_id == ClusterAddress().cluster_id else address.cluster_id)
+        self._socket = local.find_socket(address.server)
+
+    def _new_retries(self, channel: object) -> Retries[object]:
+        return Retries(
+            lambda: self._probe(channel),
+            "the local server has stopped, has no leader, or has a leader of an earlier release",
+        )
+
+    async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
+        payload = json.dumps(request.document() | {"from": f"{self._operator} {local_socket.URL}"}).encode()
+        async with asyncio.timeout(timeout_s):
+            return dict(json.loads(await local.exchange(self._socket, self._cluster_id, request.verb, payload)))
+
+
 def send_request(address: ClusterAddress, request: Request[Result]) -> Result:
     """Connect, send one data API request and return its result. Any ServerError exits the command."""
     return run_requests(address, lambda data: data.request(request))
@@ -137,7 +169,16 @@ def send_request(address: ClusterAddress, request: Request[Result]) -> Result:
 
 def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]]) -> Result:
     """Run the coroutine function `requests` on one connection and return its result. A ServerError exits."""
-    return run_connected(address, lambda link: requests(DataLink(link, address.cluster_id)))
+    if not address.server.startswith(local_socket.URL):
+        return run_connected(address, lambda link: requests(DataLink(link, address.cluster_id)))
+
+    async def run() -> Result:
+        return await requests(LocalDataLink(address))
+
+    try:
+        return asyncio.run(run())
+    except ServerError as error:
+        fail(str(error))
 
 
 @contextmanager

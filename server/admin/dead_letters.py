@@ -1,6 +1,7 @@
 """The `stan-admin dead-letters` commands, which list dead letters and replay them to their original channels."""
 
 import dataclasses
+import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Annotated, Final
@@ -18,6 +19,7 @@ from server.admin.messages import (
     MessageRange,
     document,
     fetch,
+    fetch_range,
     line_text,
     print_list,
     republish,
@@ -27,7 +29,7 @@ from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted_range
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import ProbeTarget, ReplayDeadLetters
+from server.protocol.data_requests import ProbeTarget, ReadDeadLetterSettings, ReplayDeadLetters
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 
@@ -51,6 +53,8 @@ def list_dead_letters(
     as_json: AsJson = False,
 ) -> None:
     """List dead letters. Each row shows the original channel, and the subscription that did not acknowledge it."""
+    selection = MessageRange(channel, begin, count, last)
+    _refuse_ordinary(address, selection)
 
     def as_document(message: MsgProto) -> object:
         letter = DeadLetter.decode(message.reply)
@@ -66,7 +70,7 @@ def list_dead_letters(
         return f"{clean(source):<20}  {clean(receiver):<16}  {deliveries:>5}  {data}"
 
     heading = f"{'FROM':<20}  {'NOT ACKED BY':<16}  TIMES  DATA"
-    print_list(address, MessageRange(channel, begin, count, last), as_document if as_json else None, heading, line)
+    print_list(address, selection, as_document if as_json else None, heading, line)
 
 
 @with_connection_options
@@ -98,6 +102,29 @@ def replay(
     if first <= last:
         count, _ = republish(address, ReplayDeadLetters(channel=channel, last=last), describe_progress)
     show_result({"sent_back": count}, f"{count} sent back", as_json=as_json)
+
+
+def _refuse_ordinary(address: ClusterAddress, selection: MessageRange) -> None:
+    """Exit with an error that names the right channel if only ordinary messages are selected (O873)."""
+    channel, has_messages = selection.channel, False
+    for found in fetch_range(address, selection):
+        if not isinstance(found, Gap):
+            if DeadLetter.decode(found.reply) is not None:
+                return
+            has_messages = True
+
+    async def configured(data: DataLink) -> str:
+        with suppress(UnknownRequestError):  # a leader of an earlier release
+            settings = await data.request(ReadDeadLetterSettings(name=channel, channel=channel))
+            return settings.dead_letters if settings.max_deliveries else ""
+        return ""
+
+    if has_messages:
+        target = run_requests(address, configured)
+        advice = "Pass a channel that the setting dead_letters names"
+        if target not in ("", channel):
+            advice = f"For its dead letters, run `stan-admin dead-letters ls {shlex.quote(target)}`"
+        fail(f"the selected messages of channel {quote(channel)} are not dead letters. {advice}")
 
 
 def _check_replayable(address: ClusterAddress, channel: str, first: int, last: int) -> None:

@@ -1,4 +1,4 @@
-"""The listings that need only a monitoring port: `channels ls`, `channels info`, `subs ls`, `clients ls`, `pending`.
+"""The listings that need only a monitoring port: `pending`, `channels info` and most `ls` commands.
 
 They are kept apart from the other `channels` and `clients` commands, to avoid importing the NATS client.
 
@@ -28,13 +28,15 @@ from server.admin.monitoring_client import (
     Urls,
     open_monitors,
 )
-from server.admin.output import AsJson, show
+from server.admin.output import AsJson, fail, show
 from server.admin.status import role_name
 from server.runtime.background import start_in_thread
 
 Result = TypeVar("Result")
 Offset = Annotated[int, typer.Option(min=0, help="Number of rows to skip.")]
 Limit = Annotated[int, typer.Option(min=0, help="Maximum number of rows to show, or 0 for all.")]
+OnlyChannel = Annotated[str, typer.Argument(metavar="[CHANNEL]", help="Channel to list. Defaults to all channels.")]
+ChannelOption = Annotated[str, typer.Option("--channel", metavar="CHANNEL", help="The same as the argument.")]
 
 STRAGGLER_S: Final = 1.0
 """Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
@@ -61,13 +63,29 @@ SUBSCRIPTION_COLUMNS: Final = (
     Column("LOST", is_number=True),
     Column("STATE", rank=1),
 )
+DURABLE_COLUMNS: Final = (
+    Column("CHANNEL"),
+    Column("DURABLE"),
+    Column("GROUP"),
+    Column("CLIENT"),
+    Column("UNACKED", is_number=True, rank=2),
+    Column("LAG", is_number=True, rank=1),
+    Column("STATE"),
+)
 STALLED: Final = Style(color="yellow")
 OFFLINE: Final = Style(dim=True)
 
 
-def list_channels(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
+def list_channels(
+    name: OnlyChannel = "", urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False
+) -> None:
     """List channels, sorted by name."""
-    channels = _read(urls, lambda monitor: list(read_channels(monitor, offset=offset, limit=limit)))
+    channels = _read(
+        urls,
+        lambda monitor: (
+            [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
+        ),
+    )
     for channel in channels:
         channel.pop("subscriptions", None)
     show(channels, as_json=as_json, render=lambda: channels_table(channels))
@@ -92,8 +110,9 @@ def show_channel(
 
 
 def list_subscriptions(
+    name: OnlyChannel = "",
     urls: Urls = DEFAULT_URLS,
-    channel: Annotated[str, typer.Option(help="List only the subscriptions of this channel.")] = "",
+    channel: ChannelOption = "",
     offset: Offset = 0,
     limit: Limit = 0,
     as_json: AsJson = False,
@@ -101,12 +120,26 @@ def list_subscriptions(
     """List subscriptions, sorted by channel. Each queue member has its own row."""
 
     def read(monitor: Monitor) -> list[Entry]:
-        channels = [read_channel(monitor, channel)] if channel else read_channels(monitor)
+        channels = _selected(monitor, name, channel)
         every = (subscription for found in channels for subscription in subscriptions_of(found))
         return list(islice(every, offset, offset + limit if limit else None))
 
     subscriptions = _read(urls, read)
     show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
+
+
+def list_durables(
+    name: OnlyChannel = "",
+    urls: Urls = DEFAULT_URLS,
+    channel: ChannelOption = "",
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List online and offline durables, sorted by channel. A durable queue group has one row."""
+    every = _read(urls, lambda monitor: consumers_of(_selected(monitor, name, channel)))
+    found = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
+    show(found, as_json=as_json, render=lambda: durables_table(found))
 
 
 def list_clients(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
@@ -115,14 +148,28 @@ def list_clients(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0
     show(clients, as_json=as_json, render=lambda: clients_table(clients))
 
 
-def pending(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
+def pending(
+    name: OnlyChannel = "",
+    urls: Urls = DEFAULT_URLS,
+    channel: ChannelOption = "",
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
     """List the subscriptions that are falling behind, worst first.
 
     A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
     messages to the channel's limits.
     """
-    found = _read(urls, lambda monitor: pending_of(read_channels(monitor)))[offset:][: limit or None]
+    found = _read(urls, lambda monitor: pending_of(_selected(monitor, name, channel)))[offset:][: limit or None]
     show(found, as_json=as_json, render=lambda: subscriptions_table(found))
+
+
+def _selected(monitor: Monitor, argument: str, option: str) -> Iterable[Entry]:
+    """Read the channel that the argument or --channel names, or all channels."""
+    if argument and option and argument != option:
+        fail(f"the channel is given twice, as {argument!r} and {option!r}, allowed: one channel")
+    return [read_channel(monitor, argument or option)] if argument or option else read_channels(monitor)
 
 
 def _read(urls: list[str], read: Callable[[Monitor], Result]) -> Result:
@@ -209,10 +256,13 @@ def subscriptions_of(channel: Entry) -> list[Entry]:
 
 
 def pending_of(channels: Iterable[Entry]) -> list[Entry]:
-    """Return the subscriptions that have unacknowledged, unsent or lost messages, furthest behind first.
+    """Return the subscriptions that have unacknowledged, unsent or lost messages, furthest behind first."""
+    lagging = filter(_backlog, consumers_of(channels))
+    return sorted(lagging, key=lambda subscription: (-_backlog(subscription), subscription["channel"]))
 
-    The members of a queue group are combined into one row, because they share its messages.
-    """
+
+def consumers_of(channels: Iterable[Entry]) -> list[Entry]:
+    """Return the subscriptions, with the members of a queue group in one row, because they share its messages."""
     found: list[Entry] = []
     for channel in channels:
         groups: dict[str, Entry] = {}
@@ -228,8 +278,7 @@ def pending_of(channels: Iterable[Entry]) -> list[Entry]:
             group["is_offline"] &= subscription["is_offline"]
             group["is_stalled"] &= subscription["is_stalled"]
             group["client_id"] = ""
-    lagging = [subscription for subscription in found if _backlog(subscription)]
-    return sorted(lagging, key=lambda subscription: (-_backlog(subscription), subscription["channel"]))
+    return found
 
 
 def channels_table(channels: Sequence[Entry]) -> Columns:
@@ -278,6 +327,16 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
         number: ALARMING for number, subscription in enumerate(subscriptions) if subscription.get("lost_count")
     }
     return Columns(SUBSCRIPTION_COLUMNS, rows, row_styles=row_styles, truncate=truncate)
+
+
+def durables_table(durables: Sequence[Entry]) -> Columns:
+    """Return a table with the names that `durables rm` and `durables reset` take."""
+    rows = []
+    for durable in durables:
+        name, _, group = durable.get("queue_name", "").partition(":")
+        names = (durable["channel"], name or durable["durable_name"], group or "-", _client(durable))
+        rows.append((*names, short(durable["pending_count"]), short(durable["lag"]), state(durable) or "online"))
+    return Columns(DURABLE_COLUMNS, rows)
 
 
 def state(subscription: Entry) -> str:

@@ -26,6 +26,7 @@ COMMANDS: Final = {
     "pending": "listings:pending",
     "top": "top:top",
     "tables": "tables:tables",
+    "manual": "manual:manual",
     "cluster peers": "cluster:peers",
     "cluster add": "cluster:add",
     "cluster remove": "cluster:remove",
@@ -45,6 +46,7 @@ COMMANDS: Final = {
     "messages copy": "messages:copy_messages",
     "dead-letters ls": "dead_letters:list_dead_letters",
     "dead-letters replay": "dead_letters:replay",
+    "durables ls": "listings:list_durables",
     "durables rm": "durables:remove_durable",
     "durables reset": "durables:reset_durable",
     "groups ls": "groups.listing:list_groups",
@@ -65,17 +67,39 @@ SUMMARIES: Final = {
     "pending": "List the subscriptions that are falling behind, worst first.",
     "top": "Watch nodes, busy channels and lagging subscriptions.",
     "tables": "Print the SQL that creates the SQL store's tables.",
+    "manual": "Print a page of the manual, or list the pages.",
     "cluster": "List and change the members of a cluster.",
     "channels": "Inspect, purge, delete and move channels.",
     "subs": "List subscriptions.",
     "clients": "List and close clients.",
     "messages": "Show and copy stored messages.",
     "dead-letters": "List and replay messages that reached max_deliveries.",
-    "durables": "Remove or reposition offline durables.",
+    "durables": "List durables, and remove or reposition offline ones.",
     "groups": "List the cluster groups and balance their load.",
     "jetstream": "Monitor and complete a migration to JetStream.",
 }
 """The one-line description of each top-level command in `--help`. A command's docstring must begin with the same."""
+
+
+SYNONYMS: Final = (
+    ("ls", "list", "peers"),
+    ("rm", "remove", "delete"),
+    ("info", "get", "show"),
+    ("subs", "sub", "subscription", "subscriptions"),
+    *((f"{noun}s", noun) for noun in ("channel", "client", "message", "dead-letter", "durable", "group")),
+)
+"""The words that may replace each other in the name of a command (O872)."""
+
+
+def canonical(args: list[str]) -> list[str]:
+    """Return the command line with its command named as in `COMMANDS`. `help X` becomes `X --help`."""
+    words = [*args[1:], "--help"] if args[:1] == ["help"] else list(args)
+    prefix = ""
+    for position, word in enumerate(words[:2]):
+        known = list(LazyCommands(prefix))
+        words[position] = next((one for same in SYNONYMS if word in same for one in same if one in known), word)
+        prefix = f"{words[position]} "
+    return words
 
 
 class LazyCommands(Mapping[str, Any]):
@@ -116,6 +140,9 @@ class RootCommand(TyperGroup):
         settings["commands"] = LazyCommands()
         super().__init__(**settings)
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, canonical(args))
+
     def list_commands(self, _ctx: Any) -> list[str]:
         return list(self.commands)
 
@@ -143,6 +170,7 @@ app = typer.Typer(
     cls=RootCommand,
     help="Inspect and manage streaming servers, their clusters, stored data and backups.",
     no_args_is_help=True,
+    context_settings={"help_option_names": ["-h", "--help"]},
     pretty_exceptions_enable=False,
     rich_markup_mode=None,  # plain help is printed in half the time that Rich needs
 )

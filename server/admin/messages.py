@@ -114,12 +114,8 @@ def print_list(
     If `document` is given, it converts each message to JSON. Otherwise each row has the sequence, the time and the text
     that `line` returns for the message.
     """
-    if selection.last is not None and (selection.begin or selection.count is not None):
-        fail("--last cannot be used with --from or --count")
-    newest = selection.last or (0 if selection.begin or selection.count else DEFAULT_COUNT)
-    start = {"last": newest} if newest else _start(address, selection.channel, selection.begin)
     damaged: list[Gap] = []
-    messages = _skip_gaps(fetch(address, selection.channel, count=selection.count, **start), damaged)
+    messages = _skip_gaps(fetch_range(address, selection), damaged)
     if document is not None:
         show_each(map(document, messages))
     else:
@@ -249,6 +245,14 @@ def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[
 
 
 # ---- fetching and formatting
+
+
+def fetch_range(address: ClusterAddress, selection: MessageRange) -> Iterator[MsgProto | Gap]:
+    if selection.last is not None and (selection.begin or selection.count is not None):
+        fail("--last cannot be used with --from or --count")
+    newest = selection.last or (0 if selection.begin or selection.count else DEFAULT_COUNT)
+    start = {"last": newest} if newest else _start(address, selection.channel, selection.begin)
+    return fetch(address, selection.channel, count=selection.count, **start)
 
 
 def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:

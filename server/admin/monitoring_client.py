@@ -36,6 +36,7 @@ Urls = Annotated[
     list[str],
     typer.Option(
         "--monitor",
+        "--monitoring",
         "-m",
         metavar="URL[,URL]",
         envvar="STAN_MONITOR",

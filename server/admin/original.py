@@ -36,7 +36,7 @@ class OriginalServerError(ServerError):
         super().__init__(
             f'cluster "{cluster_id}" runs the original NATS Streaming server, which does not support this command.'
             " Only status, top, pending, channels ls, channels info, subs ls and clients ls work until you migrate:"
-            " docs/operate/migrate.md"
+            " `stan-admin manual migrate`"
         )
 
 

@@ -53,6 +53,11 @@ class RaftSubjects:
         return self.node("status/report")
 
     @property
+    def forwarded(self) -> str:
+        """The subject on which followers forward the requests from their local sockets to the leader (O871)."""
+        return self.node("local/request")
+
+    @property
     def takeover(self) -> str:
         """The subject on which nodes that have replaced the original agree whose data to import (O807)."""
         return self.node("takeover/poll")

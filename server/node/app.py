@@ -23,6 +23,7 @@ from server.node.component_options import jetstream_security, queue_groups
 from server.node.early_start import EarlyStart
 from server.node.extensions import build_extensions
 from server.node.listeners import HOLD_MAX_S
+from server.node.local_requests import LocalRequests
 from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
 from server.node.raft_role import RaftRole
@@ -168,13 +169,20 @@ class Server:
         extensions = partial(
             build_extensions, jetstream=jetstream, meter=meter, heard_groups=exchange.groups if exchange else ()
         )
+        local = LocalRequests(options.cluster_id, extensions)
+        self._stops.callback(local.close)
+        await local.open(self._server_id)
         self._role = self._reloader.role = role = RaftRole(
-            self._reloader, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
+            self._reloader, data, cluster, self._ft_group, router, self.shutdown, local.build_extensions, exchange
         )
         self._source.raft, self._source.level = role.raft, role.level
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:
-            self._status_watch().connect(cluster.link, options.cluster.secret.get_secret_value().encode())
+            from server.cluster.forwarding import Forwarding  # noqa: PLC0415  only clusters need it
+
+            secret = options.cluster.secret.get_secret_value().encode()
+            self._status_watch().connect(cluster.link, secret)
+            local.forwarding = Forwarding(cluster.link, role.raft, secret, local)
         if cluster is not None and options.store == "SQL":
             self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
         await role.start(self._early.listeners.lobby, self._watch)

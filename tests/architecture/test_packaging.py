@@ -107,6 +107,8 @@ def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
     expected = {name for name in expected if not name.endswith((".so", ".so.txt"))}  # left by tools/compile
     if not wheel.name.endswith("-py3-none-any.whl"):
         expected |= {RECORD, *(name.removesuffix(".c") + SUFFIX for name in expected if name.endswith(".c"))}
+    manual = ROOT / "docs" / "operate"
+    expected |= {f"server/admin/pages/{path.relative_to(manual)}" for path in manual.rglob("*.md")}
     if checked_out(ROOT):
         expected.add(f"server/{COMMIT_FILE}")
     assert {name.split("/")[0] for name in names} == set(PACKAGES)

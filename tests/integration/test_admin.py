@@ -187,3 +187,15 @@ async def test_top_gives_the_terminal_back(server, client, end, status):
             assert terminal.is_restored
 
     await asyncio.to_thread(watch)
+
+
+async def test_listings_of_one_channel(server, client):
+    """O872."""
+    for words in (("subs", "ls"), ("durables", "ls"), ("pending",)):
+        (found,) = (await run(server, *words, "bills", "--json", how=in_process)).document
+        assert found["durable_name"] == "away"
+    assert len((await run(server, "channels", "ls", "bills", "--json", how=in_process)).document) == 1
+    rows = [line.split() for line in (await run(server, "durables", "ls", how=in_process)).out.splitlines()]
+    assert rows[1] == ["bills", "away", "-", "gone", "0", "3", "offline"]
+    assert rows[3][:3] == ["orders", "d", "workers"]
+    assert "given twice" in (await run(server, "subs", "ls", "a", "--channel", "b", how=in_process)).err

@@ -98,7 +98,7 @@ def test_server_that_takes_no_requests():
     """The error lists the possible causes."""
     with ServerProcess() as other:
         refused = run(other, "channels", "delete", "orders", "--yes")
-        assert refused.err.endswith("started without -allow_data_requests\n")
+        assert "started without -allow_data_requests" in refused.err
 
 
 def test_forgotten_durables(server):

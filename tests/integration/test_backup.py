@@ -129,7 +129,12 @@ async def test_backup_of_a_follower_begins_a_new_cluster() -> None:
                 await client.publish("orders", b"%d|" % number)
         follower = old.followers()[0]
         file = follower.home / "backup"
-        urls = [text for port in ports for text in ("--monitoring", f"http://{HOST}:{port}")]
+        urls = [
+            "--monitoring",
+            f"http://{HOST}:{free_port()}",
+            "--monitor",
+            ",".join(f"{HOST}:{port}" for port in ports),
+        ]
         made = json.loads((await admin("backup", "--dir", follower.directory, file, "--json", *urls))[0])
         assert made["messages"] == 50
         for node in old.nodes.values():

@@ -125,7 +125,9 @@ def test_mirror_moves_under_load(app: Application) -> None:
     """O798: a mirror keeps its offset, and moves only to a cluster group that would write to the same stream."""
     for channel, setting in (("only", 'jetstream mirror "only"'), ("named", 'jetstream streams "named=NAMED"')):
         app.publish(channel, "1")
-        assert f'group "us" lacks {setting}' in app.admin("channels", "move", channel, "--to", "us").err
+        for words in (("--dry-run",), ()):
+            refused = app.admin("channels", "move", channel, "--to", "us", *words)
+            assert (refused.status, f'group "us" lacks {setting}' in refused.err) == (1, True), refused
     app.publish("out", "old 1", "old 2")
     app.settled("out", 2)
     assert app.admin("channels", "delete", "out", "--yes").status == 0

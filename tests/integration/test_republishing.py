@@ -44,13 +44,15 @@ def test_copies_are_received_like_new_messages(client: ClientWorker, server: Ser
 
 
 def test_dead_letters_come_back(client: ClientWorker, server: ServerProcess, names: str) -> None:
-    """O592: dead letters are listed with their source channel, received on that channel, and then removed."""
+    """O592, O873: dead letters are listed with their source channel, received on that channel, and then removed."""
     client.subscribe("billing", names, "first", durable="billing", ack_wait_s=1, manual=True)
     publish_all(client, names, "poison")
     client.subscribe("grave", f"dead.{names}", "first")
     assert data_of(client.wait_messages("grave", 1)) == ["poison"]
     assert data_of(client.messages("billing")) == ["poison"] * DELIVERIES
     dead = f"dead.{names}"
+    wrong = in_process("dead-letters", "ls", names, STAN_SERVER=server.url)
+    assert (wrong.status, wrong.out, f"`stan-admin dead-letters ls {dead}`" in wrong.err) == (1, "", True)
     listed = in_process("dead-letters", "ls", dead, STAN_SERVER=server.url)
     assert listed.out.splitlines()[1].split()[2:] == [f"{names}:1", "billing", str(DELIVERIES), "poison"]
     (one,) = in_process("dead-letters", "ls", dead, "--json", STAN_SERVER=server.url).document

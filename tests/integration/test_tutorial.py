@@ -40,11 +40,11 @@ def free_ports_in_a_row(count: int) -> int:
 
 
 def on_free_ports(*texts: str) -> list[str]:
-    """Replace the ports 4222 to 4224 and 6222 to 6224, and the base numbers they are computed from, with free ones."""
-    first = free_ports_in_a_row(6)
+    """Replace the ports 4222 to 4224, 6222 to 6224 and 8222 to 8224, and their base numbers, with free ones."""
+    first = free_ports_in_a_row(9)
     others = {
         str(usual + number): str(before + number)
-        for usual, before in ((4221, first - 1), (6221, first + 2))
+        for usual, before in ((4221, first - 1), (6221, first + 2), (8221, first + 5))
         for number in range(4)
     }
     return [re.sub("|".join(others), lambda port: others[port[0]], text) for text in texts]

@@ -43,6 +43,7 @@ RAFT_MEANINGS: Final[Mapping[str, str]] = {
     "remove": "operator requests to remove a node; requires `--cluster_allow_add_remove_node`",
     "peers": "operator requests to list the cluster members; the leader replies in JSON",
     "transfer": "leadership transfer requests, optionally naming a node; requires `--cluster_allow_add_remove_node`",
+    "forwarded": "the requests of `stan-admin --server local://`, from a follower to the leader",
     "takeover": "the vote of the nodes that replace a cluster of the original",
     "reports": "each node's status and the leader's findings, for the console and `stan-admin status`",
 }

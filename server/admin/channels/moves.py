@@ -28,8 +28,10 @@ from server.config.units import SECOND_NS, format_duration, quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import DeadLetterSettings, MoveChannel, MoveStatus, ReadDeadLetterSettings
+from server.protocol.group_requests import CheckMoveOffer, ReadGroup, ReadMoveOffer
 from server.protocol.names import NAME_MAX_BYTES
 from server.protocol.subjects import OUTBOX_PREFIX
+from server.protocol.sublist import Sublist
 from store.rate_limit import RateLimit
 
 NO_REPLY_TIMEOUT_S: Final = 15.0
@@ -65,6 +67,7 @@ def move_channels(
         effect, planned = run_requests(address, lambda data: plan(data, names, to))
         # This checks that the cluster group exists.
         run_cluster_request(replace(address, cluster_group=to), lambda cluster: cluster.members())
+        run_requests(address, lambda data: check_plan(data, planned, to))
         run_requests(address, lambda data: warn_of_plan(data, names, to))
         finish_dry_run(effect, planned, as_json=as_json)
 
@@ -122,6 +125,9 @@ async def move_all(data: DataLink, names: Sequence[str], group: str) -> list[str
         try:
             with move_progress(name, group) as report:
                 (moved if await move(data, name, group, report) else stayed).append(name)
+        except asyncio.CancelledError:
+            warn(f"a move of {quote(name)} that has begun continues: to cancel it, move the channel to its donor")
+            raise
         except ServerError as error:
             if not moved:
                 raise
@@ -145,9 +151,8 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
                 may_ask = before is None
         except UnknownRequestError:  # the donor runs an earlier release
             may_ask = False
-        found = None
-        if not may_ask:  # the donor's settings must be read before the channel leaves it
-            found = await data.poll(MoveChannel(channel=name, to=group))
+        # The donor's settings must be read before the channel leaves it.
+        found = None if may_ask else await data.poll(MoveChannel(channel=name, to=group))
         if found is not None:
             if found.state == "here":
                 if before is not None and before.group == group:
@@ -155,6 +160,9 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
                 if before is not None:
                     await warn_of_differences(data, name, group, before)
                 return True
+            if before is not None and found.copied is not None:  # the recipient exists, and the operator can cancel
+                await warn_of_differences(data, name, group, before)
+                before = None
             answered_s = loop.time()
             on_progress(found)
         elif loop.time() - answered_s > NO_REPLY_TIMEOUT_S:
@@ -166,7 +174,43 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
         await asyncio.sleep(RETRY_INTERVAL_S)
 
 
-# ---- warnings
+# ---- checks and warnings
+
+
+async def refusal_of(data: DataLink, name: str, group: str) -> str:
+    """Return the error with which the donor or the recipient `group` would refuse a move, or ""."""
+    found = await data.request(ReadMoveOffer(channel=name, to=group))
+    if not found.refusal:
+        found = await data.request_named(CheckMoveOffer(server=group, offer=found.offer), REPLY_TIMEOUT_S)
+    return found.refusal
+
+
+async def check_plan(data: DataLink, planned: Iterable[dict[str, Any]], group: str) -> None:
+    """Raise ServerError with all reasons for which moves would be refused. Warn of the cost of wildcards (O875)."""
+    refusals = []
+    for name, source in ((one["name"], one["from"]) for one in planned if one["from"] not in (None, group)):
+        try:
+            donor, recipient = [
+                await data.request_named(ReadGroup(server=one), REPLY_TIMEOUT_S) for one in (source, group)
+            ]
+            if any(one.channel == name for one in (*donor.moves, *recipient.moves)):
+                warn(f"warning: channel {quote(name)} is already moving: see `stan-admin groups ls`")
+            elif not (donor.checks_moves and recipient.checks_moves):
+                warn(f"warning: a leader is too old to check the move of channel {quote(name)}")
+            elif refusal := await refusal_of(data, name, group):
+                refusals.append(refusal)
+                continue
+        except ServerError as error:
+            warn(f"warning: the move of channel {quote(name)} was not checked: {error}")
+            continue
+        for owner, info, effect in (
+            (source, donor, "will still receive the publishes, and discard them"),
+            (group, recipient, "will receive each publish twice and discard one copy, until its leader changes"),
+        ):
+            if wildcard := Sublist(entry for entry in info.configured if entry != name).entry_of(name):
+                warn(f"warning: group {quote(owner)} lists {quote(wildcard)}, which matches {quote(name)}: it {effect}")
+    if refusals:
+        raise ServerError(f"the move would be refused: {'; '.join(refusals)}")
 
 
 def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLetterSettings) -> Iterator[str]:

@@ -14,7 +14,7 @@ from rich.console import Console, RenderableType
 from rich.console import Group as Lines
 from rich.text import Text
 
-from server.admin.channels.moves import UnansweredMoveError, move, move_progress, warn_of_plan
+from server.admin.channels.moves import UnansweredMoveError, move, move_progress, refusal_of, warn_of_plan
 from server.admin.cluster import Cluster
 from server.admin.columns import Column, Columns, rate, short
 from server.admin.connection import ClusterAddress, Groups, run_connected, with_connection_options
@@ -38,7 +38,7 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.nats.link import Link
 from server.protocol.data_requests import ReadChannels
-from server.protocol.group_requests import CheckMoveOffer, MeasureTraffic, ReadMoveOffer, Traffic
+from server.protocol.group_requests import MeasureTraffic, Traffic
 
 Step = Transfer | Move
 
@@ -204,17 +204,9 @@ async def propose_checked(
         balancing = propose(groups, traffic, moves_max, {step: text for step, text in refusals.items() if text})
         for step in balancing.plan.moves:
             if step not in refusals and {step.channel.group, step.recipient} <= checking:
-                refusals[step] = await _check(data, step)
+                refusals[step] = await refusal_of(data, step.channel.name, step.recipient)
         if not any(map(refusals.get, balancing.plan.moves)):
             return balancing
-
-
-async def _check(data: DataLink, step: Move) -> str:
-    """Return the error with which the donor or the recipient would refuse a move, or ""."""
-    found = await data.request(ReadMoveOffer(channel=step.channel.name, to=step.recipient))
-    if not found.refusal:
-        found = await data.request_named(CheckMoveOffer(server=step.recipient, offer=found.offer), REPLY_TIMEOUT_S)
-    return found.refusal
 
 
 def propose(

@@ -2,7 +2,7 @@
 
 import json
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final, TypeGuard
 
@@ -39,6 +39,7 @@ from server.protocol.group_requests import (
     ReadMoveOffer,
     ReadStaleCopy,
 )
+from server.protocol.local_socket import NEEDS_NATS
 from server.protocol.tokens import new_token
 from server.runtime.loop_timing import IDLE, LoadMeter
 from store.errors import Load, NotLoadedError
@@ -104,11 +105,23 @@ class DataApi(Extension):
         self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}
 
     def listen(self) -> None:
-        self._port.listen(subject(self._port.options.cluster_id, ">"), self._handle)
+        self._port.listen(subject(self._port.options.cluster_id, ">"), self._handle_message)
 
-    def _handle(self, message: Message, received_ns: int = 0) -> None:
+    def _handle_message(self, message: Message) -> None:
+        verb = message.subject.decode(errors="replace").removeprefix(subject(self._port.options.cluster_id, ""))
+        self._handle(verb, message.payload, partial(self._port.send, message.reply), is_local=False)
+
+    def handle_local(self, verb: str, payload: bytes, send: Callable[[bytes], object]) -> None:
+        """Handle a request from a node's local socket, which no other server receives (O870)."""
+        if verb in self.verbs and self.verbs[verb][0] in UNAVAILABLE:
+            send(json.dumps({"error": NEEDS_NATS}).encode())
+        else:
+            self._handle(verb, payload, send, is_local=True)
+
+    def _handle(
+        self, verb: str, body: bytes, send: Callable[[bytes], object], *, is_local: bool, received_ns: int = 0
+    ) -> None:
         port = self._port
-        verb = message.subject.decode(errors="replace").removeprefix(subject(port.options.cluster_id, ""))
         fields: dict[str, object] = {}
 
         def done(result: object) -> None:
@@ -118,12 +131,14 @@ class DataApi(Extension):
             payload = json.dumps(reply).encode()
             if len(payload) > port.max_payload:  # NATS would close this server's connection
                 payload = json.dumps({"error": f"the reply exceeds NATS max_payload: {len(payload)} bytes"}).encode()
-            port.send(message.reply, payload)
+            send(payload)
 
         try:
-            fields = _decode(message.payload, is_strict=verb in self.verbs and self.verbs[verb][0].destroys_data())
+            fields = _decode(body, is_strict=verb in self.verbs and self.verbs[verb][0].destroys_data())
             is_for_owner = verb not in self.verbs or not issubclass(self.verbs[verb][0], CopyRequest)
             if is_for_owner and _is_one_channel(channel := fields.get("channel")) and not port.serves(channel):
+                if is_local:
+                    done(Refusal(f"channel {quote(channel)} is not served here: run this on the server that owns it"))
                 return  # the server that has the channel replies
             if verb not in self.verbs:
                 raise _bad_request(f"{UnknownRequestError.PREFIX}{quote(verb)}, allowed: {', '.join(self.verbs)}")
@@ -132,16 +147,18 @@ class DataApi(Extension):
             if not port.options.partitioning or getattr(request, "server", None) in (None, self._name):
                 handler(request, done)
         except NotLoadedError as missing:  # handlers read messages before they change anything
-            self._repeat_after(missing.load, message, received_ns or port.shell.monotonic_ns(), done)
+            received_ns = received_ns or port.shell.monotonic_ns()
+            retry = partial(self._handle, verb, body, send, is_local=is_local, received_ns=received_ns)
+            self._repeat_after(missing.load, retry, received_ns, done)
         except RequestError as error:
             done(Refusal(error.wire_text))
 
-    def _repeat_after(self, load: Load, message: Message, received_ns: int, done: Respond[object]) -> None:
+    def _repeat_after(self, load: Load, retry: Callable[[], None], received_ns: int, done: Respond[object]) -> None:
         """Retry a request once the database read `load` has finished, unless its sender may have timed out by then."""
 
         def repeat() -> None:
             if self._port.shell.monotonic_ns() < received_ns + LOAD_WAIT_MAX_NS:
-                self._handle(message, received_ns)
+                retry()
             else:
                 done(Refusal(responses.WAITED_TOO_LONG))
 

@@ -37,26 +37,32 @@ SERVER: Final = "this server"
 
 CLUSTER: Final = "cluster"
 
-_UPGRADE: Final = "Finish the upgrade: docs/operate/upgrade.md"
+_UPGRADE: Final = "Finish the upgrade: `stan-admin manual upgrade`"
 
-_SHRINK_STREAMS: Final = "Shrink the streams, or free or add space: docs/operate/troubleshoot.md#streams-fill-the-disk"
-_MAKE_ROOM: Final = "Free or add space, or purge channels: docs/operate/run.md#disk-space"
+_SHRINK_STREAMS: Final = (
+    "Shrink the streams, or free or add space: `stan-admin manual troubleshoot streams-fill-the-disk`"
+)
+_MAKE_ROOM: Final = (
+    "Free or add space, or find a large channel with `stan-admin channels ls` and purge it from a node's machine or"
+    " container: `stan-admin channels purge CHANNEL --keep 1000 --server local://`."
+    " See `stan-admin manual troubleshoot a-full-disk`"
+)
 
 _LOSSES: Final = {
     "lost": (
         ERROR,
         "lost, because the channel's limits or a purge removed messages that it had not processed",
-        "Fix or remove the consumer, or raise the limits: docs/operate/monitor.md#lost-messages",
+        "Fix or remove the consumer, or raise the limits: `stan-admin manual monitor lost-messages`",
     ),
     "dropped": (
         ERROR,
         "dropped after max_deliveries attempts",
-        "Fix the consumer, and set `dead_letters` to keep such messages: docs/operate/dead-letters.md",
+        "Fix the consumer, and set `dead_letters` to keep such messages: `stan-admin manual dead-letters`",
     ),
     "dead_letters": (
         WARNING,
         "dead-lettered after max_deliveries attempts",
-        "Fix the consumer, then replay the messages: docs/operate/dead-letters.md",
+        "Fix the consumer, then replay the messages: `stan-admin manual dead-letters`",
     ),
     "copy_lost": (ERROR, "lost instead of copied", "See `stan-admin jetstream status` for the sequences"),
 }
@@ -65,7 +71,7 @@ _LOSSES: Final = {
 _REFUSALS: Final = {
     "dead_letters_refused": (
         "to store a dead letter",
-        "Such messages are redelivered until the cause is removed: docs/operate/dead-letters.md",
+        "Such messages are redelivered until the cause is removed: `stan-admin manual dead-letters`",
     ),
     "publishes_refused": ("to publish", "Raise `max_channels`, or delete channels that are no longer needed"),
 }
@@ -180,7 +186,9 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
         yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")
     if node.are_queue_groups_blocked:
         text = "some clients cannot publish or subscribe, because NATS does not deliver their requests to queue groups"
-        advice = "Check the permissions of leaf nodes, or set `nats_queue_groups`: docs/operate/secure.md#leaf-nodes"
+        advice = (
+            "Check the permissions of leaf nodes, or set `nats_queue_groups`: `stan-admin manual secure leaf-nodes`"
+        )
         yield _at_node(node.id, "requests_blocked", ERROR, text, advice)
     if node.shortage:
         kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
@@ -191,9 +199,7 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
         yield _at_node(node.id, "publishes_refused", ERROR, text, advice)
     if node.is_serving and node.load is not None and node.load > LOAD_MAX:  # a busy follower may be catching up
         text = f"its event loop was busy for {node.load:.0%} of the last minute"
-        advice = (
-            "If this persists, partition the channels across several servers or clusters: docs/operate/partitioning.md"
-        )
+        advice = "If this persists, partition the channels across servers or clusters: `stan-admin manual partitioning`"
         yield _at_node(node.id, "load", WARNING, text, advice)
 
 
@@ -229,11 +235,11 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
     for name in leader.unowned:
         yield _at_channel(name, "", "unowned", ERROR, "no cluster group owns it", "See `stan-admin channels assign`")
     for name in leader.stale:
-        advice = "See `stan-admin channels discard` and docs/operate/backup.md"
+        advice = "See `stan-admin channels discard` and `stan-admin manual backup`"
         yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
     for timestamp in leader.future:
         text = f"its newest timestamp is {format_duration(timestamp.ahead_s * SECOND_NS)} in the future"
-        advice = "Check the clocks of all nodes: docs/operate/troubleshoot.md#timestamps-in-the-future"
+        advice = "Check the clocks of all nodes: `stan-admin manual troubleshoot timestamps-in-the-future`"
         yield _at_channel(
             timestamp.channel, "", "future_timestamp", WARNING, f"{text}, and new messages repeat it", advice
         )

@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 from server.admin import data_requests
 from server.admin.main import app
 from server.errors import ServerError
+from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
 
 DURABLE = {"id": 7, "durable": "d", "client": "me", "group": "", "unacked": 1, "unsent": 2}
 """A durable as release 0.2.0 describes it, apart from `refused`."""
@@ -151,7 +152,7 @@ def test_an_older_cluster_group_does_not_reply_for_the_others(server, monkeypatc
 
 
 def test_a_move_of_several_channels_says_what_has_moved(server, monkeypatch):
-    """O476: all names are checked first."""
+    """O476, O876: all names are checked first."""
     moved = []
 
     async def find(_data, names):
@@ -172,3 +173,30 @@ def test_a_move_of_several_channels_says_what_has_moved(server, monkeypatch):
     assert (run("p", "typo"), moved) == ('stan-admin: nothing was moved, because of channel "typo": unknown\n', [])
     assert run("p", "full", "q") == 'stan-admin: moved "p" to group "b", but stopped at "full": refused\n'
     assert "nothing moved" in run("there")
+
+
+@pytest.mark.parametrize(
+    ("group", "refusal", "status", "text"),
+    [
+        ({}, "too full", 1, "the move would be refused: too full"),
+        ({"checks_moves": False}, "too full", 0, "too old to check"),
+        ({"load": None}, "too full", 0, "was not checked"),
+        ({"configured": ["a", ">"]}, "", 0, 'group "m" lists ">", which matches "a"'),
+    ],
+)
+def test_dry_run_of_a_move_asks_both_sides(server, monkeypatch, group, refusal, status, text):
+    """O875."""
+
+    async def plan(*_):
+        return "Moving", [{"name": "a", "from": "m"}]
+
+    monkeypatch.setattr("server.admin.channels.moves.plan", plan)
+    monkeypatch.setattr("server.admin.channels.moves.run_cluster_request", lambda *_: None)
+    counts = {"load": 0.0, "channels": 1, "configured_count": 0, "moves_count": 0, "checks_moves": True}
+    server.results = {
+        "read.group": counts | {"configured": [], "moves": [], "unowned": [], "stale": []} | group,
+        ReadMoveOffer.verb: {"offer": "00"},
+        CheckMoveOffer.verb: {"refusal": refusal},
+    }
+    done = CliRunner().invoke(app, ["channels", "move", "a", "--to", "n", "--dry-run"])
+    assert (done.exit_code, text in done.stderr) == (status, True), done.stderr

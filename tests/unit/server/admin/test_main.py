@@ -8,7 +8,8 @@ import click
 import pytest
 import typer
 
-from server.admin.main import SUMMARIES, app
+from server.admin.main import COMMANDS, SUMMARIES, app, canonical
+from tests.support.admin_process import in_process
 
 READING = {
     "channels info",
@@ -16,10 +17,12 @@ READING = {
     "clients ls",
     "cluster peers",
     "dead-letters ls",
+    "durables ls",
     "groups ls",
     "jetstream key",
     "jetstream status",
     "jetstream verify",
+    "manual",
     "messages get",
     "messages ls",
     "pending",
@@ -57,3 +60,23 @@ def test_only_the_named_command_is_imported(words, unused):
     code = "import sys; from server.admin.main import app; app(standalone_mode=False); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code, *words, "--help"], capture_output=True, text=True, check=True)
     assert unused not in done.stdout.split()
+
+
+def test_every_command_has_short_help():
+    """O872: no synonym hides a command."""
+    for words in map(str.split, ("", *SUMMARIES, *COMMANDS)):
+        assert canonical(words) == words
+        assert in_process(*words, "-h") == in_process("help", *words) == (0, in_process(*words, "--help").out, "")
+
+
+def test_synonyms_name_only_commands():
+    """O872: arguments are neither replaced nor left unchecked."""
+    assert canonical(["channel", "rm", "list"]) == ["channels", "delete", "list"]
+    assert canonical(["pending", "list"]) == ["pending", "list"]
+    assert "NAME cannot be ''" in in_process("channel", "rm", "", "--server", "http://").err
+
+
+def test_monitoring_option_has_the_same_names_everywhere():
+    """O872."""
+    names = {"--monitor", "--monitoring", "-m"}
+    assert {len(found & names) for _, found in commands(typer.main.get_command(app))} == {0, 3}

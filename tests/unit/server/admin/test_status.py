@@ -119,7 +119,7 @@ def test_load(role, load, is_warned):
     assert len(warnings) == is_warned
     for text in warnings:
         assert text.startswith('warning: group eu, node "a": its event loop was busy for 83% of the last minute.')
-        assert text.endswith("docs/operate/partitioning.md")
+        assert text.endswith("`stan-admin manual partitioning`")
 
 
 def test_member_that_the_leader_cannot_reach():
@@ -143,7 +143,7 @@ def test_problems_are_listed_once_and_escaped():
     old.status, old.document["version"] = None, "0"
     assert lines(follower, old, leader)[4:] == [
         'error: durable "x\\u202e\\x1b": 2 lost. Fix it',
-        'warning: node "c": it runs version 0, and the leader runs 1. Finish the upgrade: docs/operate/upgrade.md',
+        'warning: node "c": it runs version 0, and the leader runs 1. Finish the upgrade: `stan-admin manual upgrade`',
         "Further problems that are not listed: at least 3",
     ]
     assert lines(old)[2].startswith('unknown: node "c"')

@@ -33,7 +33,7 @@ def test_advice_about_streams(shortage, is_cause):
     """O614: a node's streams can also crowd out a snapshot, but do not explain a shortage elsewhere."""
     node = replace(A, shortage=shortage, stream_advice="Streams", snapshot_space=SnapshotSpace(81, 100))
     problem = find_problems(Facts(own=node, leader=LeaderFacts()))[0][0]
-    assert ("Streams" in problem.text) == ("purge channels" not in problem.advice) == is_cause
+    assert ("Streams" in problem.text) == ("channels purge" not in problem.advice) == is_cause
 
 
 def test_all_is_well():

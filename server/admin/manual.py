@@ -1,0 +1,45 @@
+"""`stan-admin manual`: prints the operator's manual, which error messages and advice refer to (O874)."""
+
+import re
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.output import fail
+
+_INSTALLED: Final = Path(__file__).with_name("pages")
+PAGES: Final = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2] / "docs" / "operate"
+
+
+def manual(
+    page: Annotated[str, typer.Argument(metavar="[PAGE]", help="Page to print. Omit it to list the pages.")] = "",
+    section: Annotated[str, typer.Argument(metavar="[SECTION]", help="Section to print, such as disk-space.")] = "",
+) -> None:
+    """Print a page of the manual, or list the pages."""
+    texts = {
+        path.relative_to(PAGES).with_suffix("").as_posix(): path.read_text(encoding="utf-8")
+        for path in sorted(PAGES.rglob("*.md"))
+    }
+    if not page:
+        for name, text in texts.items():
+            print(f"{name:<{max(map(len, texts))}}  {text.splitlines()[0].lstrip('# ')}")
+        return
+    name, _, anchor = page.partition("#")  # the form of the links between pages
+    name, section = name.removesuffix(".md"), section or anchor
+    if name not in texts:
+        fail(f"PAGE cannot be {name!r}, allowed: {', '.join(texts)}")
+    found = sections(texts[name])
+    if section and section not in found:
+        fail(f"SECTION cannot be {section!r}, allowed: {', '.join(found)}")
+    print((found[section] if section else texts[name]).rstrip())
+
+
+def sections(text: str) -> dict[str, str]:
+    """Return each section of a Markdown page with its subsections, by the anchor of its heading."""
+    headings = [match for match in re.finditer(r"(?m)^```(?s:.*?)^```|^(#+) (.*)", text) if match[1]]
+    found = {}
+    for number, heading in enumerate(headings, 1):
+        end = next((later.start() for later in headings[number:] if len(later[1]) <= len(heading[1])), None)
+        found[re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-")] = text[heading.start() : end]
+    return found

@@ -1,0 +1,21 @@
+"""The wire format of the local socket, on which `stan-admin` sends data API requests without NATS (O870). Pure.
+
+A connection carries one request. The server sends a line with its cluster ID, or disconnects a user who has no access.
+The client sends a line with the verb, a space and the request's JSON. The server sends the JSON reply or `NO_LEADER`,
+and disconnects. If it sends neither, the outcome is unknown.
+"""
+
+from typing import Final
+
+URL: Final = "local://"
+"""The value of `stan-admin --server` that selects the local socket. The server's process ID may follow."""
+
+NAME_PREFIX: Final = "stan-admin."
+"""The start of the socket's name, before `<process ID>.<server ID>`. Containers may share both a network and a PID."""
+
+REPLY_TIMEOUT_S: Final = 30.0
+
+NO_LEADER: Final = b"no leader"
+"""The reply to a request that no leader has received."""
+
+NEEDS_NATS: Final = f"this command does not work with {URL}, pass a NATS URL to --server"

@@ -1,0 +1,32 @@
+"""Covers server/cluster/forwarding.py."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from server.cluster.forwarding import Forwarding
+from server.protocol.local_socket import NO_LEADER
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("genesis", "secret", "is_leader", "expected"),
+    [(b"g", b"s", True, b"done"), (b"x", b"s", True, b""), (b"g", b"", True, b""), (b"g", b"s", False, NO_LEADER)],
+)
+async def test_only_requests_of_members_are_carried_out_and_only_once(genesis, secret, is_leader, expected):
+    """O871: every message arrives twice."""
+    link = Mock(connection=Mock(max_payload=1000))
+    leader = Mock(is_leader=is_leader, submit=Mock(side_effect=lambda _request, respond: respond(b"done")))
+    Forwarding(link, Mock(configuration=Mock(genesis=b"g")), b"s", leader)
+    receive = link.listen.call_args.args[1]
+
+    async def request(_subject, payload, _timeout_s):
+        link.publish.reset_mock()
+        receive(payload, b"inbox")
+        receive(payload, b"inbox")
+        return link.publish.call_args.args[1] if link.publish.called else None
+
+    link.request = request
+    follower = Forwarding(link, Mock(configuration=Mock(genesis=genesis)), secret, Mock())
+    assert await follower.request(b"purge") == expected
+    assert leader.submit.call_count == (expected == b"done")
