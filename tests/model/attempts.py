@@ -59,6 +59,8 @@ class Attempts:
     _listeners: dict[str, Listener] = field(default_factory=dict)
     """The listeners, keyed by inbox."""
     _open: dict[tuple[Place, int], Delivery] = field(default_factory=dict)
+    _rejected: set[tuple[Place, int]] = field(default_factory=set)
+    """The messages for whose latest delivery this leader has received a `nak`."""
     _down_since: dict[str, int] = field(default_factory=dict)
     """The time at which each crashed or disconnected client went down, keyed by client ID."""
     _missed_probe: set[str] = field(default_factory=set)
@@ -101,6 +103,7 @@ class Attempts:
         for key in list(self._open):
             self._close(key, now_ns)
         self._missed_probe.clear()
+        self._rejected.clear()
 
     def sent(self, inbox: str, seq: int, condition: Condition, now_ns: int) -> None:
         """The server sent a message to a client in this condition."""
@@ -108,6 +111,7 @@ class Attempts:
             return
         listener = self._listeners[inbox]
         self._close((listener.place, seq), now_ns)
+        self._rejected.discard((listener.place, seq))
         if condition.is_reported:
             return
         others = [
@@ -138,8 +142,9 @@ class Attempts:
 
     def rejected(self, place: Place, seq: int, *, is_final: bool) -> None:
         """A `nak` makes the delivery a chance (B462), and a `term` forgoes the remaining ones (B463)."""
-        is_open = self._open.pop((place, seq), None) is not None
-        self.chances[place, seq] += self.max_deliveries if is_final else is_open
+        self._open.pop((place, seq), None)
+        self.chances[place, seq] += self.max_deliveries if is_final else (place, seq) not in self._rejected
+        self._rejected.add((place, seq))
 
     def given_up(self, place: Place, seq: int, now_ns: int) -> None:
         """Raises unless the message had all its chances."""
