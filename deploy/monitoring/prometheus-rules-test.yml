@@ -642,3 +642,28 @@ tests:
             exp_annotations:
               summary: "a has nearly used up its file descriptors"
               description: "90% of the file descriptors that a may open are in use. Raise the limit."
+
+  - name: an old message alerts, unless it is a long job
+    interval: 1m
+    input_series:
+      - series: stan_serving{job="stan", instance="a"}
+        values: "1x10"
+      - series: stan_subscription_oldest_pending_age_seconds{job="stan", instance="a", channel="foo"}
+        values: "0+60x10"
+      - series: stan_subscription_oldest_pending_redeliveries{job="stan", instance="a", channel="foo"}
+        values: "0+2x10"
+      - series: stan_subscription_oldest_pending_age_seconds{job="stan", instance="a", channel="long"}
+        values: "0+60x10"
+      - series: stan_subscription_oldest_pending_redeliveries{job="stan", instance="a", channel="long"}
+        values: "0x10"
+    alert_rule_test:
+      - alertname: StanMessageUnacknowledged
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: StanMessageUnacknowledged
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, channel: foo}
+            exp_annotations:
+              summary: "A message of channel foo is redelivered but never acknowledged"
+              description: "It was first sent 8m 0s ago. Open the consumer in the web console to read or skip it."

@@ -121,6 +121,21 @@ groups:
           summary: "A subscription of channel {{ $labels.channel }} is not acknowledging messages"
           description: "For 10 minutes the subscription of client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) has been at its MaxInflight limit, with a pending count of {{ $value }}, and has received no new messages. Check the subscriber."
 
+      - alert: StanMessageUnacknowledged
+        # A long job is not redelivered while it is within its ack wait or sends in-progress requests.
+        expr: >-
+          max by (job, namespace, channel, client_id, durable_name, queue_name) (
+            stan_subscription_oldest_pending_age_seconds > 300
+            and stan_subscription_oldest_pending_redeliveries > 1
+            and on (job, instance) stan_serving == 1
+          )
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A message of channel {{ $labels.channel }} is redelivered but never acknowledged"
+          description: "It was first sent {{ $value | humanizeDuration }} ago. Open the consumer in the web console to read or skip it."
+
       - alert: StanMessagesLost
         # Only the serving node has current counts for all subscriptions.
         expr: >-

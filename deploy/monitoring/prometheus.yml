@@ -10,7 +10,7 @@ rule_files:
 scrape_configs:
   - job_name: nats-streaming
     metrics_path: /metrics
-    # subs=0 omits the per-subscription series, which disables the alerts StanSubscriptionStalled and
+    # subs=0 omits the per-subscription series, which disables the alerts StanSubscriptionStalled, StanMessageUnacknowledged and
     # StanMessagesLost. Use it if you have many thousands of subscriptions, or many short-lived ones.
     params:
       subs: ["1"]

@@ -327,7 +327,8 @@ def read_problems(
     derived, omitted = find_problems(facts)
     if status is None:
         return derived, omitted
-    listed = [Problem(**{field.name: entry[field.name] for field in fields(Problem)}) for entry in status["problems"]]
+    known = {field.name for field in fields(Problem)}
+    listed = [Problem(**{name: entry[name] for name in known.intersection(entry)}) for entry in status["problems"]]
     return distinct((*listed, *derived)), status["problems_omitted"]
 
 

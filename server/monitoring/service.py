@@ -12,6 +12,7 @@ from server.nats.embedded.command import LOOPBACK
 from server.nats.embedded.supervisor import Supervisor
 from server.runtime import descriptors
 
+from .console import details
 from .console.statistics import HISTORY_INTERVAL_S, History, Overview
 from .endpoints.streaming import StreamingEndpoints
 from .http.limits import HttpLimits
@@ -58,7 +59,7 @@ class Monitoring:
             await self._server.stop()
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
-        return self._streaming.respond(path, query)
+        return details.respond(self._source, path, query) or self._streaming.respond(path, query)
 
     async def metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None

@@ -21,6 +21,7 @@ from server.extensions.jetstream.status import MirrorOrSource
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.storage.streams.usage import StreamSize
 from store.machine.state import State
+from store.store import Store
 
 from .node_status import NodeStatus, SnapshotSpace
 
@@ -127,6 +128,9 @@ class MonitoringSource(Protocol):
 
     def state(self) -> State | None:
         """Return the replicated state, or None until it is loaded. Installing a snapshot replaces the object."""
+
+    def store(self) -> Store | None:
+        """Return the store for reading messages, or None unless it is open."""
 
     def snapshot_space(self) -> SnapshotSpace | None:
         """Return a snapshot's estimated size and the free disk space, or None if unknown or nothing is kept on disk."""

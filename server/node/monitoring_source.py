@@ -28,6 +28,7 @@ from server.runtime.loop_timing import LoopLoad, TimedSelector
 from server.storage.opening import Data
 from store.files.volume import SIZELESS, read_volume
 from store.machine.state import State
+from store.store import Store
 
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
@@ -81,6 +82,9 @@ class NodeMonitoringSource:
 
     def state(self) -> State | None:
         return None if self.data is None else self.data.store.state
+
+    def store(self) -> Store | None:
+        return None if self.data is None or self.shutdown.is_stopping or self.shutdown.is_fatal else self.data.store
 
     def dispatchers(self) -> Dispatchers:
         return NO_DISPATCHERS if self._leadership is None else self._leadership.components.delivery.dispatchers

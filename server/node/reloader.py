@@ -49,7 +49,9 @@ CHILD_FIELDS: Final = (
 
 _FILE_KEYS: Final = ("cert_file", "ca_file", "operator", "operators")
 _CREDENTIALS: Final = ("user", "password", "token")
-_RELOADABLE: Final = frozenset((*LOG_LEVEL_FIELDS, "limits", "https_cert", "https_key", *CHILD_FIELDS))
+_RELOADABLE: Final = frozenset(
+    (*LOG_LEVEL_FIELDS, "limits", "console_payloads", "https_cert", "https_key", *CHILD_FIELDS)
+)
 _SECTIONS: Final[Mapping[str, str]] = {"client_tls": "tls", "file": "file_options", "limits": "store_limits"}
 
 

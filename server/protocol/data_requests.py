@@ -246,6 +246,32 @@ class ReadMessages(Request[MessagePage]):
         return ("since", "last") if "first" in fields else ("last",) if "since" in fields else ()
 
 
+class Holder(Reply):
+    """The names of the subscription or queue group at which a message is pending."""
+
+    durable: str
+    client: str
+    group: str
+
+
+class ReadHolder(Request[Holder]):
+    """Previews a `SkipMessage` request with the same fields."""
+
+    verb = "read.messages.holder"
+    channel: Text
+    consumer: Number
+    sequence: Number
+
+
+class SkipMessage(Request[Holder]):
+    """Acknowledges one pending message for the subscription or queue group whose ID is `consumer` (O856)."""
+
+    verb = "change.messages.skip"
+    channel: Text
+    consumer: Number
+    sequence: Number
+
+
 class Republished(Reply):
     """The progress of a copy or replay: `count` messages were republished, all with sequences below `next`."""
 

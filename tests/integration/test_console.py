@@ -1,6 +1,7 @@
 """The web console in a real browser."""
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -220,6 +221,7 @@ async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) ->
             ('"slow"', "lost"),
             ('"graphs"', "dropped"),
             ('"bill\\u202egnp\\n"', "dead-lettered"),
+            ('channel "dead"', "1 dead letter is waiting"),
             ('stream "mirrored"', "stopped"),
             (f'node "{first.node_id}"', "cannot reach"),
         )
@@ -242,6 +244,41 @@ async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) ->
     assert await page.run(FAINT) == []
     await check_status(second.monitoring_url, [row for row in shown if "no leader" in row[1]])
     await page.until(ROWS.format("nodes"), lambda found: [row[2] for row in found].count("unreachable") == 2)
+
+
+async def test_from_a_stuck_consumer_to_the_command_that_frees_it(chromium: Browser) -> None:
+    """O850, O853 to O856: the banner leads to the message, which is shown as text, and to a command that works."""
+    channel, shown = "-it's&#$x", "document.getElementById('page').innerText"
+    options = ("-console_payloads", "-allow_data_requests", "-encrypt", "-encryption_key", "k" * 32)
+    with ServerProcess(monitoring=True, options=options) as server:
+        async with await RawClient.connect(server.url, "shop") as client:
+            stuck = await client.subscribe(channel, durable_name=HOSTILE, auto_ack=False, max_in_flight=1, ack_wait_s=1)
+            for data in (f'{{"id":9007199254740993,"note":"{HOSTILE}"}}'.encode(), b"\xff\x00" * 50_000):
+                assert (await client.publish(channel, data)).error == ""
+            page = await chromium.open(server.monitoring_url + PATH, width=360)
+            await stuck.wait_count(10, timeout_s=60)
+            await check_status(server.monitoring_url, await banner(page, (HOSTILE, "stuck on message 1")))
+            await page.run("problems.querySelector('a:not([hidden])').click()")
+            await page.until(shown, lambda text: f'"id": 9007199254740993,\n  "note": "{HOSTILE}"' in text)
+            assert (await rows(page, "pending", 1))[0][:2] == ["1", "shop"]
+            assert await rows(page, "members", 1) == [["shop", "1 of 1", "1 s"]]
+            assert (await page.run(OVERFLOWING), await page.run(FAINT)) == ([], [])
+
+            words = shlex.split(
+                await page.run("messages.querySelector('.command button').click(), `${getSelection()}`")
+            )
+            done = await asyncio.to_thread(in_process, *words[1:3], "--yes", *words[3:])
+            assert done.out.startswith("skipped message 1 "), done
+
+            await page.run("history.back()")
+            await page.until("document.body.dataset.view", "overview".__eq__)
+            await rows(page, "consumers", 1)
+            await stuck.wait_until(lambda: stuck.sequences.count(2) > 1)
+            await page.run("consumers.querySelector('tbody button').click()")
+            await page.until(shown, lambda text: "0000  ff 00 ff" in text and "first 16 KiB" in text)
+            await page.run("start.value = '2001-01-01 08:30', go.click()")
+            await page.until(shown, lambda text: text.startswith("Message 1") and "skip" not in text)
+            assert page.complaints == []
 
 
 async def test_charts_begin_with_the_last_hour(chromium: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -351,8 +388,7 @@ async def test_everybody_can_use_it(chromium: Browser, scheme: str, width: int) 
         assert reached == await page.run(REACHABLE)
         await page.run("document.querySelector('#channels tbody button').focus()")
         await page.press("Enter")
-        assert await page.run("search.value") == '"audit"'
-        await rows(page, "channels", 1)
+        await page.until("document.activeElement.innerText", 'Channel "audit"'.__eq__)
 
 
 async def test_a_lost_connection_is_told_and_mended(chromium: Browser) -> None:

@@ -2,7 +2,10 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
+from typing import Any
 
+from server.broker.delivery.ages import Ages
 from server.broker.recent_counts import GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
@@ -10,6 +13,7 @@ from server.config.model import Options, StoreLimits
 from server.monitoring.node_status import NodeStatus, ServerState
 from server.monitoring.source import Dispatchers, Internals, Traffic
 from store.machine.state import State
+from store.store import Store
 
 NOW_NS = 1_932_452_430_500_000_000
 """2031-03-28T08:20:30.5Z."""
@@ -68,6 +72,12 @@ NO_INTERNALS = Internals(
 )
 
 
+def stalled_dispatcher(key: int) -> Any:
+    """Return a fake dispatcher that has made no progress for a second."""
+    context = SimpleNamespace(ages={key: Ages(10**9)}, monotonic_ns=lambda: 0)
+    return SimpleNamespace(key=key, context=context, counts={}, lost_total=lambda: 0)
+
+
 @dataclass(slots=True)
 class MonitoringSource:
     """Implements the interface in `server/monitoring/source.py`. Each call returns the attributes' current values."""
@@ -82,6 +92,10 @@ class MonitoringSource:
     abandoned: GivenUpCounts = field(default_factory=GivenUpCounts)
     links: Sequence[object] = ()
     running_moves: Sequence[object] = ()
+    opened: Store | None = None
+
+    def store(self) -> Store | None:
+        return self.opened
 
     def options(self) -> Options:
         """The options that are currently in effect."""

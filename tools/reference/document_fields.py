@@ -24,7 +24,7 @@ from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
 from server.protocol.copy_status import CopyStatus
 from store.machine.state import State
-from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource
+from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
 from tests.unit.server.monitoring.page_harness import busy
 
@@ -78,6 +78,7 @@ def busy_source() -> MonitoringSource:
     counts = source.abandoned.of(record.subscription_id, "orders", record)
     counts.dead_letters.add(1, 0)
     counts.dropped.add(1, 0)
+    source.served = {record.subscription_id: stalled_dispatcher(record.subscription_id)}
     return source
 
 
@@ -208,7 +209,7 @@ def _channels() -> Iterator[Document]:
 
 
 def _subscriptions() -> Iterator[Document]:
-    yield from _inside(_of_both("channelsz", "subs=1"), "channels", "*", "subscriptions", "*")
+    yield from _inside(_of_both("channelsz", "subs=1&progress=1"), "channels", "*", "subscriptions", "*")
     yield from _inside(_of_both("clientsz", "subs=1"), "clients", "*", "subscriptions", "*", "*")
 
 
@@ -382,6 +383,8 @@ DOCUMENTS: Final = (
             "dead_letter_count": "number of messages of the subscription or its queue group that the current leader "
             "has dead-lettered; absent if 0, and on followers",
             "dropped_count": "the same for messages that were dropped after `max_deliveries`",
+            "no_progress_s": "seconds for which the subscription or its queue group has held messages without an ack "
+            "or in-progress request; only with `progress=1`, and absent if 0, and on followers",
         },
     ),
     Described(
@@ -448,6 +451,7 @@ DOCUMENTS: Final = (
             "advice": "the next step",
             "node": "ID of the node concerned, or empty",
             "channel": "name of the channel concerned, or empty",
+            "consumer_id": "with `stuck` and `near_limit`, the ID of the subscription or queue group; otherwise 0",
         },
     ),
     Described(

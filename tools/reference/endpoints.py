@@ -105,7 +105,7 @@ PATHS: Final = (
     Path("/streaming/serverz", (_ANYWHERE,), "the server, its state and its totals"),
     Path("/streaming/storez", (_ANYWHERE,), "limits and contents of the store"),
     Path("/streaming/clientsz", ("offset", "limit", "subs", "client", _ANYWHERE), "connected clients"),
-    Path("/streaming/channelsz", ("offset", "limit", "subs", "channel", _ANYWHERE), "channels"),
+    Path("/streaming/channelsz", ("offset", "limit", "subs", "progress", "channel", _ANYWHERE), "channels"),
     Path(
         "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
     ),
@@ -126,6 +126,7 @@ PARAMETERS: Final = (
     ("offset", "integer", "0", "number of entries to skip; a negative value counts as 0"),
     ("limit", "integer", str(query.LIMIT_DEFAULT), "maximum number of entries; 0 or less selects the default"),
     ("subs", "0 or 1", "0; 1 for `/metrics`", "include subscriptions"),
+    ("progress", "0 or 1", "0", "include each subscription's `no_progress_s`"),
     ("client", "string", "", "return only the client with this ID"),
     ("channel", "string", "", "return only the channel with this name"),
     (

@@ -52,6 +52,7 @@ NEW_NAMES: Final = frozenset(
         "allow_data_requests",
         "cluster_group",
         "cluster_secret_file",
+        "console_payloads",
         "dead_letters",
         "json",
         "log_json",

@@ -24,7 +24,9 @@ from store.entries.operations import (
     CloseSubscription,
     ConnectClient,
     Expire,
+    GroupProgress,
     Operation,
+    Progress,
     Subscribe,
     Unsubscribe,
 )
@@ -170,6 +172,46 @@ class Administration:
             closed(None)
 
         self._shell.schedule_in_slices(steps())
+
+    # ---- pending messages
+
+    def holder(self, channel_name: str, key: int, seq: int) -> Subscription | Group:
+        """Return the subscription or queue group with the ID `key`. Raises RequestError unless `seq` is pending."""
+        channel = self.channel(channel_name)
+        self.channel_to_change(channel_name, channel.channel_id)
+        if key in channel.group_ids:
+            if self._state.groups[key].holders.at(seq):
+                return self._state.groups[key]
+        elif key in channel.subscription_ids:
+            record = self._state.subscriptions[key]
+            if not record.group_id and record.floor < seq <= record.last_sent and seq not in record.acked:
+                return record
+        else:
+            raise RequestError(
+                f"channel {format_value(channel_name)} has no consumer {key}", field="consumer", value=key
+            )
+        text = f"message {seq} is not pending for consumer {key}: it is acknowledged, or has not been sent"
+        raise RequestError(text, field="sequence", value=seq)
+
+    def skip(self, record: Subscription | Group, seq: int, done: Done) -> None:
+        """Acknowledge the pending message `seq` on behalf of `record`, which may be online (O856)."""
+        operation: Operation
+        if isinstance(record, Group):
+            key = record.group_id
+            operation = GroupProgress(group_id=key, last_sent=0, floor=0, acked=(seq,), moved=(), first=0, sent=b"")
+        else:
+            key = record.subscription_id
+            operation = Progress(subscription_id=key, last_sent=0, floor=0, acked=((seq, seq),))
+
+        def applied(result: Result) -> None:
+            if not isinstance(result, Refusal):
+                self._delivery.offline_counts.get(key, {}).pop(seq, None)
+                if (dispatcher := self._delivery.dispatchers.get(key)) is not None:
+                    dispatcher.drop(seq)
+                    dispatcher.context.scheduler.wake(dispatcher)
+            done(result)
+
+        self._batches.add(operation, applied)
 
     # ---- durables
 

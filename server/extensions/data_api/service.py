@@ -11,7 +11,7 @@ from server.clock import local_to_unix_times
 from server.config.channel_limits import is_literal
 from server.config.units import quote
 from server.errors import RequestError
-from server.extensions.data_api import channels, clients, durables, groups, messages, republishing
+from server.extensions.data_api import channels, clients, durables, groups, messages, republishing, skipping
 from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.reader import Message
 from server.protocol import responses
@@ -99,7 +99,7 @@ class DataApi(Extension):
             ReadLogTime: self._read_log_time,
             **{kind: partial(_refuse, text) for kind, text in UNAVAILABLE.items()},
         }
-        for module in (channels, clients, durables, messages, republishing):
+        for module in (channels, clients, durables, messages, republishing, skipping):
             handlers |= module.handlers(port)
         handlers |= groups.handlers(port, meter) | others
         self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}

@@ -22,6 +22,8 @@ SCRIPTS: Final = (
     "cluster.js",
     "problems.js",
     "overview.js",
+    "messages.js",
+    "details.js",
     "main.js",
 )
 """The script files, in the order in which they are concatenated into one JavaScript module."""

@@ -38,7 +38,7 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
     yield Fragment(open_object(fields, ""), len(state.channels) * SORT_US)
     if channels:
         yield Fragment(more_fields([("channels", "")], ""), 0)
-        objects = (channel_fragments(source, state, channel, has_subs=True, pad=INDENT * 2) for channel in channels)
+        objects = (channel_fragments(source, state, channel, query, pad=INDENT * 2) for channel in channels)
         yield from array(objects, INDENT)
     elif names:
         yield Fragment(more_fields([("names", "")], ""), 0)
@@ -47,14 +47,16 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
 
 
 def channel_fragments(
-    source: MonitoringSource, state: State, channel: Channel, *, has_subs: bool, pad: str = ""
+    source: MonitoringSource, state: State, channel: Channel, query: Query, *, pad: str = ""
 ) -> Fragments:
-    """Generate the JSON object of one channel, with its subscriptions if `has_subs` is set and it has any (O332)."""
-    if not has_subs:
+    """Generate the JSON object of one channel, with its subscriptions if they are requested and it has any (O332)."""
+    if not query.has_subs:
         number = len(channel.subscription_ids) + channel.offline_groups
         yield Fragment(closed_object(_fields(channel, number), pad), CHANNEL_US)
         return
-    writer = SubscriptionWriter(pad + INDENT * 2, source.dispatchers(), source.given_up())
+    writer = SubscriptionWriter(
+        pad + INDENT * 2, source.dispatchers(), source.given_up(), has_progress=query.has_progress
+    )
     entries = yield from writer.look_up(state, channel.subscription_ids, channel.group_ids)
     yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
     if entries:

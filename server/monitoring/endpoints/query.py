@@ -50,6 +50,8 @@ class Query:
     client: str
     channel: str
     callback: str
+    has_progress: bool = False
+    """Whether to add `no_progress_s`. It is optional because it differs between nodes, and changes every second."""
 
 
 def read_query(raw: str) -> Query:
@@ -66,6 +68,7 @@ def read_query(raw: str) -> Query:
         client=values.get("client", ""),
         channel=values.get("channel", ""),
         callback=callback,
+        has_progress=_number(values.get("progress", "")) == 1,
     )
 
 

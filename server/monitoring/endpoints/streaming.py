@@ -144,7 +144,7 @@ class StreamingEndpoints:
                 channel = state.channels.get(query.channel)
                 if channel is None:
                     raise NotFoundError("Channel", query.channel, is_recovered=self._is_recovered())
-                return channel_fragments(self.source, state, channel, has_subs=query.has_subs)
+                return channel_fragments(self.source, state, channel, query)
             case JsonEndpoint.STATUS | JsonEndpoint.HISTORY:
                 return self._console_fragments(endpoint)
             case _:

@@ -1,7 +1,7 @@
 """Formats subscriptions as JSON: their identity, last sent sequence and pending count (O334, O335, O340). Pure.
 
-All values except the counts of lost (O342), dead-lettered and dropped (O351) messages are replicated, so every
-node reports the same.
+All values except the counts of lost (O342), dead-lettered and dropped (O351) messages and the time without progress
+are replicated, so every node reports the same.
 """
 
 from collections.abc import Generator, Iterable, Mapping
@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Final
 
 from server.broker.recent_counts import GivenUp
+from server.monitoring.consumers import id_of, no_progress_s
 from server.monitoring.counts import lost_count
 from server.monitoring.json_text import INDENT, boolean, string
 from server.monitoring.response import Fragment
@@ -50,7 +51,10 @@ class SubscriptionWriter:
         pad: str,
         dispatchers: Dispatchers = NO_DISPATCHERS,
         given_up: Mapping[int, GivenUp] = MappingProxyType({}),
+        *,
+        has_progress: bool = False,
     ) -> None:
+        self._has_progress = has_progress
         self._next = f",\n{pad}{INDENT}"
         self._open = f"{{\n{pad}{INDENT}"
         self._close = f"\n{pad}}}"
@@ -121,11 +125,13 @@ class SubscriptionWriter:
         return Fragment(text, len(entry.acked) * RANGE_US + FORMAT_US)
 
     def _loss_fields(self, owner: Entry) -> str:
-        """Return JSON fields that count `owner`'s lost messages and, unless 0, its dead letters and dropped ones."""
+        """Return JSON fields for `owner`'s lost messages and, unless 0, the values that only the leader has."""
         text = f'{self._next}"lost_count": {lost_count(owner, self._channels.get(owner.channel_id), self._dispatchers)}'
-        if counts := self._given_up.get(owner.group_id if isinstance(owner, Group) else owner.subscription_id):
+        if counts := self._given_up.get(id_of(owner)):
             totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
             text += "".join(f'{self._next}"{key}": {total}' for key, total in totals if total)
+        if self._has_progress and (seconds := no_progress_s(self._dispatchers.get(id_of(owner)))):
+            text += f'{self._next}"no_progress_s": {seconds}'
         return text
 
     def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Final
 
 from server.extensions.jetstream.status import MirrorOrSource
+from server.monitoring.consumers import age_s, id_of, unsettled
 from server.monitoring.counts import lost_count
 from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
@@ -147,9 +148,22 @@ SUBSCRIPTIONS: Final[Columns] = (
         "messages",
     ),
 )
+OLDEST_PENDING: Final[Columns] = (
+    _gauge(
+        "stan_subscription_oldest_pending_age_seconds",
+        "Time since the oldest unacknowledged message was first sent. Leader only, and absent if none is pending.",
+        _SUBSCRIPTION,
+        "seconds",
+    ),
+    _gauge(
+        "stan_subscription_oldest_pending_redeliveries",
+        "Redeliveries of the oldest unacknowledged message. Leader only, and absent if none is pending.",
+        _SUBSCRIPTION,
+    ),
+)
 
 
-METRICS: Final = (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS)
+METRICS: Final = (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS, *OLDEST_PENDING)
 
 
 _COPY: Final = ("channel", "stream", "direction")
@@ -210,6 +224,7 @@ def channel_metric_fragments(
         yield from members.collect(subscriptions, groups)
         yield from _samples(NSS_SUBSCRIPTIONS, server, members.rows)
         yield from _samples(SUBSCRIPTIONS, (), members.shared_rows, has_counters=has_counters)
+        yield from _samples(OLDEST_PENDING, (), members.oldest_rows)
     return StateTotals(
         channels=len(channels.rows.labels),
         messages=channels.messages,
@@ -257,6 +272,7 @@ class _Subscriptions:
         self._dispatchers = dispatchers
         self.rows = Rows(3)
         self.shared_rows = Rows(5)
+        self.oldest_rows = Rows(2)
         self._used_labels: set[str] = set()
 
     def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Fragments:
@@ -286,6 +302,11 @@ class _Subscriptions:
         labels = _shared_labels(name, client_id, durable_name, "", record.subscription_id)
         lag, lost = _lag(channel, record.last_sent), lost_count(record, channel, self._dispatchers)
         self.shared_rows.add(labels, lag, pending, int(is_stalled), int(record.is_online), lost)
+        self._add_oldest(labels, record)
+
+    def _add_oldest(self, labels: str, record: Subscription | Group) -> None:
+        if (seqs := unsettled(record)) and (dispatcher := self._dispatchers.get(id_of(record))) is not None:
+            self.oldest_rows.add(labels, age_s(dispatcher, seqs.start), dispatcher.counts.get(seqs.start, 0))
 
     def _add_group(self, group: Group) -> Iterator[float]:
         name, channel = self._channels[group.channel_id]
@@ -297,6 +318,7 @@ class _Subscriptions:
         labels = _shared_labels(name, "", durable_name, queue_name, group.group_id)
         lost = lost_count(group, channel, self._dispatchers)
         self.shared_rows.add(labels, _lag(channel, last_sent), pending, int(is_stalled), len(members), lost)
+        self._add_oldest(labels, group)
         yield SUBSCRIPTION_US + group.holders.size * SEQUENCE_US
         for member in members:
             pending = held.get(member.slot, 0)

@@ -74,6 +74,21 @@ class Loss:
     """Why the leader refused to store the messages, if it did."""
 
 
+@dataclass(frozen=True)
+class Backlog:
+    """`count` messages that wait for an operator. `kind` is the problem's name, and `oldest` the first to look at."""
+
+    kind: str
+    channel: str
+    count: int
+    oldest: int
+    consumer: str = ""
+    consumer_id: int = 0
+    no_progress_s: int = 0
+    limit: str = ""
+    """The setting that is about to remove the messages."""
+
+
 def copy_document(copy: CopyStatus) -> dict[str, object]:
     return {key: getattr(copy, name) for name, key in _COPY_KEYS.items()}
 
@@ -117,6 +132,7 @@ class LeaderFacts:
     stale: Sequence[str] = ()
     future: Sequence[FutureTimestamp] = ()
     losses: Sequence[Loss] = ()
+    backlogs: Sequence[Backlog] = ()
     copies: Sequence[Annotated[CopyStatus, BeforeValidator(_copy_fields)]] = ()
     """The status of each mirror and source. Reports transmit only channel, stream, direction, lag, lost and error."""
     moves: Sequence[Move] = ()
@@ -150,5 +166,7 @@ class Facts:
     peers: Mapping[str, NodeFacts] = field(default_factory=dict)
     """The facts that other nodes have recently sent, by node ID. This includes removed and joining nodes."""
     unreachable: Sequence[str] = ()
+    connection: Sequence[str] = ()
+    """The options with which `stan-admin` reaches this cluster."""
     is_partial: bool = False
     """True if the server is older than 0.5.0, so the facts come from its metrics and lack losses and peers' reports."""

@@ -5,15 +5,16 @@ escaped here, because each display does that in its own way.
 """
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from server.config.units import SECOND_NS, format_duration, quote
 from server.extensions.jetstream.status import STARTING
+from server.monitoring.commands import command, skip_command
 from server.monitoring.node_status import NO_LEADER
 
-from .facts import Facts, LeaderFacts, Loss, NodeFacts
+from .facts import Backlog, Facts, LeaderFacts, Loss, NodeFacts
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -90,6 +91,7 @@ class Problem:
     """What the operator should do. Backticks mark commands and configuration keys."""
     node: str = ""
     channel: str = ""
+    consumer_id: int = 0
 
 
 def find_problems(facts: Facts) -> tuple[list[Problem], int]:
@@ -105,7 +107,7 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
         if peer.id not in down or not peer.is_member:  # the replacement of a member has the same ID
             found += _of_node(peer)
     if facts.leader is not None:
-        of_channels = list(_of_channels(facts.leader))
+        of_channels = [*_of_backlogs(facts.leader.backlogs, facts.connection), *_of_channels(facts.leader)]
         found += (*_of_members(facts, facts.leader), *of_channels)
         omitted = max(facts.leader.problem_count - len(of_channels), 0)
     listed = _worst(found)
@@ -256,6 +258,28 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
         if move.error:
             text = f'its move from "{move.donor}" to "{move.recipient}" has stalled: {move.error}'
             yield stalled_move(move.channel, text)
+
+
+def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iterator[Problem]:
+    for backlog in backlogs:
+        channel, oldest, count = backlog.channel, backlog.oldest, backlog.count
+        if backlog.kind == "stuck":
+            duration = format_duration(backlog.no_progress_s * SECOND_NS)
+            text = f"it has acknowledged nothing for {duration}, and is stuck on message {oldest} with a lag of {count}"
+            skip = skip_command(channel, oldest, backlog.consumer_id, connection)
+            advice = f"Fix or restart the consumer. If that message is the cause, skip it: `{skip}`"
+        elif backlog.kind == "near_limit":
+            text = f"it is offline with a backlog of {count}, and is about to lose messages to {backlog.limit}"
+            listing = command("messages ls", (channel,), (f"--from={oldest}", *connection))
+            advice = f"Start the consumer, raise the limit, or remove the durable. To see the backlog: `{listing}`"
+        elif backlog.kind == "dead_letters_waiting":
+            text = f"{count} {'dead letter is' if count == 1 else 'dead letters are'} waiting"
+            replay = command("dead-letters replay", (channel,), connection)
+            advice = f"Purge the channel, or fix the consumer and replay the whole channel: `{replay}`"
+        else:  # a later release may report more kinds, which count as omitted
+            continue
+        problem = _at_channel(channel, backlog.consumer, backlog.kind, WARNING, text, advice)
+        yield replace(problem, consumer_id=backlog.consumer_id)
 
 
 def _of_losses(losses: Iterable[Loss]) -> Iterator[Problem]:

@@ -77,5 +77,7 @@ def _adapter() -> TypeAdapter[Report]:
 
 def _halved(facts: LeaderFacts) -> LeaderFacts:
     """Return `facts` with each list of findings cut in half. The totals are kept, so omissions can be detected."""
-    lists = {name: getattr(facts, name) for name in ("unowned", "stale", "future", "losses", "copies", "moves")}
+    lists = {
+        name: getattr(facts, name) for name in ("unowned", "stale", "future", "losses", "backlogs", "copies", "moves")
+    }
     return replace(facts, **{name: items[: len(items) // 2] for name, items in lists.items()})

@@ -12,21 +12,20 @@ from server.broker.recent_counts import Consumer, RecentCount
 from server.broker.retention.arrivals import AHEAD_MAX_NS
 from server.config.units import SECOND_NS
 from server.extensions.jetstream.status import STARTING, MirrorOrSource
+from server.monitoring.consumers import describe
 from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.protocol.copy_status import CopyStatus
 from store.machine.state import Channel, Group, State, Subscription
 
-from .facts import FutureTimestamp, LeaderFacts, Loss, Move
+from .backlogs import KINDS, BacklogSearch
+from .facts import Backlog, FutureTimestamp, LeaderFacts, Loss, Move
 from .problems import SAME_KIND_MAX, copy_name
 
 Item = TypeVar("Item")
 
 ROWS_MAX: Final = 50
-
-NAME_MAX: Final = 256
-"""The length at which a client ID, durable name or queue group name is truncated in the text of a problem."""
 
 CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
@@ -64,6 +63,7 @@ class Survey:
         self._applied: int | None = None
         """The applied log index at the last survey. While it stays the same, no consumer needs to be examined again."""
         self._has_totals = False
+        self._search: BacklogSearch | None = None
         self.latest: LeaderFacts | None = None
         """The findings of the last survey, or None if it failed or none has finished yet."""
 
@@ -99,22 +99,37 @@ class Survey:
 
         yield from _visit(self._source.mirrors_and_sources(), add_copy, COPY_US)
         losses = yield from self._recent_losses(state, is_first=is_first)
+        backlogs = yield from self._backlogs(state)
         future = yield from self._future_timestamps(state)
         moves = sorted((Move(*move) for move in self._source.moves()), key=lambda move: not move.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(move.error) for move in moves)
-        of_channels = len(unowned) + len(stale) + future.count
+        of_channels = len(unowned) + len(stale) + future.count + sum(kind.count for kind in backlogs)
         return LeaderFacts(
             unowned=unowned[:SAME_KIND_MAX],
             stale=stale[:SAME_KIND_MAX],
             future=future.items(),
             losses=[loss for kind in losses for loss in kind.items()],
+            backlogs=[backlog for kind in backlogs for backlog in kind.items()],
             copies=copies.items(),
             moves=moves[:ROWS_MAX],
             copy_count=copies.count,
             move_count=len(moves),
             problem_count=of_channels + sum(kind.count for kind in losses) + stopped + stalled,
         )
+
+    def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[Backlog]]]:
+        found = {kind: _Worst[Backlog](SAME_KIND_MAX, lambda backlog: (backlog.count,)) for kind in KINDS}
+
+        def add(backlog: Backlog) -> None:
+            lost = self._lost.get(backlog.consumer_id) if backlog.kind == "near_limit" else None
+            if lost is None or not lost[1].recent(self._monotonic_ns()):  # or it is listed for its losses already
+                found[backlog.kind].add(backlog)
+
+        search = BacklogSearch(self._source, add, self._search)
+        yield from search.run(state)
+        self._search = search
+        return list(found.values())
 
     def _future_timestamps(self, state: State) -> Generator[Fragment, None, _Worst[FutureTimestamp]]:
         found, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,)), 0
@@ -139,7 +154,7 @@ class Survey:
 
     def _note_consumer(self, key: int, consumer: Consumer, total: int, *, is_first: bool) -> None:
         if key not in self._lost:
-            loss = Loss("lost", consumer.channel, _describe(consumer), 0)
+            loss = Loss("lost", consumer.channel, describe(consumer), 0)
             self._lost[key] = loss, RecentCount(total if is_first else 0)
         self._raise_total(key, total)
 
@@ -183,7 +198,7 @@ class Survey:
                 self._note_consumer(key, counts.consumer, counts.lost, is_first=is_first)
             for kind, counter in (("dropped", counts.dropped), ("dead_letters", counts.dead_letters)):
                 if count := counter.recent(now_ns):
-                    found[kind].add(Loss(kind, counts.consumer.channel, _describe(counts.consumer), count))
+                    found[kind].add(Loss(kind, counts.consumer.channel, describe(counts.consumer), count))
 
         yield from _visit(list(given_up), add_given_up, 2 * CONSUMER_US)
         yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)
@@ -203,10 +218,3 @@ def _visit(items: Sequence[Item], visit: Callable[[Item], None], cost_us: float)
         for item in current_slice:
             visit(item)
         yield Fragment("", len(current_slice) * cost_us)
-
-
-def _describe(consumer: Consumer) -> str:
-    _, client_id, durable, group = (name if len(name) <= NAME_MAX else f"{name[:NAME_MAX]}..." for name in consumer)
-    if group:
-        return f'queue group "{durable}:{group}"' if durable else f'queue group "{group}"'
-    return f'durable "{durable}" of client "{client_id}"' if durable else f'subscription of client "{client_id}"'

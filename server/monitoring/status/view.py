@@ -6,6 +6,7 @@ from typing import Final
 
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
+from server.monitoring.commands import connection_options
 from server.monitoring.node_status import NodeStatus, ready
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import ROLES, Internals, MonitoringSource
@@ -116,6 +117,7 @@ class StatusView:
         leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
         return Facts(
             own=own.node,
+            connection=connection_options(self._source.options()),
             has_leader=status.is_leader_known or not (status.is_clustered or status.is_standby),
             awaits_takeover=status.is_standby and status.is_clustered,
             is_standby=status.is_standby,

@@ -18,7 +18,7 @@ UNREADY_INTERVAL_S: Final = 0.25
 """The shorter interval between reports while a node is not ready, so that peers soon learn when it is, in seconds."""
 
 SURVEY_SHARE: Final = 0.005
-"""The share of the event loop's time that surveys may take. With 100,000 consumers, they are 30 seconds apart."""
+"""The share of the event loop's time that surveys may take. With 100,000 consumers, they are a minute apart."""
 
 
 class StatusWatch:

@@ -5,7 +5,7 @@ const BEHIND_S = 5 // an online consumer is behind if its lag is at least this m
 // Converts a `channelsz` entry to a table item. `before` is the item from the previous poll; `now` is in milliseconds.
 function readChannel(entry, before, now) {
   const seconds = before ? (now - before.at) / 1000 : 0
-  const consumers = readConsumers(entry, before?.consumers, now)
+  const consumers = readConsumers(entry, before?.consumers)
   const ratePerSecond = (delta) => (before ? Math.max(delta(), 0) / seconds : null)
   const inRate = ratePerSecond(() => entry.last_seq - before.lastSeq)
   for (const one of consumers) {
@@ -24,7 +24,7 @@ function readChannel(entry, before, now) {
 }
 
 // Returns the channel's consumers. The members of a queue group share its position, so they count as one consumer.
-function readConsumers(entry, before = [], now) {
+function readConsumers(entry, before = []) {
   const found = new Map()
   for (const one of entry.subscriptions ?? []) {
     const identity = one.queue_name ? [] : [one.durable_name ?? one.ack_inbox, one.client_id]
@@ -37,8 +37,6 @@ function readConsumers(entry, before = [], now) {
   for (const [key, one] of found) {
     const last = earlier.get(key)
     one.sent = last ? Math.max(one.lastSent - last.lastSent, 0) : 0
-    one.stalledSince = one.isStalled ? (last?.isStalled && !one.sent ? last.stalledSince : now) : null
-    one.stalledMs = one.isStalled ? now - one.stalledSince : 0
   }
   return [...found.values()]
 }
@@ -50,6 +48,13 @@ function consumer(key, entry, one) {
     channel: entry.name,
     name: one.queue_name ?? one.durable_name ?? one.client_id,
     type: `${one.is_durable ? "durable" : ""}${one.queue_name ? " queue" : ""}`.trim() || "plain",
+    view: {
+      channel: entry.name,
+      name: one.queue_name ?? one.durable_name ?? one.ack_inbox,
+      client: one.queue_name ? "" : one.client_id,
+      ...(one.is_durable && { durable: 1 }),
+    },
+    noProgressS: one.no_progress_s,
     isQueue: Boolean(one.queue_name),
     clients: one.client_id ? [one.client_id] : [],
     lastSent: one.last_sent,
@@ -80,9 +85,8 @@ function givenUp(one) {
 }
 
 function stateOf(one) {
-  const seconds = Math.round(one.stalledMs / 1000)
   const states = one.isStalled
-    ? [seconds ? `stalled ${integer(seconds)} s` : "stalled"]
+    ? [one.noProgressS ? `stalled ${duration(one.noProgressS)}` : "stalled"]
     : [one.isOffline ? "offline" : "online", one.isBehind && "behind"]
   const losses = givenUp(one) ? `gave up ${integer(givenUp(one))}` : banner.mentions(one) && "see problems"
   return [...states, losses].filter(Boolean).join(", ")
@@ -97,7 +101,10 @@ function givenUpColumn(title, field) {
 }
 
 const CHANNEL_COLUMNS = [
-  { title: "Channel", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, isSelectable: true },
+  {
+    title: "Channel", kind: "name", text: (one) => one.name, sortKey: (one) => one.name,
+    view: (one) => ({ channel: one.name }),
+  },
   { title: "Messages", kind: "number", text: (one) => integer(one.msgs), sortKey: (one) => one.msgs },
   { title: "Size", kind: "number", text: (one) => bytes(one.bytes), sortKey: (one) => one.bytes, isWideOnly: true },
   { title: "In/s", kind: "number", text: (one) => rate(one.inRate), sortKey: (one) => one.inRate },
@@ -106,10 +113,13 @@ const CHANNEL_COLUMNS = [
 ]
 
 const CONSUMER_COLUMNS = [
-  { title: "Consumer", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, below: lostAndChannel },
+  {
+    title: "Consumer", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, below: lostAndChannel,
+    view: (one) => one.view,
+  },
   {
     title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel,
-    isSelectable: true, isWideOnly: true,
+    view: ({ channel }) => ({ channel }), isWideOnly: true,
   },
   { title: "Type", kind: "state", text: (one) => one.type, sortKey: (one) => one.type, isWideOnly: true },
   { title: "Client", kind: "name", text: clientsOf, sortKey: clientsOf, isWideOnly: true },

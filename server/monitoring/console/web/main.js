@@ -17,14 +17,15 @@ const onSelect = (name) => {
   search.focus()
   search.scrollIntoView() // the results are below the field
 }
-const banner = new Banner(onSelect)
+const banner = new Banner()
+const details = new Details(() => showChannels())
 const clusterTables = new ClusterTables(onSelect)
 const tables = {
   channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3, onSelect }),
   consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4, onSelect }),
   clients: new Table(byId("clients"), CLIENT_COLUMNS, { sort: 0, onSelect }),
 }
-const channels = new Scan("channelsz?subs=1&", "channels", {
+const channels = new Scan("channelsz?subs=1&progress=1&", "channels", {
   toItem: readChannel,
   done: () => showChannels(),
   parameter: "channel",
@@ -47,7 +48,8 @@ function matcher() {
 }
 
 function showChannels() {
-  const matches = matcher()
+  const viewed = details.query.channel
+  const matches = viewed ? (channel) => channel === viewed : matcher()
   const consumers = []
   const found = []
   for (const channel of channels.known.values()) {

@@ -1,7 +1,7 @@
 // The banner that lists the current problems, each with its place and the next step. It is hidden if there are none.
 
 const SEVERITIES = { error: "Error", warning: "Warning", unknown: "Unknown" }
-const CONSUMER_KINDS = ["lost", "dead_letters", "dropped"]
+const CONSUMER_KINDS = ["lost", "dead_letters", "dropped", "stuck", "near_limit"]
 const LONG_WORD = /(\S{40})\S{12,}(\S{8})/gu
 
 const DISCONNECTED = {
@@ -12,9 +12,8 @@ const DISCONNECTED = {
 }
 
 class Banner {
-  // `onSelect` receives the name of the channel whose consumers the user wants to see.
-  constructor(onSelect) {
-    this.onSelect = onSelect
+  constructor() {
+    this.all = []
     this.problems = []
     this.omitted = 0
     this.rows = []
@@ -24,6 +23,13 @@ class Banner {
     this.problems = problems
     this.omitted = omitted
     this.draw(problems)
+  }
+
+  // If `channel` is given, hides the warnings about nodes, and the problems of other channels and consumers.
+  restrict(channel, consumerId) {
+    this.channel = channel
+    this.consumerId = consumerId
+    this.draw(this.all)
   }
 
   // Returns whether a problem concerns this consumer. A follower has no other sign that it gives up messages.
@@ -40,7 +46,11 @@ class Banner {
   }
 
   // Rows are updated in place, so that the user can select a command while a count beside it changes.
-  draw(problems) {
+  draw(all) {
+    this.all = all
+    const isOther = (one) => this.consumerId && one.consumer_id && one.consumer_id !== this.consumerId
+    const isRelevant = (one) => (one.channel ? one.channel === this.channel && !isOther(one) : one.severity === "error")
+    const problems = this.channel ? all.filter(isRelevant) : all
     byId("problems").hidden = !problems.length
     setText(byId("problems-count"), problems.length ? plural(problems.length + this.omitted, "problem") : "")
     showOmitted(byId("problems"), this.omitted)
@@ -55,10 +65,10 @@ class Banner {
       place: createElement("b", "place"),
       text: createElement("span", "text"),
       advice: createElement("span", "advice"),
-      link: createButton("Show channel", () => this.onSelect(row.problem.channel)),
+      link: createElement("a"),
     }
-    const finding = createElement("p", "", row.place, ": ", row.text)
-    row.element = createElement("li", "", row.severity, finding, createElement("p", "", row.advice, " ", row.link))
+    const finding = createElement("p", "", row.place, ": ", row.text, " ", row.link)
+    row.element = createElement("li", "", row.severity, finding, createElement("p", "", row.advice))
     byId("problems").querySelector("ul").append(row.element)
     return row
   }
@@ -74,9 +84,13 @@ class Banner {
     }
     if (problem.advice !== row.problem?.advice) {
       const parts = problem.advice.split("`") // commands are between backticks
-      row.advice.replaceChildren(...parts.map((part, index) => createElement(index % 2 ? "code" : "span", "", part)))
+      const code = (part) => (part.includes("--cluster=") ? createCommand(part) : createElement("code", "", part))
+      row.advice.replaceChildren(...parts.map((part, index) => (index % 2 ? code(part) : printable(part))))
     }
-    row.link.hidden = !problem.channel
+    const { channel, consumer_id: consumer } = problem
+    row.link.hidden = !channel || Boolean(consumer ? this.consumerId : this.channel)
+    row.link.href = `#${new URLSearchParams({ channel, ...(consumer && { consumer }) })}`
+    setText(row.link, problem.kind === "stuck" ? "Show message" : consumer ? "Show consumer" : "Show channel")
     row.problem = problem
   }
 }

@@ -7,6 +7,7 @@ class Table {
   // is truncated if it does not fit, `phrase`, which wraps between words, `number` or `state`.
   // Narrow screens hide the columns with `isWideOnly`, and show a column's `below` text as a second line instead.
   // Each item has a unique `key`. `onSelect` receives the name that the user clicks in a column with `isSelectable`.
+  // A click in a column with `view` opens the view that this function returns for the item.
   constructor(section, columns, { sort, onSelect }) {
     this.columns = columns
     this.onSelect = onSelect
@@ -105,8 +106,8 @@ class Table {
       const cell = createElement(index ? "td" : "th", style(column))
       if (!index) cell.scope = "row"
       if (column.kind !== "name") return { cell, value: cell }
-      const select = () => this.onSelect(column.text(row.item))
-      const value = column.isSelectable ? createButton("", select) : createElement("span")
+      const select = () => (column.view ? openView(column.view(row.item)) : this.onSelect(column.text(row.item)))
+      const value = column.isSelectable || column.view ? createButton("", select) : createElement("span")
       const below = column.below && createElement("small", "narrow")
       cell.append(createElement("div", "truncated", value, below ?? ""))
       return { cell, value, below }

@@ -39,6 +39,12 @@ function bytes(number) {
   return `${number < 10 && unit ? number.toFixed(1) : Math.round(number)} ${UNITS[unit]}`
 }
 
+function duration(seconds) {
+  if (seconds == null) return UNKNOWN
+  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([one]) => seconds >= 2 * one) ?? [1, "s"]
+  return `${precise.format(seconds / size)} ${unit}`
+}
+
 function plural(number, noun) {
   return `${integer(number)} ${noun}${number === 1 ? "" : "s"}`
 }
@@ -57,6 +63,17 @@ function createButton(text, onClick, ...more) {
   element.type = "button"
   element.addEventListener("click", onClick)
   return element
+}
+
+// Returns a command line with a button that copies it. `navigator.clipboard` would need HTTPS.
+function createCommand(text) {
+  const words = text.split(/( +)/).map((word, index) => (index % 2 ? word : createElement("span", "", word)))
+  const code = createElement("code", "", ...words)
+  const copy = createButton("", () => {
+    getSelection().selectAllChildren(code)
+    document.execCommand("copy")
+  })
+  return createElement("span", "command", code, copy)
 }
 
 // Sets the text only if it has changed, so as not to disturb screen readers or the user's selection.

@@ -73,7 +73,7 @@ def test_channel_labels(families):
 def test_counters_wait_until_they_cannot_fall():
     """Counters are withheld until this node has caught up, so that they never decrease; gauges are reported."""
     names = set(shown(busy().state))
-    assert names == {metric.name for metric in METRICS}
+    assert names == {metric.name for metric in METRICS if "oldest_pending" not in metric.name}  # leader only
     counters = {"stan_channel_published_messages_total", "stan_subscription_lost_messages_total"}
     assert names - set(shown(busy().state, has_counters=False)) == counters
 

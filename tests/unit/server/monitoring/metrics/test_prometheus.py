@@ -22,7 +22,7 @@ from server.protocol.copy_status import CopyStatus
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel
-from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource
+from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
 from tests.unit.server.monitoring.metrics_harness import Family, read
 from tests.unit.server.monitoring.page_harness import OVERHEAD, busy, odd, page, source_of
 from tests.unit.store.builders import Machine
@@ -128,6 +128,7 @@ def source() -> MonitoringSource:
     source = source_of(state)
     source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
     source.links = LINKS
+    source.served = {1: stalled_dispatcher(1)}
     return source
 
 

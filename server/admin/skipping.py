@@ -1,0 +1,46 @@
+"""`stan-admin messages skip`: gets a consumer past one message that it does not acknowledge."""
+
+from typing import Annotated
+
+import typer
+
+from server.admin.arguments import Channel
+from server.admin.connection import ClusterAddress, with_connection_options
+from server.admin.data_requests import DataLink, if_unsupported, run_requests, send_request
+from server.admin.output import AsJson, DryRun, Yes, confirm, finish_dry_run, show_result
+from server.config.units import quote
+from server.protocol.data_requests import Holder, ReadHolder, SkipMessage
+
+
+@with_connection_options
+def skip_message(
+    address: ClusterAddress,
+    channel: Channel,
+    sequence: Annotated[int, typer.Argument(metavar="SEQ", min=1, help="Sequence of the pending message.")],
+    consumer: Annotated[
+        int,
+        typer.Option(metavar="ID", min=1, help="ID of the subscription or queue group, from status or the console."),
+    ],
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Acknowledge one pending message on behalf of a consumer.
+
+    The consumer may be online. The message stays in the channel, and does not become a dead letter.
+    """
+
+    async def read(data: DataLink) -> Holder:
+        with if_unsupported("the leader is too old to skip a message: upgrade it, or see `durables reset`"):
+            return await data.request(ReadHolder(channel=channel, consumer=consumer, sequence=sequence))
+
+    holder = run_requests(address, read).document()
+    names = ", ".join(f"{kind} {quote(str(name))}" for kind, name in holder.items() if name)
+    subject = f"message {sequence} of channel {quote(channel)} for {names}"
+    effect = f"This skips {subject}. The message stays in the channel, but is not redelivered to this consumer"
+    document = holder | {"channel": channel, "sequence": sequence}
+    if dry_run:
+        finish_dry_run(effect, document, as_json=as_json)
+    confirm(f"{effect}. Continue?", yes=yes)
+    send_request(address, SkipMessage(channel=channel, consumer=consumer, sequence=sequence))
+    show_result(document, f"skipped {subject}", as_json=as_json)

@@ -1,0 +1,35 @@
+"""Builds the `stan-admin` command lines that problems and the console offer for copying (O855). Pure."""
+
+import shlex
+from collections.abc import Sequence
+
+from server.config.model import Options
+from server.config.nats_urls import ANY_HOST
+from server.nats.address import Address, parse
+
+
+def connection_options(options: Options) -> list[str]:
+    """Return the options that select this cluster, without credentials. The default URL is left to `STAN_SERVER`."""
+    host = "127.0.0.1" if options.host in (ANY_HOST, "::") else options.host
+    addresses = [parse(url) for url in options.nats_urls] or [Address(host, options.port)]
+    urls = ",".join(address.url for address in addresses if address.port > 0)
+    server = [] if urls in ("", "nats://127.0.0.1:4222") else [f"--server={urls}"]
+    return [f"--cluster={options.cluster_id}", *server]
+
+
+def command(name: str, arguments: Sequence[object], options: Sequence[str]) -> str:
+    words = list(map(str, arguments))
+    words = [*options, "--", *words] if any(word.startswith("-") for word in words) else [*words, *options]
+    return " ".join(("stan-admin", name, *map(_quoted, words)))
+
+
+def skip_command(channel: str, seq: int, consumer_id: int, connection: Sequence[str]) -> str:
+    return command("messages skip", (channel, seq), (f"--consumer={consumer_id}", *connection))
+
+
+def _quoted(word: str) -> str:
+    """Quote `word` for a shell. The result is printable, and has no backtick, which delimits commands in advice."""
+    if word.isprintable() and "`" not in word:
+        return shlex.quote(word)
+    escaped = (chr(byte) if 32 <= byte < 127 and byte not in b"`'\\!" else f"\\{byte:03o}" for byte in word.encode())
+    return f"$'{''.join(escaped)}'"

@@ -1,0 +1,191 @@
+"""Serves the console's views of one channel or consumer, and of stored messages (O853, O854).
+
+These responses are private to the console of the same release. They allow neither CORS nor JSONP, so that other sites
+cannot read payloads through an operator's browser.
+"""
+
+import json
+from base64 import b64encode
+from collections import Counter
+from collections.abc import Generator, Mapping
+from dataclasses import asdict
+from http import HTTPStatus
+from itertools import chain, islice
+from typing import Final
+
+from server.broker.recent_counts import Consumer
+from server.monitoring import consumers, routes
+from server.monitoring.commands import command, connection_options, skip_command
+from server.monitoring.consumers import Record
+from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
+from server.monitoring.source import MonitoringSource
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
+from store.errors import CorruptionError, NotLoadedError
+from store.machine.state import Channel, Group, State
+
+DETAILS: Final = f"{routes.CONSOLE}/details"
+MESSAGES: Final = f"{routes.CONSOLE}/messages"
+
+ROWS_MAX: Final = 100
+"""The most queue members, and the most pending messages, that a view lists."""
+
+PAGE_MESSAGES: Final = 10
+PAYLOAD_MAX_BYTES: Final = 16 * 1024
+
+_HEADERS: Final = (("Cache-Control", "no-store"), ("X-Content-Type-Options", "nosniff"))
+
+Document = dict[str, object]
+Building = Generator[Fragment, None, Document]
+
+
+def respond(source: MonitoringSource, path: str, query: str) -> EndpointResponse | None:
+    """Return the response, or None for another path. A failure is reported in the document's `error`."""
+    if path not in (DETAILS, MESSAGES):
+        return None
+    fragments = _fragments(source, path, routes.parameters(query))
+    return EndpointResponse(HTTPStatus.OK, "application/json", into_chunks(fragments), _HEADERS)
+
+
+def _fragments(source: MonitoringSource, path: str, query: Mapping[str, str]) -> Fragments:
+    state = source.state() or State()
+    document: Document = {"error": "This node has no such channel."}
+    if (channel := state.channels.get(query.get("channel", ""))) is not None:
+        is_details = path == DETAILS
+        document = yield from _details(source, state, channel, query) if is_details else _page(source, channel, query)
+    yield Fragment(json.dumps(document), CHUNK_US)
+
+
+def _number(query: Mapping[str, str], name: str) -> int:
+    text = query.get(name, "")
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else 0
+
+
+def _details(source: MonitoringSource, state: State, channel: Channel, query: Mapping[str, str]) -> Building:
+    limits = source.options().limits.rules().limits_of(channel.name)
+    target = limits.dead_letter_channel(channel.name)
+    document: Document = {
+        "msgs": channel.count,
+        "bytes": channel.counted_bytes,
+        "first_seq": channel.first_seq,
+        "last_seq": channel.last_seq,
+        "limits": asdict(limits),
+        "dead_letters": target if target in state.channels and target != channel.name else "",
+    }
+    if "consumer" in query or "name" in query:
+        record = yield from _find(state, channel, query)
+        if record is None:
+            return document | {"error": "This consumer no longer exists."}
+        document["consumer"] = yield from _consumer(source, channel, record)
+    return document
+
+
+def _find(state: State, channel: Channel, query: Mapping[str, str]) -> Generator[Fragment, None, Record | None]:
+    """Find a consumer by its ID or, because `channelsz` has no IDs, by the names that it has there."""
+    number, wanted = _number(query, "consumer"), (query.get("name"), query.get("client"), "durable" in query)
+    for key in [number] if number else [*channel.group_ids, *channel.subscription_ids]:
+        record = state.groups.get(key) or state.subscriptions.get(key)
+        yield Fragment("", 1)
+        if isinstance(record, Group):
+            names = record.full_name, ""
+        elif record is not None and not record.group_id:
+            names = record.durable_name or record.ack_inbox, record.client_id
+        else:
+            continue
+        if record.channel_id == channel.channel_id and (number or (*names, bool(record.durable_name)) == wanted):
+            return record
+    return None
+
+
+def _pending(record: Record) -> Generator[Fragment, None, tuple[list[tuple[int, int]], Counter[int]]]:
+    """Return the oldest pending sequences with their slots, and the number of pending messages of each slot."""
+    if not isinstance(record, Group):
+        gaps = record.acked.gaps(record.floor + 1, record.last_sent)
+        seqs = islice(chain.from_iterable(range(first, last + 1) for first, last in gaps), ROWS_MAX)
+        return [(seq, 0) for seq in seqs], Counter({0: record.last_sent - record.floor - record.acked.count()})
+    oldest, held = list[tuple[int, int]](), Counter[int]()
+    for base, page in record.holders.pages():
+        held.update(filter(None, page))
+        if len(oldest) < ROWS_MAX:
+            oldest += ((seq, slot) for seq, slot in enumerate(page, base) if slot)
+        yield Fragment("", 20)
+    return oldest[:ROWS_MAX], held
+
+
+def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Building:
+    oldest, held = yield from _pending(record)
+    key, connection = consumers.id_of(record), connection_options(source.options())
+    dispatcher = source.dispatchers().get(key)
+    members = record.members if isinstance(record, Group) else {0: record} if record.is_online else {}
+    return {
+        "id": key,
+        "title": consumers.describe(Consumer.of(channel.name, record)),
+        "lag": consumers.lag(record, channel),
+        "oldest": consumers.unsettled(record).start,
+        "no_progress_s": None if dispatcher is None else consumers.no_progress_s(dispatcher),
+        "member_count": len(members),
+        "members": [
+            {
+                "key": slot,
+                "client": member.client_id,
+                "pending": held[slot],
+                "maxInflight": member.max_in_flight,
+                "ack_wait_s": member.ack_wait_s,
+            }
+            for slot, member in islice(members.items(), ROWS_MAX)
+        ],
+        "pending_count": held.total(),
+        "pending": [
+            {
+                "key": seq,
+                "client": members[slot].client_id if slot in members else "",
+                "age_s": None if dispatcher is None else consumers.age_s(dispatcher, seq),
+                "deliveries": None if dispatcher is None else dispatcher.counts.get(seq, 0) + 1,
+                "skip": skip_command(channel.name, seq, key, connection),
+            }
+            for seq, slot in oldest
+        ],
+    }
+
+
+def _page(source: MonitoringSource, channel: Channel, query: Mapping[str, str]) -> Building:
+    """Read `count` messages from `seq` or `time_ms`, or the newest. After `is_loading`, the console asks for more."""
+    count = min(_number(query, "count") or PAGE_MESSAGES, PAGE_MESSAGES)
+    seq = _number(query, "seq") if "seq" in query else channel.deliverable_seq + 1 - count
+    messages: list[Document] = []
+    try:
+        # Between two messages, the channel can be deleted or replaced by a snapshot's.
+        while len(messages) < count and (store := source.store()) and store.state.channels.get(channel.name) is channel:
+            if "time_ms" in query and not messages:
+                seq = store.first_message_at_or_after(channel, _number(query, "time_ms") * 1_000_000)
+            if (seq := max(seq, channel.first_seq)) > channel.deliverable_seq:
+                break
+            seq, (encoded,) = store.read_messages(channel, seq, 1, PAYLOAD_MAX_BYTES)
+            messages.append(_message(source, channel, MsgProto.FromString(encoded)))
+            seq += 1
+            yield Fragment("", CHUNK_US)
+    except NotLoadedError:
+        return {"messages": messages, "is_loading": True}
+    except CorruptionError:  # its text can name files or database statements
+        return {"messages": messages, "error": "A message cannot be read from the store."}
+    return {"messages": messages}
+
+
+def _message(source: MonitoringSource, channel: Channel, message: MsgProto) -> Document:
+    options, letter = source.options(), DeadLetter.decode(message.reply)
+    connection = connection_options(options)
+    document: Document = {
+        "seq": message.sequence,
+        "time_ms": message.timestamp // 1_000_000,
+        "size": len(message.data),
+        "data": b64encode(message.data[:PAYLOAD_MAX_BYTES]).decode() if options.console_payloads else None,
+        "get": command("messages get", (channel.name, message.sequence), connection),
+    }
+    if letter is not None:
+        document["letter"] = {
+            "channel": letter.channel[: consumers.NAME_MAX],
+            "seq": letter.sequence,
+            "consumer": ":".join(filter(None, (letter.durable, letter.group)))[: consumers.NAME_MAX],
+            "deliveries": letter.deliveries,
+        }
+    return document

@@ -1,0 +1,97 @@
+// The view of one channel or consumer. The URL's fragment selects it, so that links and the Back button work.
+
+const PAGE_MESSAGES = 10
+
+const CLIENT_COLUMN = { title: "Client", kind: "name", text: (one) => one.client, sortKey: (one) => one.client }
+const MEMBER_COLUMNS = [
+  CLIENT_COLUMN,
+  { title: "Unacked", kind: "number", text: unacked, sortKey: (one) => one.pending },
+  { title: "Ack wait", kind: "number", text: (one) => duration(one.ack_wait_s), sortKey: (one) => one.ack_wait_s },
+]
+const PENDING_COLUMNS = [
+  { title: "Message", kind: "name", text: (one) => String(one.key), sortKey: (one) => one.key, isSelectable: true },
+  CLIENT_COLUMN,
+  { title: "Age", kind: "number", text: (one) => duration(one.age_s), sortKey: (one) => one.age_s },
+  { title: "Deliveries", kind: "number", text: (one) => integer(one.deliveries), sortKey: (one) => one.deliveries },
+]
+
+function openView(query) {
+  location.hash = new URLSearchParams(query)
+}
+
+function channelFacts({ msgs, bytes: size, first_seq: first, last_seq: last, limits }) {
+  const limit = (value, format) => (value ? format(value) : "unlimited")
+  return {
+    Sequences: msgs ? `${first} to ${last}` : "none",
+    Messages: `${integer(msgs)} of ${limit(limits.max_msgs, integer)}`,
+    Size: `${bytes(size)} of ${limit(limits.max_bytes, bytes)}`,
+    max_age: limit(limits.max_age_ns / 1e9, duration),
+    max_inactivity: limit(limits.max_inactivity_ns / 1e9, duration),
+    max_subs: limit(limits.max_subs, integer),
+    max_deliveries: limit(limits.max_deliveries, integer),
+  }
+}
+
+class Details {
+  // `onChange` is called when another view is opened.
+  constructor(onChange) {
+    this.query = {}
+    this.browser = new MessageBrowser()
+    const onSelect = (seq) => this.browser.load({ seq }).then(() => byId("messages").scrollIntoView())
+    this.members = new Table(byId("members"), MEMBER_COLUMNS, { sort: 1 })
+    this.pending = new Table(byId("pending"), PENDING_COLUMNS, { sort: 0, onSelect })
+    addEventListener("hashchange", () => {
+      this.open()
+      onChange()
+    })
+    this.open()
+  }
+
+  async open() {
+    const query = this.query = Object.fromEntries(new URLSearchParams(location.hash.slice(1)))
+    const isConsumer = "consumer" in query || "name" in query
+    document.body.dataset.view = query.channel ? (isConsumer ? "consumer" : "channel") : "overview"
+    banner.restrict(query.channel, isConsumer ? Number(query.consumer ?? -1) : 0)
+    if (!query.channel) return
+    this.browser.clear(query.channel, isConsumer ? 1 : PAGE_MESSAGES)
+    this.show({})
+    scrollTo(0, 0)
+    byId("details-title").focus()
+    for (let isFirst = true; query === this.query; await wait(PAUSE_MS)) {
+      if (document.hidden && !isFirst) continue
+      const reply = await readConsole("details", query)
+      if (query !== this.query) return
+      this.show(reply)
+      if (isFirst && reply.limits) this.browser.load(reply.consumer ? { seq: reply.consumer.oldest } : {})
+      isFirst &&= !reply.limits
+    }
+  }
+
+  show(reply) {
+    const { consumer, error, dead_letters: deadLetters } = reply
+    const { channel } = this.query
+    if (consumer) banner.restrict(channel, this.query.consumer = consumer.id)
+    setText(byId("details-title"), `Channel "${channel}"${consumer ? `, ${consumer.title}` : ""}`)
+    for (const [id, name] of [["to-channel", channel], ["to-dead-letters", deadLetters]]) {
+      byId(id).hidden = !name
+      byId(id).href = `#${new URLSearchParams({ channel: name })}`
+    }
+    const isFollower = consumer?.member_count && consumer.no_progress_s === null
+    setText(byId("details-note"), error ?? (isFollower ? "Only the leader's console has ages and deliveries." : ""))
+    const facts = Object.entries({
+      ...(consumer && {
+        State: consumer.member_count ? "online" : "offline",
+        "No ack for": duration(consumer.no_progress_s || null),
+        Lag: integer(consumer.lag),
+      }),
+      ...(reply.limits && channelFacts(reply)),
+    })
+    const entry = ([name, value]) => [createElement("dt", "", name), createElement("dd", "", value)]
+    byId("facts").replaceChildren(...facts.map((fact) => createElement("div", "", ...entry(fact))))
+    for (const [list, total] of [["members", "member_count"], ["pending", "pending_count"]]) {
+      this[list].show(consumer?.[list] ?? [])
+      showOmitted(byId(list), consumer ? consumer[total] - consumer[list].length : 0)
+    }
+    this.browser.setPending(consumer?.pending ?? [])
+  }
+}

@@ -1,0 +1,135 @@
+// Browses a channel's stored messages. Payloads are untrusted input, and are only ever inserted as text.
+
+const LOADING_RETRY_MS = 100
+const LOADING_RETRIES = 100
+const NARROW = matchMedia("(max-width: 44rem)")
+const INDENT_MAX = 20
+
+async function readConsole(path, query) {
+  const url = `console/${path}?${new URLSearchParams(query)}`
+  try {
+    const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) })
+    return response.ok ? await response.json() : { error: `The node answered with status ${response.status}.` }
+  } catch {
+    return { error: "The node does not respond." }
+  }
+}
+
+function asHex(data) {
+  const hex = (number, digits) => number.toString(16).padStart(digits, "0")
+  const width = NARROW.matches ? 8 : 16
+  const lines = []
+  for (let at = 0; at < data.length; at += width) {
+    const row = [...data.subarray(at, at + width)]
+    const letters = row.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : ".")).join("")
+    lines.push(`${hex(at, 4)}  ${row.map((byte) => hex(byte, 2)).join(" ").padEnd(3 * width)} ${letters}`)
+  }
+  return lines.join("\n")
+}
+
+// Indents the original tokens, because JSON.stringify would round large numbers and drop duplicate keys.
+function asJson(text) {
+  JSON.parse(text)
+  let depth = 0
+  const newline = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`
+  return text.replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|\s+/gs, (token) => {
+    const opens = token === "{" || token === "["
+    const closes = token === "}" || token === "]"
+    depth += opens - closes
+    if (opens || token === ",") return token + newline()
+    return closes ? newline() + token : token === ":" ? ": " : token.trim()
+  })
+}
+
+// Returns the payload in `format`, and the format used: invalid JSON falls back to text, and invalid UTF-8 to hex.
+function formatPayload(data, format, isCut) {
+  if (format === "hex") return [asHex(data), format]
+  let text = null
+  try {
+    text = new TextDecoder("utf-8", { fatal: format !== "text", ignoreBOM: true }).decode(data, { stream: isCut })
+    return [format === "text" ? text : asJson(text), format]
+  } catch {
+    return text === null ? [asHex(data), "hex"] : [text, "text"]
+  }
+}
+
+class MessageBrowser {
+  constructor() {
+    this.request = 0
+    this.clear()
+    const go = () => this.goTo(byId("start").value.trim())
+    byId("go").onclick = go
+    byId("start").onkeydown = (event) => void (event.key === "Enter" && go())
+    byId("format").onchange = NARROW.onchange = () => this.draw()
+    byId("older").onclick = () => this.load(this.page.length ? { seq: Math.max(this.page[0].seq - this.count, 1) } : {})
+    byId("newer").onclick = () => this.load(this.page.length ? { seq: this.page.at(-1).seq + 1 } : {})
+  }
+
+  clear(channel = "", count = 1) {
+    Object.assign(this, { channel, count, page: [], skips: new Map(), request: this.request + 1 })
+    byId("start").value = ""
+    setText(byId("messages-note"), "")
+    this.draw()
+  }
+
+  goTo(text) {
+    const time = /^\d{4}-\d\d-\d\d/.test(text) ? Date.parse(text.length === 10 ? `${text}T00:00` : text) : NaN
+    if (/^[\d,]*$/.test(text)) this.load(text ? { seq: text.replaceAll(",", "") } : {})
+    else if (time >= 0) this.load({ time_ms: time })
+    else setText(byId("messages-note"), "Enter a sequence, or a time such as 2026-01-31 08:30 (local, or UTC with Z).")
+  }
+
+  async load(start) {
+    const request = ++this.request
+    const page = []
+    let reply = { is_loading: true } // an SQL store reads in the background
+    for (let tries = 0; reply.is_loading && tries < LOADING_RETRIES; tries++) {
+      if (tries) await wait(LOADING_RETRY_MS)
+      const from = page.length ? { seq: page.at(-1).seq + 1 } : start
+      reply = await readConsole("messages", { channel: this.channel, count: this.count - page.length, ...from })
+      if (request !== this.request) return
+      page.push(...(reply.messages ?? []))
+    }
+    const notes = [
+      reply.error ?? (reply.is_loading ? "The database does not respond." : !page.length && "No messages from here on."),
+      page[0]?.seq > start.seq && `Message ${start.seq} is not stored.`,
+      page[0]?.data === null && "Payloads are hidden, because this port has no login. The server's setting " +
+        "console_payloads shows them.",
+    ]
+    setText(byId("messages-note"), notes.filter(Boolean).join(" "))
+    this.page = page
+    this.draw()
+  }
+
+  // Redraws only if a visible command has changed, so that the user's selection survives.
+  setPending(pending) {
+    const before = this.skips
+    this.skips = new Map(pending.map((one) => [one.key, one.skip]))
+    if (this.page.some(({ seq }) => before.get(seq) !== this.skips.get(seq))) this.draw()
+  }
+
+  draw() {
+    byId("page").replaceChildren(...this.page.map((message) => this.article(message)))
+  }
+
+  article({ seq, time_ms: time, size, data, get, letter }) {
+    const head = createElement("p", "", createElement("b", "", `Message ${seq}`))
+    head.append(` · ${new Date(time).toISOString()} · ${bytes(size)}`)
+    const article = createElement("article", "", head)
+    const add = (...parts) => article.append(createElement("p", "", ...parts))
+    if (letter) {
+      add(`Dead letter: message ${letter.seq} of ${letter.channel}, given up by ${letter.consumer || "a subscription"}`,
+        ` after ${plural(letter.deliveries, "attempt")}`)
+    }
+    if (data === null) add("To read it: ", createCommand(get))
+    else if (size) {
+      const payload = Uint8Array.from(atob(data), (one) => one.charCodeAt(0))
+      const [text, format] = formatPayload(payload, byId("format").value, payload.length < size)
+      head.append(` · ${format}`)
+      article.appendChild(createElement("pre")).textContent = text.split("\n").map(printable).join("\n")
+      if (payload.length < size) add(`These are the first ${bytes(payload.length)}. To read all: `, createCommand(get))
+    }
+    if (this.skips.has(seq)) add("It is pending. To skip it for this consumer: ", createCommand(this.skips.get(seq)))
+    return article
+  }
+}

@@ -1,0 +1,126 @@
+"""Finds stuck consumers, offline durables that are about to lose messages, and waiting dead letters (O850-O852)."""
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from server.broker.recent_counts import Consumer
+from server.config.channel_limits import CHANNEL_MARK
+from server.monitoring.consumers import Record, describe, id_of, is_online, is_stuck, lag, no_progress_s, unsettled
+from server.monitoring.response import CHUNK_US, Fragment, Fragments
+from server.monitoring.source import MonitoringSource
+from store.errors import CorruptionError, NotLoadedError
+from store.machine.state import Channel, State, Subscription
+
+from .facts import Backlog
+
+KINDS: Final = ("stuck", "near_limit", "dead_letters_waiting")
+
+LIMIT_SHARE: Final = 0.8
+"""The share of a channel limit at which an offline durable's backlog is reported."""
+
+LOADS_MAX: Final = 8
+"""The most queries that one survey sends to an SQL database. Later surveys use the results."""
+
+STEP_US: Final = 1.0
+FINDING_US: Final = 6.0
+READ_US: Final = 200.0
+
+
+class BacklogSearch:
+    """One pass over all consumers and channels. It reuses the message timestamps that the `previous` pass has read."""
+
+    def __init__(
+        self, source: MonitoringSource, found: Callable[[Backlog], None], previous: "BacklogSearch | None"
+    ) -> None:
+        self._source = source
+        self._found = found
+        self.timestamps: dict[tuple[int, int], int] = {}
+        """The publish times of offline durables' oldest messages, by channel ID and sequence."""
+        self._known = {} if previous is None else previous.timestamps
+        self._processed: dict[int, int] = {}
+        """The highest ack floor of any durable, by channel ID."""
+        self._loads = 0
+        self._cost_us = 0.0
+
+    def run(self, state: State) -> Fragments:
+        for _ in self._steps(state):
+            self._cost_us += STEP_US
+            if self._cost_us >= CHUNK_US / 2:
+                yield Fragment("", min(self._cost_us, CHUNK_US))
+                self._cost_us = 0.0
+
+    def _steps(self, state: State) -> Iterator[None]:
+        for records in (state.subscriptions, state.groups):
+            consumers: list[Record] = list(records.values())
+            for record in consumers:
+                channel = state.channels_by_id.get(record.channel_id)
+                if channel is not None and not (isinstance(record, Subscription) and record.group_id):
+                    self._examine(record, channel)
+                yield
+        yield from self._dead_letters(state)
+
+    def _examine(self, record: Record, channel: Channel) -> None:
+        key, oldest = id_of(record), unsettled(record).start
+        if record.durable_name:
+            self._processed[channel.channel_id] = max(self._processed.get(channel.channel_id, 0), oldest - 1)
+        if oldest > channel.last_seq:
+            return
+        self._cost_us += FINDING_US
+        if is_online(record):
+            dispatcher = self._source.dispatchers().get(key)
+            if dispatcher is not None and is_stuck(dispatcher):
+                name, seconds = describe(Consumer.of(channel.name, record)), no_progress_s(dispatcher)
+                self._found(Backlog("stuck", channel.name, lag(record, channel), oldest, name, key, seconds))
+        elif channel.count:
+            oldest = max(oldest, channel.first_seq)
+            if limit := self._near_limit(channel, oldest):
+                name, count = describe(Consumer.of(channel.name, record)), channel.last_seq + 1 - oldest
+                self._found(Backlog("near_limit", channel.name, count, oldest, name, key, limit=limit))
+
+    def _near_limit(self, channel: Channel, seq: int) -> str:
+        """Return the limit that will soon remove message `seq`, or "". All messages count with the average size."""
+        limits, count = channel.limits, channel.last_seq + 1 - seq
+        if 0 < LIMIT_SHARE * limits.max_msgs <= count:
+            return "max_msgs"
+        if 0 < LIMIT_SHARE * limits.max_bytes <= channel.counted_bytes * count / channel.count:
+            return "max_bytes"
+        max_age_ns = 0 if limits.by_leader is None else limits.by_leader.max_age_ns
+        is_old = max_age_ns and self._source.now_ns() - self._timestamp_ns(channel, seq) >= LIMIT_SHARE * max_age_ns
+        return "max_age" if is_old else ""
+
+    def _timestamp_ns(self, channel: Channel, seq: int) -> int:
+        """Return the publish time of message `seq`, or that of the newest message if it cannot be read now."""
+        key, store = (channel.channel_id, seq), self._source.store()
+        if key in self._known:
+            self.timestamps[key] = self._known[key]
+        elif key not in self.timestamps and store is not None and self._loads < LOADS_MAX:
+            self._cost_us += READ_US
+            try:
+                self.timestamps[key] = store.timestamp_of(channel, seq)
+            except (NotLoadedError, CorruptionError):
+                self._loads += 1
+        return self.timestamps.get(key, channel.last_timestamp_ns)
+
+    def _dead_letters(self, state: State) -> Iterator[None]:
+        """Recognise dead-letter channels by name, because their origin may be deleted or in another cluster group."""
+        limits = self._source.options().limits
+        settings = {entry.dead_letters or "" for entry in limits.channels.values()} | {limits.dead_letters}
+        if not any(settings):
+            return
+        rules, mark = limits.rules(), re.escape(CHANNEL_MARK)
+        patterns = [
+            re.compile(re.escape(setting).replace(mark, "(?P<origin>.+)", 1).replace(mark, "(?P=origin)"))
+            for setting in settings
+            if CHANNEL_MARK in setting
+        ]
+        for channel in list(state.channels.values()):
+            name, oldest = channel.name, max(channel.first_seq, self._processed.get(channel.channel_id, 0) + 1)
+            origins = [match[1] for pattern in patterns if (match := pattern.fullmatch(name))]
+            self._cost_us += len(patterns) * STEP_US + len(origins) * FINDING_US
+            is_target = name in settings or any(
+                rules.limits_of(one).dead_letter_channel(one) == name for one in origins
+            )
+            if is_target and oldest <= channel.last_seq:
+                self._found(Backlog("dead_letters_waiting", name, channel.last_seq + 1 - oldest, oldest))
+            yield

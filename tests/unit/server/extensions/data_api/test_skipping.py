@@ -1,0 +1,54 @@
+"""Operators get a consumer past one message."""
+
+import pytest
+
+from server.config.model import StoreLimits
+from tests.support.data_requests import ask, refusal
+from tests.support.leader_harness import leading
+
+SKIP = "change.messages.skip"
+
+
+@pytest.mark.parametrize("max_deliveries", [0, 5])
+@pytest.mark.parametrize("is_online", [True, False])
+@pytest.mark.parametrize("group", ["", "g"])
+def test_only_that_message_is_skipped(group, is_online, max_deliveries):
+    """O856: the other pending messages stay pending, acknowledged ones are not repeated, and delivery continues."""
+    with leading(allow_data_requests=True, limits=StoreLimits(max_deliveries=max_deliveries)) as leader:
+        me, options = leader.client(), {"durable": "d", "group": group, "max_in_flight": 3}
+        record = me.subscribe("foo", "in", **options)
+        me.publish("foo", 6)
+        me.publish("bar")
+        me.ack(record, 3)
+        leader.loop.move(0.1)
+        assert leader.seqs("in") == [1, 2, 3, 4]
+        if not is_online:
+            me.end("subclose", "foo", "in")
+        target = {"channel": "foo", "consumer": record.subscription_id}
+        assert ask(leader, SKIP, **target, sequence=2)["group"] == group
+        for seq in (0, 2, 3, 6):
+            assert "is not pending" in refusal(leader, SKIP, **target, sequence=seq)
+        assert "has no consumer" in refusal(leader, SKIP, **target | {"channel": "bar"}, sequence=1)
+        if is_online:
+            assert leader.seqs("in") == [5]
+            me.end("subclose", "foo", "in")
+        me.subscribe("foo", "again", **options)
+        assert [message.sequence for message in leader.received("again")] == [1, 4, 5]
+
+
+@pytest.mark.parametrize("wait_s", [0.1, 2])
+@pytest.mark.parametrize("group", ["", "g"])
+def test_a_suspect_is_skipped(group, wait_s):
+    """O856: delivery continues, whether the message is waiting for its trial or is in it."""
+    with leading(allow_data_requests=True, limits=StoreLimits(max_deliveries=5)) as leader:
+        me, options = leader.client(), {"durable": "d", "group": group, "max_in_flight": 1}
+        key = me.subscribe("foo", "in", **options).subscription_id
+        me.publish("foo", 2)
+        for _ in range(2):
+            me.end("subclose", "foo", "in")
+            me.subscribe("foo", "in", **options)
+        leader.loop.move(wait_s)
+        leader.take("in")
+        ask(leader, SKIP, channel="foo", consumer=key, sequence=1)
+        leader.loop.move(2)
+        assert leader.seqs("in") == [2]

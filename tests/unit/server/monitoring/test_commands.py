@@ -1,0 +1,23 @@
+"""Covers server/monitoring/commands.py."""
+
+import subprocess
+
+from server.config.model import Options
+from server.monitoring.commands import command, connection_options
+
+
+def test_a_shell_reads_the_names_back():
+    """O855."""
+    names = ["-x", "it's", "$HOME", "a`b'\\!", "\u202e1\n", "é*", "a  b"]
+    line = command("ls", names, ["--cluster=c"])
+    assert line.isprintable()
+    assert "`" not in line
+    output = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {line}"])
+    assert output.decode().split("\0")[:-1] == ["stan-admin", "ls", "--cluster=c", "--", *names]
+
+
+def test_credentials_are_left_out():
+    """O855."""
+    options = Options(cluster_id="c", nats_urls=("nats://me:secret@a:1", "nats://token@b:2"))
+    assert connection_options(options) == ["--cluster=c", "--server=nats://a:1,nats://b:2"]
+    assert connection_options(Options()) == ["--cluster=test-cluster"]
