@@ -35,7 +35,9 @@ from server.cli.main import main
 _, step, fifo, hold_s, *words = sys.argv
 
 def pause():
-    print("paused", json.dumps(list(sys.modules)), file=sys.stderr, flush=True)
+    with open(fifo + ".json", "w") as file:  # in the log, another thread's line could split the list
+        json.dump(list(sys.modules), file)
+    print("startup is paused", file=sys.stderr, flush=True)
     open(fifo).read()
 
 class Finder:
@@ -82,7 +84,8 @@ def paused(
     command = (*program, step, str(fifo), str(hold_s))
     server = ServerProcess(store=store, monitoring=True, options=options, nats_url=nats_url, command=command)
     with server.spawned():
-        yield server, set(json.loads(server.wait_for_log("paused [").partition(" ")[2])), fifo
+        server.wait_for_log("startup is paused")
+        yield server, set(json.loads(fifo.with_suffix(".json").read_text())), fifo
 
 
 async def begin_connect(url: str, client_id: str) -> tuple[RawClient, asyncio.Task[str]]:
