@@ -106,7 +106,7 @@ def test_status_and_metrics(server: ServerProcess) -> None:
 
 @pytest.mark.parametrize("language", ["node", "python", "go"])
 def test_examples_before_and_after(language: str, server: ServerProcess) -> None:
-    """With the subscriber commands of docs/operate/jetstream.md, the new program resumes at the old one's position."""
+    """With the documented subscriber commands, the new program resumes at the old one's position."""
     former = "c" if language == "go" else language  # Debian has no package of stan.go
     try:
         before, after = example(former, "durable"), jetstream_example(language)

@@ -1,4 +1,4 @@
-"""Applications move to JetStream one after the other while messages flow, by the steps of docs/operate/jetstream.md."""
+"""Applications move to JetStream one after the other while messages flow, by the documented steps."""
 
 import asyncio
 from pathlib import Path

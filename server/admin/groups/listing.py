@@ -156,7 +156,7 @@ async def _find_groups(
     current = {server.group for server in servers} - {""}
     names |= {*current, *silent}
     if not names and servers:
-        raise ServerError(f"cluster {quote(cluster_id)} has no cluster groups: see `stan-admin manual partitioning`")
+        raise ServerError(f"cluster {quote(cluster_id)} has no cluster groups: see `stan-admin manual groups/README`")
     if not names:
         raise ServerError(
             "the servers are older than release 0.4.0 and do not report cluster groups: name them with --groups"

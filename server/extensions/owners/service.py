@@ -333,7 +333,7 @@ class Owners(Extension):
         elif name in self.state.stale:
             logger.warning(
                 "Keeping a stale copy of channel %s, which may have messages that its owner, group %s, lacks: "
-                "see `stan-admin manual backup`",
+                "see `stan-admin manual groups/restore`",
                 quote(name),
                 quote(self.state.homes[name]),
             )

@@ -41,12 +41,12 @@ CLUSTER: Final = "cluster"
 _UPGRADE: Final = "Finish the upgrade: `stan-admin manual upgrade`"
 
 _SHRINK_STREAMS: Final = (
-    "Shrink the streams, or free or add space: `stan-admin manual troubleshoot streams-fill-the-disk`"
+    "Shrink the streams, or free or add space: `stan-admin manual jetstream/storage streams-fill-the-disk`"
 )
 _MAKE_ROOM: Final = (
     "Free or add space, or find a large channel with `stan-admin channels ls` and purge it from a node's machine or"
     " container: `stan-admin channels purge CHANNEL --keep 1000 --server local://`."
-    " See `stan-admin manual troubleshoot a-full-disk`"
+    " See `stan-admin manual repair a-full-disk`"
 )
 
 _LOSSES: Final = {
@@ -237,7 +237,7 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
     for name in leader.unowned:
         yield _at_channel(name, "", "unowned", ERROR, "no cluster group owns it", "See `stan-admin channels assign`")
     for name in leader.stale:
-        advice = "See `stan-admin channels discard` and `stan-admin manual backup`"
+        advice = "See `stan-admin channels discard` and `stan-admin manual groups/restore`"
         yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
     for timestamp in leader.future:
         text = f"its newest timestamp is {format_duration(timestamp.ahead_s * SECOND_NS)} in the future"

@@ -31,7 +31,7 @@ _COMMENT: Final = """\
 # this file. In a cluster, A NATS SERVER WITH ANOTHER server_name DELETES THE STREAMS.
 """
 _KEY_COMMENT: Final = "# JS_KEY is the key in your NATS settings, or else the output of `stan-admin jetstream key`.\n"
-_MANUAL: Final = "`stan-admin manual backup move-streams-to-another-server-or-cluster`"
+_MANUAL: Final = "`stan-admin manual jetstream/storage move-streams-to-another-server-or-cluster`"
 
 
 def check_identity(directory: Path, identity: Identity) -> None:

@@ -34,7 +34,6 @@ def test_version_is_that_of_the_distribution() -> None:
         ("deploy/k8s/overlays/three-groups/kustomization.yaml", 'newTag: "'),
         ("docs/operate/kubernetes.md", 'newTag: "'),
         ("docs/operate/kubernetes.md", "image.tag="),
-        ("docs/operate/admin.md", r"^node-\d +\w+ +\d+ +\d+ +"),
     ],
 )
 def test_version_is_the_same_everywhere(file: str, before: str) -> None:

@@ -26,4 +26,4 @@ def test_a_section_has_its_subsections_and_code():
 def test_pages_and_sections_are_listed():
     assert "troubleshoot" in in_process("manual").out
     assert "allowed: admin, " in in_process("manual", "../tutorial").err
-    assert "allowed: stan-admin, " in in_process("manual", "admin.md#typo").err
+    assert "allowed: inspect-and-change-a-server, " in in_process("manual", "admin.md#typo").err

@@ -165,7 +165,10 @@ def test_files_of_windows(tmp_path: Path, encoding: str) -> None:
     assert (options.cluster_id, options.port) == ("größe", 4333)
 
 
-@pytest.mark.parametrize("page", ["operate/configure.md", "operate/partitioning.md", "reference/configuration.md"])
+@pytest.mark.parametrize(
+    "page",
+    ["operate/configure.md", "operate/partitioning.md", "operate/groups/README.md", "reference/configuration.md"],
+)
 def test_files_of_the_manual(evaluated, page: str) -> None:
     """O152: each says something, and nothing in it is unknown or without effect."""
     text = (REPOSITORY / "docs" / page).read_text()
