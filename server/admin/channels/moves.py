@@ -152,8 +152,7 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
         except UnknownRequestError:  # the donor runs an earlier release
             may_ask = False
         # The donor's settings must be read before the channel leaves it.
-        found = None if may_ask else await data.poll(MoveChannel(channel=name, to=group))
-        if found is not None:
+        if not may_ask and (found := await data.poll(MoveChannel(channel=name, to=group))) is not None:
             if found.state == "here":
                 if before is not None and before.group == group:
                     return False
