@@ -13,8 +13,15 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
+from server.config.grammar import PlainValue
 from server.config.nats_urls import ANY_HOST, DEFAULT_PORT, PORT_RANDOM
-from server.config.option_table import BY_TARGET, NATS_DEBUG_AND_TRACE_TARGET, STAN_DEBUG_AND_TRACE_TARGET
+from server.config.option_table import (
+    BY_TARGET,
+    LISTEN_TARGET,
+    NATS_DEBUG_AND_TRACE_TARGET,
+    ROUTES_TARGET,
+    STAN_DEBUG_AND_TRACE_TARGET,
+)
 from server.errors import ConfigError, ServerError
 from server.monitoring.http.listener import MonitoringPort
 from server.nats.address import Address, parse
@@ -55,6 +62,7 @@ They are removed only later in startup, so the NATS server is not started early 
 class Plan:
     """The ports to open before the options are validated. `http_port` is the public monitoring port, or 0 for none."""
 
+    cluster_id: str
     child: ChildConfig
     http_port: int
     external: Address | None
@@ -101,22 +109,33 @@ def plan(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Plan | N
         typed_values.check(values)
         urls = values.get("nats_urls")
         external = parse(str(urls[0])) if isinstance(urls, tuple) else None
+        settings = _route_settings(values)
     except ConfigError:
         return None
-    if str(values.get("store")).upper() == "FILE" and not values.get("dir"):
+    if str(values.get("store")).upper() == "FILE" and (settings or not values.get("dir")):  # see `opens_early`
         return None
     port, http_port = values.get("port") or DEFAULT_PORT, values.get("http_port", PORT_OFF)
     assert isinstance(port, int)
     assert isinstance(http_port, int)
+    cluster_id = str(values.get("cluster_id", BY_NAME["cluster_id"].default))
     child = ChildConfig(
         host=str(values.get("host", ANY_HOST)),
         port=port,
         http_port=PORT_RANDOM if http_port else PORT_OFF,
         debug=bool(values.get(NATS_DEBUG_AND_TRACE_TARGET, values.get("nats_debug"))),
         trace=bool(values.get(NATS_DEBUG_AND_TRACE_TARGET, values.get("nats_trace"))),
-        cluster_name=str(values.get("cluster_id", BY_NAME["cluster_id"].default)),
+        cluster_name="" if settings else cluster_id,
+        settings=settings,
     )
-    return Plan(child, http_port, external)
+    return Plan(cluster_id, child, http_port, external)
+
+
+def _route_settings(values: Mapping[str, FlagValue]) -> dict[str, PlainValue]:
+    if values.keys().isdisjoint((LISTEN_TARGET, ROUTES_TARGET)):
+        return {}
+    from .nats_settings import settings_of  # noqa: PLC0415  other command lines need not wait for it
+
+    return settings_of({}, values)[0]
 
 
 def _is_simple(target: str, value: FlagValue) -> bool:
@@ -125,8 +144,8 @@ def _is_simple(target: str, value: FlagValue) -> bool:
         return isinstance(value, int) and value in (BY_TARGET[target].valid or ())
     if target in ("cluster_id", "host"):
         return (_HOST if target == "host" else _NAME).fullmatch(str(value)) is not None
-    if target == "nats_urls":
-        return isinstance(value, tuple) and _LOCAL_URL.fullmatch(",".join(map(str, value))) is not None
+    if target in ("nats_urls", LISTEN_TARGET, ROUTES_TARGET):
+        return _LOCAL_URL.fullmatch(",".join(map(str, value)) if isinstance(value, tuple) else str(value)) is not None
     if target == "store":
         return str(value).upper() in ("MEMORY", "FILE")
     return target in _SWITCHES + _NATS_SWITCHES + _PATHS
@@ -139,7 +158,7 @@ async def _open(found: Plan, environ: Mapping[str, str]) -> Listeners | None:
     """
     nats = found.external or binary.find(environ.get(binary.VARIABLE))
     monitoring = await MonitoringPort.bind(found.child.host, found.http_port, None) if found.http_port else None
-    lobby = Lobby(found.child.cluster_name, holds_publishes=found.external is None)
+    lobby = Lobby(found.cluster_id, holds_publishes=not (found.external or found.child.settings))
     listeners = Listeners(lobby, monitoring)
     if isinstance(nats, Address):
         listeners.use_external(nats)

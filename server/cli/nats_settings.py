@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote, unquote
 
-from server.config.checks import is_utf8
 from server.config.grammar import PlainValue
 from server.config.nats_adapted import without_spaces
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ESCAPES, PORT_MAX, PORT_RANDOM, redact_url
 from server.config.option_table import CHILD_PREFIX, LISTEN_TARGET, ROUTES_TARGET, TLS_TARGET
+from server.config.units import is_utf8
 from server.errors import OptionError
 
 from .flags import FlagValue

@@ -19,8 +19,8 @@ from server.errors import OptionError
 from server.protocol import names
 from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD, Sublist
 
-from .checks import Frozen, is_utf8
-from .units import format_duration, quote
+from .checks import Frozen
+from .units import format_duration, is_utf8, quote
 
 PATTERN_ALLOWED: Final = (
     "1 to 255 bytes without spaces, slashes or empty tokens between dots; "

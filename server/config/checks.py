@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict
 from server.errors import OptionError
 from server.protocol.names import SUBJECT_MAX_BYTES
 
-from .units import quote
+from .units import is_utf8, quote
 
 SUBJECT_ALLOWED: Final = "a name without spaces, wildcards or empty tokens between dots"
 """The description of a name that is valid as part of a NATS subject, for error messages (B67)."""
@@ -31,8 +31,3 @@ def check_subject(name: str, kind: str, option: str) -> None:
         raise OptionError(f"invalid {kind} {quote(name)}: it must be {SUBJECT_ALLOWED}", option=option)
     if (size := len(name.encode())) > SUBJECT_MAX_BYTES:
         raise OptionError(f"{kind} is too long: it has {size} bytes, at most {SUBJECT_MAX_BYTES} fit", option=option)
-
-
-def is_utf8(text: str) -> bool:
-    """Return whether `text` has no surrogates, which Python uses for command line bytes that are not valid UTF-8."""
-    return not any(0xD800 <= ord(char) <= 0xDFFF for char in text)

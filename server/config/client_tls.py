@@ -9,9 +9,9 @@ from pydantic import model_validator
 
 from server.errors import OptionError
 
-from .checks import Frozen, is_utf8
+from .checks import Frozen
 from .option_table import default
-from .units import quote
+from .units import is_utf8, quote
 
 CERT_OPTION: Final = "--tls_client_cert"
 KEY_OPTION: Final = "--tls_client_key"

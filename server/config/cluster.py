@@ -12,9 +12,9 @@ from pydantic import SecretStr, field_validator, model_validator
 from raft.constants import MEMBERS_MAX
 from server.errors import OptionError
 
-from .checks import Frozen, check_subject, is_utf8
+from .checks import Frozen, check_subject
 from .option_table import check_ranges, default
-from .units import MILLISECOND_NS, SECOND_NS, format_duration, quote
+from .units import MILLISECOND_NS, SECOND_NS, format_duration, is_utf8, quote
 
 if TYPE_CHECKING:
     from raft.engine import Timing

@@ -21,7 +21,7 @@ from .channel_limits import (
     is_literal,
     is_pattern,
 )
-from .checks import Frozen, check_subject, is_utf8
+from .checks import Frozen, check_subject
 from .client_tls import ClientTls
 from .cluster import ClusterOptions, check_cluster_id
 from .encryption import EncryptionOptions
@@ -31,7 +31,7 @@ from .nats_checks import check_nats_settings, max_payload
 from .nats_urls import ANY_HOST, DEFAULT_PORT, QueueGroupMode, complete
 from .option_table import check_ranges, default
 from .sql import SqlOptions
-from .units import quote
+from .units import is_utf8, quote
 
 StoreType = Literal["FILE", "MEMORY", "SQL"]
 

@@ -134,3 +134,8 @@ def _decimal(value: int, unit: int) -> str:
     whole, part = divmod(value, unit)
     digits = str(part).zfill(len(str(unit)) - 1).rstrip("0")
     return f"{whole}.{digits}" if part else str(whole)
+
+
+def is_utf8(text: str) -> bool:
+    """Return whether `text` has no surrogates, which Python uses for command line bytes that are not valid UTF-8."""
+    return not any(0xD800 <= ord(char) <= 0xDFFF for char in text)

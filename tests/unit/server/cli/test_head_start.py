@@ -20,6 +20,8 @@ VALUES: dict[FlagKind, list[FlagValue]] = {
         "name",
         "a b",
         "a.b",
+        "nats://localhost:1",
+        "nats://localhost:0",
         "127.0.0.1",
         "::1",
         "file",
@@ -74,12 +76,14 @@ def test_combinations_lead_to_what_validation_decides(pairs: list[tuple[str, Fla
         "-p 1423 -SDV -log stan.log",
         "-p 4222 -cid c -m 8222 -DV",
         "--store FILE --dir absent -hbi 1s",
+        "-cid c --cluster nats://localhost:2 --routes nats://localhost:3",
         "-p 1 -ns nats://localhost:2",
     ],
 )
 def test_usual_command_lines_get_a_head_start(words: str) -> None:
     """These are the flags of the client libraries' test suites."""
     assert plan(parse(words.split(), FLAGS).given, {}) is not None
+    assert_as_validated(dict(parse(words.split(), FLAGS).given))
 
 
 @pytest.mark.parametrize(
