@@ -1,4 +1,4 @@
-# Three cluster groups that partition the channels, on one machine. See docs/operate/partitioning.md.
+# Three cluster groups that partition the channels, on one machine. See docs/operate/groups/README.md.
 #
 #     docker compose -f deploy/docker/three-groups/docker-compose.yml up -d     clients use localhost:4222, 4223 and 4224
 #

@@ -87,7 +87,7 @@ store:
     secret: {}
     # AES or CHACHA. If empty, the server chooses by CPU architecture.
     cipher: ""
-  # Archive the messages that limits remove. Requires store.type=file. See docs/operate/configure.md.
+  # Archive the messages that limits remove. Requires store.type=file. See docs/operate/archive.md.
   backup:
     enabled: false
     # The script runs in the server's container, with the variables of `env`. It must move or delete the files $2 and $3 of channel $1.

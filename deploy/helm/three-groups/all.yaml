@@ -1,4 +1,4 @@
-# Values shared by the three cluster groups. See docs/operate/partitioning.md. The Helm release names must match the routes below.
+# Values shared by the three cluster groups. See docs/operate/groups/README.md. The Helm release names must match the routes below.
 stan:
   replicas: 3
   clusterID: stan

@@ -81,7 +81,7 @@ _REFUSALS: Final = {
 
 @dataclass(frozen=True)
 class Problem:
-    """One problem to show to the operator. The field names are JSON keys; docs/operate/monitor.md lists the kinds."""
+    """One problem to show to the operator. The field names are JSON keys; docs/spec/operations.md lists the kinds."""
 
     kind: str
     severity: str

@@ -1,4 +1,4 @@
-# Three cluster groups that partition the channels, on three machines. See docs/operate/partitioning.md.
+# Three cluster groups that partition the channels, on three machines. See docs/operate/groups/README.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming
