@@ -7,7 +7,7 @@ from typing import Final
 
 from server.cluster.ft.group import group_subject
 from server.cluster.partitioning.lists import PREFIX
-from server.cluster.subjects import RaftSubjects, move_subject, owners_subject
+from server.cluster.subjects import RaftSubjects, moves_subject, owners_subject
 from server.protocol.data_api import subject as data_subject
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
@@ -66,7 +66,7 @@ _PARTITIONS: Final = f"""\
 With `partitioning: true`, a server does not subscribe to all published messages. Instead, it subscribes to
 `_STAN.pub.{CLUSTER_ID}.` followed by each entry of its channel list. Servers exchange their channel lists on
 `{PREFIX}.{CLUSTER_ID}`, so add this subject to both permission lists below. During a channel move, the leaders of the
-cluster groups communicate on `{move_subject(CLUSTER_ID, GROUP, ">")}`, where `{GROUP}` is a cluster group.
+cluster groups communicate on `{moves_subject(CLUSTER_ID, GROUP)}` and below, where `{GROUP}` is a cluster group.
 They exchange the owners of moved channels on `{owners_subject(CLUSTER_ID, "*")}`.
 """
 
