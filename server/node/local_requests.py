@@ -53,7 +53,7 @@ class _Leader(Extension):
                 start_in_thread(partial(import_module, "server.extensions.data_api.service"))
             )
             # A leadership has only one data API, because that must know all running replays.
-            existing = (one for one in (self._api, *self._extensions) if isinstance(one, service.DataApi))
+            existing = (api for api in (self._api, *self._extensions) if isinstance(api, service.DataApi))
             self._api = next(existing, None) or service.DataApi(self._port, {})
         verb, _, payload = request.partition(b" ")
         self._port.shell.call_soon(partial(self._api.handle_local, verb.decode(errors="replace"), payload, respond))
@@ -81,7 +81,7 @@ class LocalRequests:
             try:
                 name = f"\0{NAME_PREFIX}{os.getpid()}.{server_id}"
                 self._server = await asyncio.start_unix_server(self._accept, name)
-            except OSError as error:  # a sandbox may forbid Unix sockets
+            except (OSError, NotImplementedError) as error:  # a sandbox or an event loop may lack Unix sockets
                 logger.info("The local socket for stan-admin is unavailable: %s", error)
 
     def close(self) -> None:
