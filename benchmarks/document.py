@@ -69,6 +69,15 @@ round.
 from the moment at which a message was due.
 
 {latency}
+{memory}"""
+
+MEMORY: Final = """
+## Memory
+
+Anonymous memory of all servers in MiB, including NATS, at the end of each load and without a
+[memory limit](operate/run.md#memory-and-sizing). The servers are not restarted between loads.
+
+{table}
 """
 
 
@@ -124,6 +133,14 @@ def _latency(load: Row, names: dict[str, str]) -> str:
     return _table(["until", *names.values()], lines)
 
 
+def _memory(loads: Sequence[Row], names: dict[str, str]) -> str:
+    """The section on memory, or nothing if the run did not record it."""
+    if "memory_mib" not in loads[0]["runs"]["compiled"][0]:
+        return ""
+    lines = ([load["title"], *map(significant, _medians(load, names, "memory_mib"))] for load in loads)
+    return MEMORY.format(table=_table(["load", *names.values()], lines))
+
+
 def check(results: Row) -> None:
     """Raise ValueError unless the run is complete and free of errors."""
     for name in CASES:
@@ -147,6 +164,7 @@ def documents(results: Row) -> dict[Path, str]:
         rates=_rates(unpaced.values(), names),
         total=_table(["load", *names.values()], total),
         alone=_cpu_alone(loads.values(), names),
+        memory=_memory(list(loads.values()), names),
         latency=_latency(loads["paced"], names),
     )
     shown = {system: name for system, name in names.items() if system in ("compiled", *RIVALS)}

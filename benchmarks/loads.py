@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from benchmarks.processes import LoadProgram, cpu_s, settle
+from benchmarks.processes import LoadProgram, cpu_s, memory, settle
 from tests.support.nats_process import NatsProcess
 
 WINDOW: Final = 16384
@@ -85,11 +85,13 @@ class Traffic(LoadProgram):
     def measure(self, *, count: int = 0, seconds: float = 0.0) -> Row:
         """Like `send`, with the rate and the CPU time per message. The servers must be idle before the call.
 
-        `server_us` is the CPU time of all streaming servers, and `total_us` includes the NATS servers.
+        `server_us` is the CPU time of all streaming servers, and `total_us` includes the NATS servers. `memory_mib` is
+        the anonymous memory of all these processes at the end of the load.
         """
         pids, servers = self._target.pids, len(self._target.server_pids)
         before = [cpu_s(pid) for pid in pids]
         row = self.send(count=count, seconds=seconds)
+        row["memory_mib"] = sum(memory(pid).anonymous_bytes for pid in pids) / 2**20
         if servers:  # JetStream has written a message before it acknowledges it.
             settle(*pids)
         used_us = [(cpu_s(pid) - start) / row["messages"] * 1e6 for pid, start in zip(pids, before, strict=True)]

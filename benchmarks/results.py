@@ -11,6 +11,7 @@ FIGURES: Final = {
     "messages_per_s": "messages/s",
     "server_us": "server µs",
     "total_us": "with NATS µs",
+    "memory_mib": "with NATS MiB",
     "p50_us": "p50 µs",
     "p99_us": "p99 µs",
 }

@@ -362,6 +362,7 @@ def test_systems_take_the_same_load(tmp_path: Path) -> None:
     for rows in result["runs"].values():
         assert [row["delivered"] == row["messages"] > 0 for row in rows] == [True, True]
     assert all(0 < row["server_us"] < row["total_us"] for row in result["runs"]["ours"])
+    assert all(row["memory_mib"] > 10 for row in result["runs"]["ours"])
 
 
 def test_run_refuses_wrong_arguments(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
