@@ -56,11 +56,25 @@ def guard(child: int, pipe: int) -> None:
         die_with_parent(child)
         for stream in (0, 1, 2):  # the guard must not keep nats-server's output pipe open
             os.close(stream)
+        if sys.platform == "linux":
+            wait_in_shell(child, pipe)
         os.read(pipe, 1)
         if os.getppid() == child:  # otherwise it has exited, and its PID may have been reused
             os.kill(child, signal.SIGKILL)
     finally:
         os._exit(0)
+
+
+def wait_in_shell(child: int, pipe: int) -> None:
+    """Replace the guard with a shell, which needs 3 MiB less memory. Return if there is no shell.
+
+    The shell cannot kill another process with the same PID, because the kernel kills it when `child` exits.
+    """
+    os.dup2(pipe, 0)
+    try:
+        os.execve("/bin/sh", ["sh", "-c", f"read line; kill -KILL {child}"], {})  # noqa: S606  a fixed command
+    except OSError:
+        return
 
 
 if __name__ == "__main__":
