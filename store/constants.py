@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from store.memory_budget import scaled
+
 ENTRY_FORMAT_VERSION: Final = 1
 """The format version of Raft log entries, stored in the `version` field of each entry's protobuf header."""
 
@@ -27,19 +29,22 @@ its own memory mapping. A block with a single message may be larger.
 BLOCK_SMALL_BYTES: Final = 8 * 1024
 """New messages are merged into a channel's last stored block if both they and that block are smaller than this."""
 
-TAIL_MAX_BYTES: Final = 48 * 1024 * 1024
+TAIL_MAX_BYTES: Final = scaled(48 * 1024 * 1024)
 """The default size limit of the in-memory cache of the newest messages, for all channels together."""
+
+TAIL_START_BYTES: Final = scaled(4 * 1024 * 1024)
+"""The size limit of that cache with LMDB until a read has missed it. Subscribers that keep up need no more."""
 
 TAIL_MAX_BLOCKS: Final = 16 * 1024
 """The maximum number of blocks in the cache of new messages. It bounds the object overhead of many small blocks."""
 
-SPLIT_MAX_BYTES: Final = 8 * 1024 * 1024
+SPLIT_MAX_BYTES: Final = scaled(8 * 1024 * 1024)
 """The total size of the newest blocks that are also cached as lists of messages, so delivery need not split them."""
 
-READ_CACHE_MAX_BYTES: Final = 8 * 1024 * 1024
+READ_CACHE_MAX_BYTES: Final = scaled(8 * 1024 * 1024, at_least=512 * 1024)
 """The size limit of the cache of older messages that were read from the backend for slow subscribers."""
 
-PENDING_MAX_BYTES: Final = 128 * 1024 * 1024
+PENDING_MAX_BYTES: Final = scaled(128 * 1024 * 1024)
 """The size limit of the messages that are applied in memory but not yet written to the backend.
 
 A leader stops proposing before this limit. On followers and during replay, applying pauses when it is reached.
@@ -59,7 +64,7 @@ A transaction rewrites the record and often the last block of each channel that 
 on the number of channels than on the number of messages. The journal holds the entries in the meantime.
 """
 
-WRITE_DUE_BYTES: Final = 8 * 1024 * 1024
+WRITE_DUE_BYTES: Final = scaled(8 * 1024 * 1024)
 """The size of unwritten messages at which the store writes without delay, to bound memory use and crash recovery."""
 
 WRITE_DUE_BLOCKS: Final = 16 * 1024

@@ -26,6 +26,7 @@ from typing import Protocol
 from store.constants import (
     PENDING_MAX_BYTES,
     TAIL_MAX_BYTES,
+    TAIL_START_BYTES,
     WAIT_MAX_S,
     WRITE_DELAY_S,
     WRITE_DUE_BLOCKS,
@@ -126,6 +127,8 @@ class Store:
         """Adopt `backend` and its `state`, which is durable up to entry `index`, and start the writer thread."""
         self.state = state
         self.state.tail.max_bytes = self._tail_max_bytes
+        if isinstance(backend, LmdbBackend):
+            self.state.tail.max_bytes = min(self._tail_max_bytes, TAIL_START_BYTES)
         self._index, self._term = index, term
         self._durable_index = self._written_index = self._reported_index = index
         self._writing_bytes = 0
@@ -468,6 +471,8 @@ class Store:
         for transaction in self._writer.take_events():
             self._writing_bytes = 0
             self._durable_index = transaction.index
+            if self._reading.has_missed:
+                self.state.tail.max_bytes = self._tail_max_bytes
             self.state.tail.evict(transaction.index)
             self._reveal_durable()
             if self._backend.has_background_work:

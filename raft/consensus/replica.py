@@ -37,6 +37,7 @@ from raft.messages import (
     VoteResponse,
 )
 from raft.state_machine import StateMachine
+from store.memory_budget import scaled
 
 from .catch_up import LAG_MAX_TIMEOUTS, CatchUp
 from .election import Ballot, Stickiness, is_up_to_date
@@ -45,7 +46,7 @@ from .sender import LogSender
 
 logger = logging.getLogger(__name__)
 
-UNAPPLIED_MAX_BYTES: Final = 256 * 1024 * 1024
+UNAPPLIED_MAX_BYTES: Final = scaled(256 * 1024 * 1024)
 """The in-memory log size, in bytes, above which a follower that cannot apply entries stops accepting new ones."""
 
 _COMMAND: Final = attrgetter("command")

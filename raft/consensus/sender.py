@@ -22,13 +22,14 @@ from typing import Final
 from raft.journal.log import BASE_COMMAND, Log, LogEntry
 from raft.membership import Member
 from raft.messages import AppendEntries, AppendResponse, SnapshotOffer
+from store.memory_budget import scaled
 
 logger = logging.getLogger(__name__)
 
 WINDOW_MESSAGES: Final = 64
 """The maximum number of appends with entries that are in flight to one follower."""
 
-WINDOW_BYTES: Final = 16 * 1024 * 1024
+WINDOW_BYTES: Final = scaled(16 * 1024 * 1024, at_least=1024 * 1024)
 """No more entries are sent to a follower while this many command bytes are in flight. The last append may exceed it."""
 
 APPEND_BYTES: Final = 256 * 1024

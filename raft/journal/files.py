@@ -25,9 +25,10 @@ Rules:
 
 import errno
 import logging
+import mmap
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -36,9 +37,10 @@ from raft.constants import BALLAST_BYTES, PREPARE_STEP_BYTES, SEGMENT_MIN_BYTES,
 from raft.errors import CorruptionError, SyncFailedError
 from store.files.system import open_file, read_at, start_writeback, sync_data, sync_directory, write_at
 from store.files.volume import read_volume
+from store.memory_budget import scaled
 
 from .appender import Appender, write_all
-from .frame import encode_frame, frame_size, journal_seed, read_frame, reencode_frame
+from .frame import SegmentData, encode_frame, frame_size, journal_seed, read_frame, reencode_frame
 from .identity import (
     IDENTITY_FILE,
     JournalIdentity,
@@ -54,6 +56,9 @@ from .sealing import EntryCipher, encrypt_parts
 from .sizing import may_keep_spares, may_preallocate, segment_bytes_for
 
 logger = logging.getLogger(__name__)
+
+COPY_MAX_BYTES: Final = scaled(256 * 1024 * 1024)
+"""The size of the largest segment that is copied into memory to be read."""
 
 SEGMENT_SUFFIX: Final = ".segment"
 SPARE_SUFFIX: Final = ".spare"
@@ -465,9 +470,20 @@ def recover(directory: Path, seed: int, cipher: EntryCipher | None = None) -> Jo
             file = segment_file(directory, expected)
             raise CorruptionError(file, 0, expected="a segment", found=f"no file, but segment {number}")
         file = segment_file(directory, number)
-        recovery.feed(number, file, file.read_bytes())
+        recovery.feed(number, file, read_segment(file))
     recovery.finish()
     return recovery
+
+
+def read_segment(file: Path) -> SegmentData:
+    """Return a segment's content. It is mapped if a copy would exceed the memory budget (O883).
+
+    A copy is preferred, because an I/O error in a mapping kills the process without a message.
+    """
+    if file.stat().st_size > COPY_MAX_BYTES:
+        with file.open("rb") as opened, suppress(OSError):  # some file systems cannot map files
+            return mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ)
+    return file.read_bytes()
 
 
 def segment_file(directory: Path, number: int) -> Path:

@@ -23,9 +23,12 @@ Recovery relies on these rules:
 import struct
 from collections.abc import Sequence
 from functools import cache
+from mmap import mmap
 from typing import Final, NamedTuple
 
 import google_crc32c
+
+SegmentData = bytes | mmap
 
 FRAME_MAGIC: Final = b"RJF\x01"
 FRAME_ALIGNMENT: Final = 512
@@ -110,7 +113,7 @@ def reencode_frame(frame: JournalFrame) -> bytes:
     return fields + _CHECKSUM.pack(header.checksum) + frame.content
 
 
-def read_frame(data: bytes, at: int, seed: int) -> JournalFrame | None:
+def read_frame(data: SegmentData, at: int, seed: int) -> JournalFrame | None:
     """Return the frame at offset `at`, or None if no complete frame of this journal starts there.
 
     A single flipped bit is corrected where that is safe.
@@ -128,7 +131,7 @@ def read_frame(data: bytes, at: int, seed: int) -> JournalFrame | None:
     return None if content is None else JournalFrame(header, content, is_corrected)
 
 
-def _corrected_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
+def _corrected_header(data: SegmentData, at: int, seed: int) -> JournalHeader | None:
     if len(data) - at < HEADER_BYTES:
         return None
     fields = data[at : at + _FIELDS.size]
@@ -163,7 +166,7 @@ def _flipped(data: bytes, bit: int) -> bytes:
     return bytes(changed)
 
 
-def decode_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
+def decode_header(data: SegmentData, at: int, seed: int) -> JournalHeader | None:
     """Return the header at offset `at`, or None if no valid header of this journal starts there."""
     if len(data) - at < HEADER_BYTES:
         return None
@@ -174,7 +177,7 @@ def decode_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
     return JournalHeader(sequence, record_bytes, previous, content_checksum, checksum)
 
 
-def decode_content(data: bytes, at: int, header: JournalHeader) -> bytes | None:
+def decode_content(data: SegmentData, at: int, header: JournalHeader) -> bytes | None:
     """Return the records and padding of the frame at offset `at`, or None if they are incomplete or corrupt."""
     content = data[at + HEADER_BYTES : at + header.frame_bytes]
     if len(content) != header.frame_bytes - HEADER_BYTES or google_crc32c.value(content) != header.content_checksum:
@@ -182,7 +185,7 @@ def decode_content(data: bytes, at: int, header: JournalHeader) -> bytes | None:
     return content
 
 
-def find_newer_header(data: bytes, at: int, sequence: int, seed: int) -> tuple[int, JournalHeader] | None:
+def find_newer_header(data: SegmentData, at: int, sequence: int, seed: int) -> tuple[int, JournalHeader] | None:
     """Return the offset and header of the first frame from offset `at` on whose number exceeds `sequence`, or None."""
     while (at := data.find(FRAME_MAGIC, at)) >= 0:
         if at % FRAME_ALIGNMENT == 0:

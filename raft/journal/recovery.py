@@ -18,7 +18,16 @@ from pathlib import Path
 
 from raft.errors import CorruptionError
 
-from .frame import HEADER_BYTES, NO_PREVIOUS, JournalFrame, JournalHeader, decode_header, find_newer_header, read_frame
+from .frame import (
+    HEADER_BYTES,
+    NO_PREVIOUS,
+    JournalFrame,
+    JournalHeader,
+    SegmentData,
+    decode_header,
+    find_newer_header,
+    read_frame,
+)
 from .record import EntryRecord, Record, ResetRecord, StateRecord, decode_records
 from .replay import ReplayedLog
 from .sealing import EntryCipher, decrypt_record
@@ -61,7 +70,7 @@ class JournalRecovery:
     _stopped_at: tuple[Path, int] | None = None
     """The file and offset at which replay did not find the next frame. It may still be found in a later segment."""
 
-    def feed(self, number: int, file: Path, data: bytes) -> None:
+    def feed(self, number: int, file: Path, data: SegmentData) -> None:
         """Replay the next segment, whose content is `data`. Raises CorruptionError."""
         if self.has_discarded_frames:
             return
@@ -84,7 +93,7 @@ class JournalRecovery:
             file = self.segments[0].file
             raise CorruptionError(file, 0, expected=f"entry {self.log.first_index}", found=f"entry {start}")
 
-    def _begin_trimmed(self, file: Path, data: bytes) -> None:
+    def _begin_trimmed(self, file: Path, data: SegmentData) -> None:
         """Start recovery from the first frame in `data`, when the journal's older segment files have been deleted.
 
         The frame supplies the sequence number and checksum against which the following frames are validated. It must be
@@ -95,7 +104,7 @@ class JournalRecovery:
             raise CorruptionError(file, 0, expected="a complete frame", found=_describe_header(data, 0))
         self.sequence, self.checksum = frame.header.sequence - 1, frame.header.previous
 
-    def _next_frame(self, file: Path, data: bytes, at: int) -> JournalFrame | None:
+    def _next_frame(self, file: Path, data: SegmentData, at: int) -> JournalFrame | None:
         frame = read_frame(data, at, self.seed)
         if frame is None or frame.header.sequence != self.sequence + 1:
             return None
@@ -127,7 +136,7 @@ class JournalRecovery:
         segment.last_frame, segment.end = at, at + header.frame_bytes
         segment.last_index = self.log.next_index - 1
 
-    def _check_nothing_newer(self, file: Path, data: bytes, at: int) -> None:
+    def _check_nothing_newer(self, file: Path, data: SegmentData, at: int) -> None:
         """Check that the journal's data really ends at offset `at`, where the next expected frame was not found.
 
         Raises CorruptionError if a newer frame follows, because data in between was lost. If the journal was written
@@ -151,7 +160,7 @@ class JournalRecovery:
             self._stopped_at = file, at
         self.torn_bytes = max(self.torn_bytes, self._torn_bytes(data, at))
 
-    def _torn_bytes(self, data: bytes, at: int) -> int:
+    def _torn_bytes(self, data: SegmentData, at: int) -> int:
         """Return the size of the incomplete frame at offset `at`. Leftovers from a reused file count as 0."""
         header = decode_header(data, at, self.seed)
         if header is None or header.sequence != self.sequence + 1:
@@ -159,7 +168,7 @@ class JournalRecovery:
         return min(header.frame_bytes, len(data) - at)
 
 
-def _describe_header(data: bytes, at: int) -> str:
+def _describe_header(data: SegmentData, at: int) -> str:
     header = data[at : at + HEADER_BYTES]
     return f"bytes {header.hex()}" if header.strip(b"\0") else f"{len(header)} zero bytes"
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from raft.errors import CorruptionError
 
-from .files import SEGMENT_SUFFIX, segment_file, segment_numbers
+from .files import SEGMENT_SUFFIX, read_segment, segment_file, segment_numbers
 from .frame import HEADER_BYTES, journal_seed, read_frame
 from .identity import IDENTITY_FILE, read_identity
 from .record import EntryRecord, ResetRecord, StateRecord, TruncateRecord, decode_records
@@ -45,7 +45,7 @@ def read_last_index(directory: Path) -> int:
 
 
 def _end_of(file: Path, seed: int) -> _End:
-    data = file.read_bytes()
+    data = read_segment(file)
     end = _End(0, 0)
     at = 0
     while (frame := read_frame(data, at, seed)) is not None:  # None at the end, or at a frame being written

@@ -9,18 +9,21 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from store.memory_budget import BUDGET_BYTES, MIB, scaled
+
 from .log import LogEntry
 
 TRAILING_ENTRIES_MAX: Final = 10240
 """Default maximum number of applied entries that are kept for lagging members (O419)."""
 
-TRAILING_BYTES_MAX: Final = 64 * 1024 * 1024
+TRAILING_BYTES_MAX: Final = scaled(64 * 1024 * 1024)
 """Maximum total command size in bytes of the applied entries kept for lagging members. They are held in memory."""
 
-SNAPSHOT_HOLD_BYTES: Final = 256 * 1024 * 1024
+SNAPSHOT_HOLD_BYTES: Final = min(max(BUDGET_BYTES * 2 // 3 - 12 * MIB, 2 * MIB), 256 * MIB)
 """Maximum size in bytes of the applied entries that are kept while a member fetches a snapshot.
 
-Without the entries that follow the snapshot, the member would immediately need another one.
+Without the entries that follow the snapshot, the member would immediately need another one. They may therefore use
+most of the memory budget.
 """
 
 

@@ -20,6 +20,7 @@ from server.config.pasted_text import DASHES, describe_character
 from server.config.units import quote
 from server.errors import ChildError
 from server.runtime.standard_streams import prepare_streams
+from store.memory_budget import LIMIT_BYTES, LIMIT_MIN_BYTES, LIMIT_VARIABLE, MIB, parse_limit
 
 from .flag_table import BY_NAME, FLAGS, SECRET_TARGETS, is_enabled
 from .flags import DURATIONS_ALLOWED, FlagError, ParsedLine, parse
@@ -59,6 +60,7 @@ def _run(argv: Sequence[str]) -> int:
 
         return signal_command.run(str(signals[-1]))
     gc.set_threshold(100_000)  # imports make little garbage; `memory.resume_gc` sets the thresholds for serving
+    _warn_about_memory()
     from server.runtime.signals import held  # noqa: PLC0415  only needed to run the server
 
     with held():
@@ -68,6 +70,21 @@ def _run(argv: Sequence[str]) -> int:
             from . import serve_command  # noqa: PLC0415  imports pydantic
 
             return serve_command.run(line, head)
+
+
+def _warn_about_memory() -> None:
+    """Report an unusable memory limit on stderr, because the process may be killed before the log is set up (O884).
+
+    The server starts anyway: it may have swap space, or need less memory with an external NATS server.
+    """
+    text = os.environ.get(LIMIT_VARIABLE)
+    if text and parse_limit(text) is None:
+        fail(f"Warning: ignoring {LIMIT_VARIABLE}={quote(text)}: expected a size such as 256MB, or 0 for no limit")
+    if 0 < LIMIT_BYTES < LIMIT_MIN_BYTES:
+        fail(
+            f"Warning: the memory limit of {LIMIT_BYTES // MIB} MiB is too low, and the server may be killed: "
+            f"it needs {LIMIT_MIN_BYTES // MIB} MiB for light traffic, and 100 MiB for bursts or clustering"
+        )
 
 
 def _describe_stray_argument(line: ParsedLine) -> str:

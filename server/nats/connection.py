@@ -21,6 +21,7 @@ from typing import Any, Final, TypedDict
 from server.clock import monotonic_ns
 from server.config.nats_urls import QueueGroupMode
 from server.errors import NatsUnavailableError
+from store.memory_budget import scaled
 from store.rate_limit import RateLimit
 
 from . import control
@@ -33,7 +34,7 @@ from .wire import Receiver, Wire
 RECONNECT_WAIT_S: Final = 0.25
 """Seconds to wait before each attempt to reconnect, which tries every known NATS server once (O243)."""
 
-WRITE_HIGH_WATER: Final = 8 * 1024 * 1024
+WRITE_HIGH_WATER: Final = scaled(8 * 1024 * 1024, at_least=256 * 1024)
 """High-water mark of the write buffer, in bytes. With asyncio's default of 64 KiB, writing would pause constantly."""
 
 WRITE_BUFFER_MAX: Final = 256 * 1024 * 1024

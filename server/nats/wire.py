@@ -5,6 +5,7 @@ import logging
 from typing import Final, Protocol
 
 from server.errors import ProtocolError
+from store.memory_budget import scaled
 
 logger = logging.getLogger(__name__)
 
@@ -14,7 +15,7 @@ READ_BYTES: Final = 64 * 1024
 Python allocates the whole buffer before each read, and allocating a larger one would need a system call every time.
 """
 
-READ_MAX_BYTES: Final = 1024 * 1024
+READ_MAX_BYTES: Final = scaled(1024 * 1024, at_least=256 * 1024)
 """Size of a socket read under load (the last read returned at least `READ_BYTES`), which saves system calls."""
 
 

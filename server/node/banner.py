@@ -10,6 +10,7 @@ from server.config.model import Options, StoreLimits
 from server.config.units import format_duration, friendly_bytes, quote
 from server.version import VERSION
 from store import compiled
+from store.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, LIMIT_BYTES, MIB
 
 if TYPE_CHECKING:
     from server.storage.opening import Data
@@ -35,7 +36,14 @@ def opening_lines(cluster_id: str, server_id: str, commit: str) -> list[str]:
         f"Python version: {platform.python_version()}",
         f"Git commit: [{commit}]",
         f"Inner loop: {_inner_loop()}",
+        *_memory_lines(),
     ]
+
+
+def _memory_lines() -> list[str]:
+    if BUDGET_BYTES == BUDGET_MAX_BYTES:
+        return []
+    return [f"Memory limit: {LIMIT_BYTES // MIB} MiB, caches and buffers are reduced to fit"]
 
 
 def _inner_loop() -> str:

@@ -24,6 +24,7 @@ from typing import Final
 from server.runtime.background import start_in_thread
 from server.runtime.loop_timing import TimedSelector
 from server.runtime.timer import RepeatingTimer
+from store.memory_budget import MIB, scaled
 
 GC_THRESHOLDS: Final = (5_000, 2, 1)
 """The arguments of `gc.set_threshold`.
@@ -36,7 +37,10 @@ number of collections of one generation that triggers a collection of the next o
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
 
-MALLOC_THRESHOLDS: Final = {M_MMAP_THRESHOLD: 8 * 1024 * 1024, M_TRIM_THRESHOLD: 32 * 1024 * 1024}
+MALLOC_THRESHOLDS: Final = {
+    M_MMAP_THRESHOLD: min(scaled(24 * MIB, at_least=MIB), 8 * MIB),
+    M_TRIM_THRESHOLD: scaled(32 * MIB),
+}
 """The arguments of `mallopt`: the size from which an allocation gets its own mapping, which is above that of a full log
 entry, and the amount of free memory at the end of a heap from which it is returned to the kernel."""
 

@@ -13,11 +13,12 @@ from store.encryption.keyring import Keyring
 from store.files.system import open_file, sync_directory
 from store.lmdb import layout, stored
 from store.lmdb.environment import COMPACT_FILE, DATA_FILE, Environment, decode_block, open_handle, translate_errors
+from store.memory_budget import scaled
 
 if TYPE_CHECKING:
     import lmdb
 
-STEP_BYTES: Final = 16 * 1024 * 1024
+STEP_BYTES: Final = scaled(16 * 1024 * 1024, at_least=1024 * 1024)
 
 
 def data_key_ids(environment: Environment) -> set[bytes]:

@@ -69,6 +69,8 @@ class ChannelReader:
     """Reads a channel's messages from the recent blocks in memory, the read cache or the backend."""
 
     def __init__(self, reader: BlockSource, cache_max_bytes: int = READ_CACHE_MAX_BYTES) -> None:
+        self.has_missed = False
+        """Whether `messages` has been asked for a message that is older than the recent blocks in memory."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
@@ -90,6 +92,7 @@ class ChannelReader:
             start, end = first - recent.first_seq, last + 1 - recent.first_seq
             if end <= recent.count and not is_lost(recent.messages[0]):
                 return first, recent.messages[start:end]
+        self.has_missed |= recent is None and first <= last
         found: list[bytes] = []
         position = first
         while position <= last:

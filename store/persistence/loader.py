@@ -21,8 +21,9 @@ from store.entries import block
 from store.errors import CorruptionError, NotLoadedError, UnreadableError
 from store.machine.reading import ChannelReader, search
 from store.machine.state import Channel
+from store.memory_budget import scaled
 
-KEPT_MAX_BYTES: Final = 16 * 1024 * 1024
+KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
 """The size limit of the results that are kept for repeated reads. The newest result is kept even if it is larger."""
 
 RESULT_MIN_BYTES: Final = 64 * 1024

@@ -12,6 +12,7 @@ from server.nats.embedded import binary
 from server.runtime import systemd
 from server.storage.file_access import WORKDIR_VARIABLE
 from store.compiled import PURE_PYTHON_VARIABLE
+from store.memory_budget import LIMIT_VARIABLE
 
 from .markdown import code, codes, head, table
 
@@ -80,6 +81,7 @@ _VARIABLES: Final = {
     OLD_KEYS_VARIABLE: (
         "Previous encryption keys, one per line. Data that one of them unlocks is readable with the new key afterwards"
     ),
+    LIMIT_VARIABLE: "The memory to which caches and buffers are sized, such as `256MB`. Default: the cgroup's limit",
     version.COMMIT_VARIABLE: "The commit to report in the log and metrics, if the build did not record one",
     WORKDIR_VARIABLE: "Set by the default image. Set it empty to allow new data at any relative path",
     PURE_PYTHON_VARIABLE: "Set to 1 to use the Python inner loop even if the compiled one is installed",

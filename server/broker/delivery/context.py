@@ -15,9 +15,10 @@ from server.broker.recent_counts import GivenUpCounts
 from server.nats.output_buffer import OutputBuffer
 from store.errors import CorruptionError
 from store.machine.state import Channel
+from store.memory_budget import scaled
 from store.store import Store
 
-FLUSH_BYTES: Final = 4 * 1024 * 1024
+FLUSH_BYTES: Final = scaled(4 * 1024 * 1024, at_least=128 * 1024)
 """The size at which buffered deliveries are written to NATS early, so that a slow connection can pause delivery."""
 
 

@@ -28,10 +28,11 @@ from store.entries.message import redelivered
 from store.entries.operations import GroupProgress, Progress
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Group, Subscription
+from store.memory_budget import scaled
 
 logger = logging.getLogger(__name__)
 
-STEP_MAX_BYTES: Final = 1024 * 1024
+STEP_MAX_BYTES: Final = scaled(1024 * 1024, at_least=128 * 1024)
 """The maximum number of message bytes that a dispatcher reads and sends before it lets other dispatchers run (B241)."""
 
 STEP_MAX_MESSAGES: Final = 2048

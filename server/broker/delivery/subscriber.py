@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from store.machine.state import Subscription
+from store.memory_budget import scaled
 
 LONG_AGO_NS: Final = -(2**62)
 
@@ -16,7 +17,7 @@ ACK_SLOTS: Final = 16
 """The number of periods per ack wait in a subscriber's ack history, which keeps only one item per period."""
 
 TRANSIT_MIN_BYTES: Final = 1024 * 1024
-TRANSIT_MAX_BYTES: Final = 16 * 1024 * 1024
+TRANSIT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=TRANSIT_MIN_BYTES)
 """The highest limit on the bytes in transit to one client. By default, NATS disconnects a client at 64 MB."""
 
 

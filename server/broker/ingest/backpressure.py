@@ -12,7 +12,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-WAITING_MAX_BYTES: Final = 64 * 1024 * 1024
+from store.memory_budget import scaled
+
+WAITING_MAX_BYTES: Final = scaled(64 * 1024 * 1024, at_least=2 * 1024 * 1024)
 """The maximum backlog, which one socket read may exceed. By default, NATS buffers the same amount for each client."""
 
 PAUSE_MAX_NS: Final = 1_000_000_000

@@ -20,12 +20,16 @@ from server.protocol import responses
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient, ConnectClient, CreateChannel, Operation, ReceiveChannel, Subscribe
 from store.machine.state import Refusal, Result
+from store.memory_budget import scaled
 
 PROGRESS_INTERVAL_S: Final = 0.02
 """The maximum delay before progress is proposed (B253). It bounds the duplicate deliveries after a failover (R11)."""
 
-BATCH_MAX_BYTES: Final = 4 * 1024 * 1024
-"""Size at which a batch is full. It bounds the latency and the memory use of one entry."""
+BATCH_MAX_BYTES: Final = min(scaled(12 * 1024 * 1024, at_least=256 * 1024), 4 * 1024 * 1024)
+"""Size at which a batch is full. It bounds the latency and the memory use of one entry.
+
+It shrinks less than the other buffers under a memory limit, because each entry costs an fsync.
+"""
 
 assert BATCH_MAX_BYTES <= WAITING_MAX_BYTES  # backpressure is updated only when the full batches change
 
@@ -41,7 +45,7 @@ OPERATION_BYTES: Final = 2048
 SMALL_OPERATION_BYTES: Final = 256
 """The size that most operations count as in a batch. It is low because a reload or expiry can add one per channel."""
 
-REQUESTS_MAX_BYTES: Final = 16 * 1024 * 1024
+REQUESTS_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=4 * 1024 * 1024)
 """The bytes by which the backlog may exceed its limit for publishes before connects and subscribes are refused too.
 Other requests need no limit, because the number of existing clients and subscriptions bounds them."""
 

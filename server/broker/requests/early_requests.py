@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.shell import Cancellable, Shell
+from store.memory_budget import scaled
 
 CONNECT_WAIT_NS: Final = 1_000_000_000
 """Maximum time that a request waits for its client's connect (B143, B425)."""
@@ -24,7 +25,7 @@ REFUSED_MAX: Final = 256
 REFUSED_KEY_MAX: Final = 256
 """The longest client ID or connection ID that is remembered as having timed out. It bounds the memory use."""
 
-HELD_MAX_BYTES: Final = 16 * 1024 * 1024
+HELD_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=4 * 1024 * 1024)
 """Maximum total size of the buffered requests. A request that does not fit is refused immediately."""
 
 REQUEST_BYTES: Final = 1024

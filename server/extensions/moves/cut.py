@@ -20,8 +20,9 @@ from typing import Final, Protocol
 
 from server.broker.requests.partition import ACK, PUBLISH, ChannelRequest
 from server.broker.requests.transfer import Sender
+from store.memory_budget import scaled
 
-BUFFER_MAX_BYTES: Final = 64 * 1024 * 1024
+BUFFER_MAX_BYTES: Final = scaled(64 * 1024 * 1024, at_least=4 * 1024 * 1024)
 """Maximum bytes of requests buffered before the adoption, or per round of probes. Further requests get no reply."""
 
 SETTLING_ROUNDS: Final = 6

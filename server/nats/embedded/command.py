@@ -14,10 +14,11 @@ from typing import Final
 from server.config.file_keys import JETSTREAM_KEY_NAMES
 from server.config.grammar import PlainValue
 from server.config.nats_adapted import WRITE_DEADLINE_S
-from server.config.nats_checks import MAX_PENDING_BYTES
+from server.config.nats_checks import MAX_PENDING_BYTES, max_payload
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ANY_HOST
 from server.config.render import INDENT, Reference, render
+from store.memory_budget import BUDGET_BYTES, MIB
 
 PORT_OFF: Final = 0
 
@@ -97,10 +98,30 @@ def environment(config: ChildConfig) -> dict[str, str]:
     return {KEY_VARIABLE: config.jetstream_key} if config.jetstream_key else {}
 
 
+def collector_environment(inherited: Mapping[str, str], budget_bytes: int = BUDGET_BYTES) -> dict[str, str]:
+    """Return the variables that fit nats-server's garbage into a small memory budget, unless the operator set any.
+
+    By default, Go lets the heap grow to twice its live size. GOMEMLIMIT is not used, because the collector would run
+    continuously if the connections or JetStream needed more than that limit.
+    """
+    if budget_bytes >= 2 * MAX_PENDING_BYTES or "GOGC" in inherited or "GOMEMLIMIT" in inherited:
+        return {}
+    return {"GOGC": "25"}
+
+
+def max_pending(settings: Mapping[str, PlainValue], budget_bytes: int = BUDGET_BYTES) -> int:
+    """Return the default size of nats-server's buffer for one connection (O882).
+
+    During backpressure, the outstanding publishes wait in the buffer for this server, so it has about half of
+    the memory budget. nats-server slows the publishers down when it is three quarters full.
+    """
+    return min(max(budget_bytes // 2 - 4 * MIB, 8 * MIB, 4 * (max_payload(settings) or 0)), MAX_PENDING_BYTES)
+
+
 def config_text(config: ChildConfig, ports_file_dir: str) -> str:
     """Return the content of the configuration file. It contains secrets, so it must be written with mode 0600."""
     settings: dict[str, PlainValue] = {
-        "max_pending": MAX_PENDING_BYTES,
+        "max_pending": max_pending(config.settings),
         "write_deadline": f"{WRITE_DEADLINE_S}s",
         **config.settings,
         "host": config.host,

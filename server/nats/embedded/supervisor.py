@@ -31,6 +31,7 @@ from .command import (
     CONFIG_NAME,
     ChildConfig,
     arguments,
+    collector_environment,
     config_text,
     environment,
     join,
@@ -348,7 +349,8 @@ class Supervisor:
             self._config = replace(self._config, http_port=self._ports.http)
 
     async def _spawn(self, options: list[str]) -> _Child:
-        process, guard_handle = await spawn([str(self._program), *options], environment(self._config))
+        variables = environment(self._config) | collector_environment(os.environ)
+        process, guard_handle = await spawn([str(self._program), *options], variables)
         assert process.stdout is not None
         relay = asyncio.get_running_loop().create_task(self._relay(process.stdout), name="nats-server output")
         return _Child(process, relay, guard_handle, monotonic_ns())

@@ -32,6 +32,7 @@ from store.entries import entry
 from store.entries.operations import Append, GroupProgress, Operation, Progress
 from store.machine import refusals
 from store.machine.state import Refusal, Result
+from store.memory_budget import scaled
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -56,7 +57,7 @@ BEHIND_MAX: Final = 4
 CHANNELS_PER_STEP: Final = 64
 """When delivering an applied entry, the number of channels without subscriptions handled between two yields."""
 
-STORE_PENDING_MAX_BYTES: Final = 64 * 1024 * 1024
+STORE_PENDING_MAX_BYTES: Final = scaled(64 * 1024 * 1024)
 """Maximum size of applied data not yet written to the database before the leader pauses proposals."""
 
 

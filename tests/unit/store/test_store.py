@@ -538,3 +538,14 @@ def test_memory_of_given_messages_is_bounded(tmp_path):
         kept = sum(cached.size for cached in blocks if cached.messages is not None)
         assert SPLIT_MAX_BYTES / 2 < kept <= SPLIT_MAX_BYTES
         assert store.read_messages(channel, 1, 1, 1 << 20) == (1, messages(1, 1, size=100_000))
+
+
+def test_the_cache_grows_only_after_a_miss(tmp_path, monkeypatch):
+    monkeypatch.setattr("store.store.TAIL_START_BYTES", 1000)
+    with opened(tmp_path) as (store, _):
+        channel = setup(store)
+        for cached_blocks in (0, 1):
+            publish_own(store, messages(channel.last_seq + 1, 1, size=2000))
+            store.flush()
+            assert len(channel.tail) == cached_blocks
+            store.read_messages(channel, 1, 1, 1 << 20)

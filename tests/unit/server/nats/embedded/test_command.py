@@ -11,10 +11,12 @@ from server.nats.embedded.command import (
     CONFIG_NAME,
     ChildConfig,
     arguments,
+    collector_environment,
     config_text,
     connectable_host,
     join,
     keys_by_line,
+    max_pending,
     replace_positions_with_keys,
 )
 
@@ -213,3 +215,11 @@ def test_ipv6_address_gets_brackets() -> None:
     """Otherwise its colons and the port's could not be told apart."""
     assert join("::1", 4222) == "[::1]:4222"
     assert ChildConfig(host="h", port=-1).address == "h:-1"
+
+
+def test_nats_server_shares_a_small_memory_budget():
+    """O882."""
+    assert [max_pending({}, mib << 20) >> 20 for mib in (8, 44, 200, 968)] == [8, 18, 96, 256]
+    assert max_pending({"max_payload": 16 << 20}, 8 << 20) == 64 << 20
+    assert collector_environment({}, 44 << 20) == {"GOGC": "25"}
+    assert collector_environment({}, 968 << 20) == collector_environment({"GOMEMLIMIT": "20MiB"}, 44 << 20) == {}

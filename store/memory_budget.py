@@ -1,0 +1,88 @@
+"""Finds the process's memory limit, and scales the sizes of all caches, queues and buffers to it (O880, O881).
+
+The *memory budget* is the limit minus what an idle server needs. Each module declares the size that its buffer has
+without a limit, and passes it through `scaled`, which shrinks all sizes by the same factor.
+
+The limit is read once, on import, because nats-server starts before the options are evaluated. Nodes may have different
+limits, so a scaled size must never affect a format or the result of applying a log entry.
+"""
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+MIB: Final = 1024 * 1024
+
+LIMIT_VARIABLE: Final = "NATS_STREAMING_MEMORY_LIMIT"
+"""The environment variable that overrides the cgroup's limit."""
+
+IDLE_BYTES: Final = 56 * MIB
+"""The memory that the server and the embedded nats-server need before they buffer anything."""
+
+LIMIT_MIN_BYTES: Final = 64 * MIB
+"""The lowest limit under which the server is known to carry light traffic."""
+
+BUDGET_MAX_BYTES: Final = 1024 * MIB - IDLE_BYTES
+"""The budget at which the buffers have their full sizes."""
+
+BUDGET_MIN_BYTES: Final = BUDGET_MAX_BYTES // 128
+
+_UNLIMITED_BYTES: Final = 1 << 60
+"""Version 1 of cgroups reports the absence of a limit as a number above this."""
+
+
+def parse_limit(text: str) -> int | None:
+    """Return the bytes in a size such as `100MB` or `100Mi`, with the units of options (O5). None if it is invalid."""
+    match = re.fullmatch(r"([0-9]{1,19}) *(?:([kmgt])(b|i|ib)?)?", text.strip().lower())
+    if match is None:
+        return None
+    factor: int = (1024 if match[3] else 1000) ** " kmgt".index(match[2] or " ")
+    return int(match[1]) * factor
+
+
+def find_limit(environment: Mapping[str, str], process: Path = Path("/proc/self")) -> int:
+    """Return the memory limit in bytes, or 0 if there is none. An invalid value of the variable is ignored."""
+    configured = parse_limit(environment.get(LIMIT_VARIABLE, ""))
+    if configured is not None:
+        return configured
+    limits = []
+    with suppress(OSError, ValueError):  # there are no cgroups
+        for file in _limit_files(process):
+            with suppress(OSError, ValueError):  # the file is missing, or contains "max"
+                limits.append(int(file.read_bytes()))
+    return min((limit for limit in limits if limit < _UNLIMITED_BYTES), default=0)
+
+
+def _limit_files(process: Path) -> Iterator[Path]:
+    """Yield the files with the memory limits of the process's cgroup and of its visible ancestors."""
+    cgroups = {}
+    for line in os.fsdecode((process / "cgroup").read_bytes()).splitlines():
+        _, controllers, path = line.split(":", 2)
+        cgroups.update(dict.fromkeys(controllers.split(","), PurePosixPath(path)))
+    for line in os.fsdecode((process / "mountinfo").read_bytes()).splitlines():
+        if " - cgroup2 " in line:
+            cgroup, names = cgroups.get(""), ["memory.max", "memory.high"]
+        elif " - cgroup " in line and "memory" in line.split()[-1].split(","):
+            cgroup, names = cgroups.get("memory"), ["memory.limit_in_bytes"]
+        else:
+            continue
+        root, mount_point = line.split()[3:5]
+        # In a container, the root of the mount is the container's own cgroup.
+        below = cgroup.relative_to(root) if cgroup and cgroup.is_relative_to(root) else PurePosixPath()
+        yield from (Path(mount_point, level, name) for level in (below, *below.parents) for name in names)
+
+
+def budget_for(limit_bytes: int) -> int:
+    return min(max(limit_bytes - IDLE_BYTES, BUDGET_MIN_BYTES), BUDGET_MAX_BYTES) if limit_bytes else BUDGET_MAX_BYTES
+
+
+LIMIT_BYTES: Final = find_limit(os.environ)
+BUDGET_BYTES: Final = budget_for(LIMIT_BYTES)
+
+
+def scaled(full_bytes: int, at_least: int = 0) -> int:
+    """Return the size, within this process's budget, of a buffer that has `full_bytes` without a limit."""
+    return max(full_bytes * BUDGET_BYTES // BUDGET_MAX_BYTES, at_least)

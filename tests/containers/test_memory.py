@@ -1,0 +1,55 @@
+"""Runs the image under memory limits, without swap. The load generators verify every reply."""
+
+import pytest
+
+from benchmarks.processes import Generator, LoadProgram, build
+from tests.containers.podman import READY, ROOT, TIMEOUT_S, Container, log_of, podman
+
+PORT = 4555
+CLIENT = {"port": PORT, "cluster": "test-cluster", "timeout": int(TIMEOUT_S)}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def generators() -> None:
+    build()
+
+
+def limited(mib: int, *options: str) -> Container:
+    limits = ("--memory", f"{mib}m", "--memory-swap", f"{mib}m", "--no-healthcheck", "--network", "host")
+    return Container("-a", "127.0.0.1", "-p", str(PORT), "-st", "file", "-dir", "store", options=(*limits, *options))
+
+
+def completed(mode: str, **options: object) -> int:
+    """Run a publisher or a subscriber, and return the number of messages that were acknowledged or received."""
+    generator = Generator(mode, channel="events", **CLIENT, **options)
+    generator.go()
+    return int(generator.result()["done"])
+
+
+def test_steady_traffic_within_64_mib() -> None:
+    """O880, O881: 2,000 messages of 1 KB per second."""
+    with limited(64) as server:
+        assert "Memory limit: 64 MiB" in server.wait_log(READY)
+        traffic = LoadProgram("traffic", prefix=(), min=1000, max=1000, rate=2000, window=500, **CLIENT)
+        assert '"messages":16000,' in traffic.exchange("16000 0")
+        traffic.finish()
+
+
+def test_burst_recovery_and_replay_within_100_mib() -> None:
+    """O881, O883: a burst of 300 MB. The window fits into the backlog, so that a stalled disk causes no refusals."""
+    with limited(100) as server:
+        server.wait_log(READY)
+        assert completed("pub", count=300_000, size=1000, window=2000) == 300_000
+        podman("kill", server.name)
+        podman("wait", server.name)
+        podman("start", server.name)
+        server.wait_log(READY, times=2)
+        assert completed("sub", count=300_000, start="first") == 300_000
+
+
+def test_a_limit_that_cannot_work_is_reported() -> None:
+    """O884."""
+    with limited(32, "--env", "NATS_STREAMING_MEMORY_LIMIT=much") as server:
+        server.wait_log("the memory limit of 32 MiB is too low, and the server may be killed: it needs 64 MiB")
+        assert 'ignoring NATS_STREAMING_MEMORY_LIMIT="much"' in log_of(server.name)
+    (ROOT / "oom").unlink(missing_ok=True)  # podman creates it in its working directory
