@@ -1,121 +1,162 @@
-"""Runs every command of docs/tutorial.md in one shell and checks the documented output. Only the ports differ."""
+"""Runs the code blocks of the README, the tutorial, and the pages on migration and backups.
 
-import os
+A `text` block is the output of the block before it. Every other block must be run, or be listed in NOT_RUN.
+"""
+
 import re
-import signal
-import subprocess
-import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.support.log_reader import LogReader
-from tests.support.ports import HOST, free_port, is_served
+from store.sql.database import Database
+from store.sql.source import parse_source
+from tests.support.databases import created, shared_server
+from tests.support.original_cluster import PUBLISH, OriginalLog, field, operation, snapshot
+from tests.support.original_store import OriginalStore, message
+from tests.support.original_tables import OriginalTables
+from tests.support.ports import HOST
 from tests.support.server_process import REPOSITORY
+from tests.support.terminal import Terminal, open_terminal
 
-PAGE = REPOSITORY / "docs" / "tutorial.md"
-BLOCKS = re.compile(r"^```(sh|text)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-LINKED_SCRIPT = re.compile(r"\[this script\]\((\S+)#start-three-nodes\)")
-TIMEOUT_S = 90.0
-TOOLS = {
-    "setup": "#!/bin/sh\n",
-    "serve": f"""#!/bin/sh
-PYTHONPATH='{REPOSITORY}' exec '{sys.executable}' -P -m server -p 4222 -a {HOST} "$@"
-""",
-    "stan": f"""#!/bin/sh
-command=$1; shift
-PYTHONPATH='{REPOSITORY}' exec '{sys.executable}' -P -m server.commands.$command -s nats://{HOST}:4222 "$@"
-""",
+pytestmark = pytest.mark.timeout(400)
+
+NOT_RUN = {
+    "README.md": ["tools/check"],  # it runs the tests
+    "docs/operate/backup.md": ["docker compose exec", "docker compose down"],  # they need Docker
 }
-"""Stand for those of the checkout, which would install into the environment of the tests."""
+READY = "… Streaming Server is ready"
+IMPORTED = "cluster test-cluster: 1 channel…, 3 messages, 0 clients"
 
 
-def free_ports_in_a_row(count: int) -> int:
-    """Return the first of `count` consecutive free ports."""
-    while True:
-        first = free_port()
-        if first + count < 65536 and not any(is_served(first + number) for number in range(count)):
-            return first
+class Page:
+    """The blocks of a page that have not been run yet. Each is a list: the commands, and then the lines of output."""
+
+    def __init__(self, name: str) -> None:
+        self.text = (REPOSITORY / name).read_text(encoding="utf-8")
+        self.blocks: list[list[str]] = []
+        for kind, block in re.findall(r"^ *```(\w*)\n(.*?)\n *```$", self.text, re.MULTILINE | re.DOTALL):
+            if kind == "text":
+                self.blocks[-1].extend(block.splitlines())
+            else:
+                self.blocks.append([block])
+        for part in NOT_RUN.get(name, ()):
+            self.take(part)
+
+    def take(self, part: str) -> list[str]:
+        """Remove and return the first block whose commands contain `part`."""
+        found = [block for block in self.blocks if part in block[0]]
+        assert found, f"no block contains {part!r}"
+        self.blocks.remove(found[0])
+        return found[0]
 
 
-def on_free_ports(*texts: str) -> list[str]:
-    """Replace the ports 4222 to 4224, 6222 to 6224 and 8222 to 8224, and their base numbers, with free ones."""
-    first = free_ports_in_a_row(9)
-    others = {
-        str(usual + number): str(before + number)
-        for usual, before in ((4221, first - 1), (6221, first + 2), (8221, first + 5))
-        for number in range(4)
-    }
-    return [re.sub("|".join(others), lambda port: others[port[0]], text) for text in texts]
+@pytest.fixture
+def terminal(tmp_path: Path) -> Iterator[Terminal]:
+    with open_terminal(tmp_path) as opened:
+        yield opened
 
 
-def with_linked_script(page: str) -> str:
-    """The page with the script in place of the link to it."""
-    found = LINKED_SCRIPT.search(page)
-    assert found is not None
-    script = BLOCKS.search((PAGE.parent / found[1]).read_text(encoding="utf-8").split("## Start three nodes", 1)[1])
-    assert script is not None
-    return f"{page[: found.start()]}\n{script[0]}\n{page[found.end() :]}"
+def start_three_nodes(terminal: Terminal) -> None:
+    terminal.run(*Page("docs/operate/cluster.md").take("for n in 1 2 3"))
 
 
-def steps(text: str) -> list[tuple[str, list[str]]]:
-    """Return the commands, each with the output lines documented below it."""
-    found: list[tuple[str, list[str]]] = []
-    for kind, block in BLOCKS.findall(text):
-        if kind == "sh":
-            found.append((block, []))
-        else:
-            found[-1][1].extend(block.splitlines())
-    return found
+def read_and_stop(terminal: Terminal, last_seq: int) -> None:
+    """Check that the server delivers the channel `orders` up to `last_seq`, and stop it."""
+    terminal.start("stan-sub -all orders", f'[#{last_seq}] Received: sequence:{last_seq} subject:"orders" …')
+    terminal.run("kill $!; wait $!")
+    terminal.stop()
 
 
-def wait_for_lines(output: LogReader, promised: list[str], start: int) -> None:
-    """Wait for each documented line, in any order and as often as it is listed. `…` matches anything."""
-    for line in dict.fromkeys(promised):
-        pattern = re.compile(".*".join(re.escape(part) for part in line.split("…")))
-        position = start
-        for _ in range(promised.count(line)):
-            while True:
-                output.wait_for(max(line.split("…"), key=len), timeout_s=TIMEOUT_S, start=position)
-                found = next((n for n, text in enumerate(output.lines[position:]) if pattern.fullmatch(text)), None)
-                position += 1 if found is None else found + 1
-                if found is not None:
-                    break
+def test_readme(terminal: Terminal) -> None:
+    page = Page("README.md")
+    terminal.start(*page.take("tools/serve"), READY)
+    terminal.start(*page.take("tools/stan sub"))
+    assert page.blocks == []
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(400)
-def test_every_step(tmp_path: Path) -> None:
-    """Publish, subscribe, durable, queue group, restart, three nodes and the loss of their leader."""
-    text, *tools = on_free_ports(with_linked_script(PAGE.read_text(encoding="utf-8")), *TOOLS.values())
-    (tmp_path / "tools").mkdir()
-    for name, tool in zip(TOOLS, tools, strict=True):
-        (tmp_path / "tools" / name).write_text(tool)
-        (tmp_path / "tools" / name).chmod(0o755)
-    shell = subprocess.Popen(
-        ["bash"],
-        cwd=tmp_path,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        start_new_session=True,
-    )
-    assert shell.stdin is not None
-    assert shell.stdout is not None
-    output = LogReader(shell.stdout)
-    try:
-        for number, (commands, promised) in enumerate(steps(text)):
-            start = len(output.lines)
-            shell.stdin.write(f"{commands}echo 'end of step {number}.'\n")
-            shell.stdin.flush()
-            output.wait_for(f"end of step {number}.", timeout_s=TIMEOUT_S, start=start)
-            wait_for_lines(output, promised, start)
-        shell.stdin.close()
-        assert shell.wait(TIMEOUT_S) == 0
-    finally:
-        with suppress(ProcessLookupError):  # all have ended
-            os.killpg(shell.pid, signal.SIGKILL)
-        shell.wait()
-    assert [path.name for path in tmp_path.iterdir()] == ["tools"]
+def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/tutorial.md")
+    before = set(tmp_path.iterdir())
+    (console,) = re.findall(r"http://127\.0\.0\.1:[\w/]+", page.text)
+    for commands, *shown in page.blocks:
+        if "until leader=" in commands:
+            start_three_nodes(terminal)
+        terminal.run(commands, *shown)
+        if "admin status" in commands:
+            program = f"from urllib.request import urlopen; print(urlopen('{console}').headers.get_content_type())"
+            terminal.run(f'.venv/bin/python -c "{program}"', "text/html")
+    assert set(tmp_path.iterdir()) == before
+
+
+def test_backup(terminal: Terminal) -> None:
+    page = Page("docs/operate/backup.md")
+    terminal.start("nats-streaming-server -st FILE -dir data", READY)
+    terminal.run("stan-pub orders tea")
+    terminal.run(*page.take("stan-admin backup"))
+    terminal.stop()
+
+    terminal.start(*page.take("--dir restored"), READY)
+    read_and_stop(terminal, 1)
+
+    terminal.run(*page.take("--clustered"))
+    start_three_nodes(terminal)
+    joined = [f'… node "node-{n}" has caught up and becomes a member' for n in (2, 3)]
+    terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY, "… Recovered 1 channel(s)", *joined)
+    assert page.blocks == []
+
+
+def test_migration(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/operate/migrate.md")
+    take_over_and_go_back(page, terminal, tmp_path)
+    import_a_directory(page, terminal, tmp_path)
+    import_and_export_a_cluster(page, terminal, tmp_path)
+    import_a_database(page, terminal)
+    assert page.blocks == []
+
+
+def take_over_and_go_back(page: Page, terminal: Terminal, directory: Path) -> None:
+    (directory / "your.conf").write_text("streaming { store: file, dir: data }")
+    orders = OriginalStore(directory / "data").channel("orders").slice(1, seqs=range(1, 3))
+    terminal.run(*page.take("--ahead"))
+    orders.slice(1, seqs=range(3, 4))
+    terminal.start(*page.take("-c your.conf"), READY)
+    read_and_stop(terminal, 3)
+    terminal.run(*page.take("export stan-file data"))
+    assert message(3, "orders") in (directory / "back/orders/msgs.1.dat").read_bytes()
+    terminal.run("rm -r back")
+
+
+def import_a_directory(page: Page, terminal: Terminal, directory: Path) -> None:
+    OriginalStore(directory / "old").channel("orders").slice(1, seqs=range(1, 4))
+    terminal.run(*page.take("--dry-run"), IMPORTED)
+    terminal.run("rm -r new")
+
+
+def import_and_export_a_cluster(page: Page, terminal: Terminal, directory: Path) -> None:
+    for node, last_seq in {"a": 2, "b": 3}.items():
+        OriginalStore(directory / f"old-{node}", node_id=node)
+        log = OriginalLog(directory / f"log-{node}").snapshot(1, snapshot([], []), node_ids="abc").entry(b"old")
+        for seq in range(1, last_seq + 1):
+            log.entry(operation(PUBLISH, 2, field(1, message(seq, "orders"))))
+        log.write()
+    terminal.run(*page.take("old-a old-b"), IMPORTED)
+    terminal.run("rm -r log-a log-b; mv new new-a; mv new-log log-a")
+    server = "nats-streaming-server -clustered -st FILE -cluster_node_id {0} -dir new-{0} -cluster_log_path log-{0}"
+    terminal.start(server.format("a"), READY)
+    terminal.start(server.format("b") + " -ns nats://127.0.0.1:4222", *2 * ["… configuration members=a, b"])
+    terminal.stop()
+    terminal.run(*page.take("new-a new-b"))
+    for node in "abc":
+        assert message(3, "orders") in (directory / f"back/{node}/store/orders/msgs.1.dat").read_bytes()
+
+
+def import_a_database(page: Page, terminal: Terminal) -> None:
+    """The page's URL is replaced with the database's Unix socket, which is reachable from the network namespace."""
+    source = created("postgres")
+    with closing(Database.connect(parse_source("postgres", source))) as database:
+        OriginalTables(database).channel("orders").slice(1, *(message(seq, "orders") for seq in range(1, 4)))
+    commands, *shown = page.take("import stan-sql")
+    local = source.replace(HOST, str(shared_server("postgres").folder))
+    terminal.run(re.sub(r"postgres://[^']+", local, commands), *shown, IMPORTED)
