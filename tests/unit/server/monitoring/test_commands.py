@@ -2,10 +2,13 @@
 
 import subprocess
 
+import pytest
+
 from server.config.model import Options
 from server.monitoring.commands import command, connection_options
 
 
+@pytest.mark.slow
 def test_a_shell_reads_the_names_back():
     """O855."""
     names = ["-x", "it's", "$HOME", "a`b'\\!", "\u202e1\n", "é*", "a  b"]
