@@ -42,7 +42,8 @@ nats-server {nats_server}. The load average before the run was {load_average}. F
 [The method](../benchmarks/README.md) describes the loads.
 
 **Every NATS Streaming server here fsyncs a message before it acknowledges it.** JetStream does not by default. The
-columns "with fsync" use `sync_interval: always`. "Python fallback" is this server without its compiled inner loop.
+columns "with fsync" use `sync_interval: always`, and one such node gets at most 256 outstanding publishes.
+"Python fallback" is this server without its C modules.
 
 ![CPU time per message for each load](images/benchmarks.svg)
 
