@@ -70,6 +70,18 @@ async def test_nak_replaces_the_deadline(client, group, delay):
 
 
 @either_kind
+@in_virtual_time("--max_msgs", "1")
+async def test_a_removed_message_is_no_longer_delayed(client, group):
+    """B462."""
+    jobs = await client.subscribe("jobs", queue_group=group, max_in_flight=1, auto_ack=False)
+    await client.publish("jobs", b"job")
+    assert await ask(client, "nak", delay=3600) == OK
+    await client.publish("jobs", b"job")
+    await asyncio.sleep(2)
+    assert jobs.sequences == [1, 2]
+
+
+@either_kind
 @in_virtual_time(*LIMITED)
 async def test_a_restart_keeps_the_attempt_and_not_the_delay(server, client, group):
     """B462, B464."""

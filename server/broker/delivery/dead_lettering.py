@@ -68,7 +68,9 @@ class DeadLettering:
         if not slots:
             return due
         for seq in self.give_up(list(slots), now_ns, now_ns):
-            self.terminated.pop(seq)(f"message {seq} is a dead letter already, or its dead letter cannot be stored")
+            self.terminated.pop(seq)(
+                f"message {seq} is a dead letter already, or its dead letter cannot be stored (see the server's log)"
+            )
             holder = self.dispatcher.subscribers.get(slots[seq])
             self.dispatcher.postpone([seq], now_ns + (GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns))
         return [deadline for deadline in due if deadline[0] not in slots]

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from server.broker.deadlines import PrunedHeap
 from server.broker.delivery.alarms import NEVER_NS, Alarm
 from server.broker.delivery.attempts import Attempts
 from server.broker.delivery.context import DeliveryContext
@@ -77,7 +78,9 @@ class Dispatcher(ABC):
         """Whether new messages wait for the redeliveries that follow a durable's resume (B284) or a restart (B363)."""
         self.resent = 0
         self.extensions = 0
-        """The number of in-progress requests so far."""
+        """The number of in-progress requests so far, except for messages that keep being redelivered."""
+        self.delayed: PrunedHeap[tuple[int, int]] | None = None
+        """The sequence and deadline of each message that a NAK has delayed for longer than its ack wait."""
         self.lost = self._reported_lost = lost
         """The number of messages that channel limits removed before they were acknowledged."""
         self.replicated_last = last_sent
@@ -208,7 +211,7 @@ class Dispatcher(ABC):
     def close(self) -> None:
         """Cancel the timer and break the reference cycles."""
         self.alarm.end()
-        self._bookkeeping = self._rescheduling = self.triage = None
+        self._bookkeeping = self._rescheduling = self.triage = self.delayed = None
         self.window.forget = forget_nothing
 
     # ---- subscribers and limits

@@ -93,6 +93,7 @@ class Watchdog:
                     next(iter(dispatcher.subscribers.values())).subscribed_ns,
                     context.monotonic_ns(),
                 )
+                yield from _end_delays_of_removed(dispatcher)
             yield
 
     def _forget_removed(self) -> None:
@@ -122,3 +123,14 @@ class Watchdog:
         if not self._keys:  # the pass is complete
             self.pending, self.stalled, self.waiting = self._sums
             self._sums = (0, 0, 0)
+
+
+def _end_delays_of_removed(dispatcher: Dispatcher) -> Iterator[None]:
+    """Make delayed messages due if a limit or a purge has removed them, which frees their MaxInflight slots (B462)."""
+    while dispatcher.delayed and (entry := dispatcher.delayed.peek()) and entry[0] < dispatcher.channel.first_seq:
+        seq, due_ns = dispatcher.delayed.pop()
+        now_ns = dispatcher.context.monotonic_ns()
+        if due_ns > now_ns and dispatcher.holder_of(seq) in dispatcher.subscribers:
+            dispatcher.reschedule([seq], now_ns)
+            dispatcher.alarm.set(now_ns)
+        yield

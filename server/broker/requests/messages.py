@@ -7,6 +7,7 @@ replicated in the same way as after an expired ack wait.
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from server.broker.deadlines import PrunedHeap
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.delivery.subscriber import Subscriber
@@ -90,7 +91,8 @@ def _apply(
         return
     if request.action == "in_progress":
         due_ns += holder.ack_wait_ns
-        dispatcher.extensions += 1
+        if dispatcher.counts.get(seqs[0], 0) < 2:  # work on a message that keeps failing is not progress
+            dispatcher.extensions += 1
         holder.note_working(seqs[0], now_ns)
         dispatcher.acked(holder, [], now_ns)  # a sign of life
         if triage is not None:
@@ -99,8 +101,18 @@ def _apply(
         dispatcher.acked(holder, seqs, now_ns)  # like an ack, this shows how far the subscriber is in its buffer
         if triage is None or not triage.rejected(holder, seqs[0], now_ns):
             due_ns += request.delay_ns
+            if request.delay_ns > holder.ack_wait_ns:
+                _note_delayed(dispatcher, seqs[0], due_ns)
         if triage is not None and request.action == "term":
             triage.dead_lettering.terminated[seqs[0]] = reply
         dispatcher.context.scheduler.wake(dispatcher)
     dispatcher.reschedule(seqs, due_ns)
     dispatcher.alarm.set(due_ns)
+
+
+def _note_delayed(dispatcher: Dispatcher, seq: int, due_ns: int) -> None:
+    """Let the watchdog end the delay if the message is removed from its channel."""
+    if dispatcher.delayed is None:
+        clock = dispatcher.context.monotonic_ns
+        dispatcher.delayed = PrunedHeap(lambda entry: entry[1] > clock() and dispatcher.holder_of(entry[0]) is not None)
+    dispatcher.delayed.push((seq, due_ns))

@@ -57,12 +57,12 @@ _LOSSES: Final = {
     ),
     "dropped": (
         ERROR,
-        "dropped after max_deliveries attempts",
+        "dropped after max_deliveries attempts or a term request",
         "Fix the consumer, and set `dead_letters` to keep such messages: `stan-admin manual dead-letters`",
     ),
     "dead_letters": (
         WARNING,
-        "dead-lettered after max_deliveries attempts",
+        "dead-lettered after max_deliveries attempts or a term request",
         "Fix the consumer, then replay the messages: `stan-admin manual dead-letters`",
     ),
     "copy_lost": (ERROR, "lost instead of copied", "See `stan-admin jetstream status` for the sequences"),

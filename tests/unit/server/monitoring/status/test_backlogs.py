@@ -1,11 +1,14 @@
 """Covers server/monitoring/status/backlogs.py and the ages behind it, with a leader in virtual time."""
 
+import json
+
 import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
 from server.monitoring.status.survey import Survey
-from tests.support.leader_harness import Leader, leading
+from server.protocol.subjects import Subjects
+from tests.support.leader_harness import CLUSTER_ID, Leader, leading
 from tests.support.monitoring_source import NOW_NS
 from tests.unit.server.monitoring.page_harness import page
 from tests.unit.server.monitoring.status.test_survey import losses, source_of
@@ -40,6 +43,19 @@ def test_only_an_overdue_consumer_is_stuck(group):
         me.close()
         leader.loop.move(3)
         assert leader.leadership.components.delivery.context.ages == {}
+
+
+def test_work_on_a_message_that_keeps_failing_is_not_progress():
+    """O850."""
+    with leading(hb_interval_ns=10**18) as leader:
+        me = leader.client("me")
+        me.subscribe("foo", "in", max_in_flight=1, ack_wait_s=30)
+        me.publish("foo", 5)
+        for action in ("in_progress", "nak") * 6:
+            request = json.dumps({"action": action, "client": "me", "channel": "foo", "sequence": 1}).encode()
+            leader.feed(leader.message(Subjects(CLUSTER_ID).ping, request, "reply"))
+            leader.loop.move(10)
+        assert found(leader) == [("stuck", 1, 4)]
 
 
 @pytest.mark.parametrize("group", ["", "g"])
