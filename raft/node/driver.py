@@ -34,9 +34,13 @@ from .wakeup import Scheduler, Wakeup
 GATED = (AppendResponse, VoteRequest, VoteResponse)
 """The message types that report this node's log or vote, and so are sent only after the journal's fsync."""
 
-SPARE_INTERVAL_S: Final = 0.003
-"""The interval at which small entries go to the followers that the quorum does not need. Sending and writing several
-together saves CPU time. A follower that stalls delays a commit by about this long, and another then replaces it."""
+SPARE_INTERVAL_S: Final = 0.025
+"""The interval at which small entries go to the *spares*, the followers that the quorum does not need. Sending and
+writing several together saves CPU time."""
+
+STALL_S: Final = 0.003
+"""The interval between checks for a stalled follower or disk. An entry that stays uncommitted from one check to the
+next goes to the spares at once. Entries further apart than this are not batched, as each would cost a check."""
 
 SMALL_BYTES: Final = 16 * 1024
 """The size of an entry or a journal write below which its fixed cost dominates, so that batching pays."""
@@ -122,8 +126,10 @@ class Driver:
         self._loop = loop
         self._follow_ups = follow_ups
         self._wakeup = Wakeup(loop, self._on_timer)
-        self._spare_wakeup = Wakeup(loop, self._flush_spares)
-        self._spares_due_s = -math.inf
+        self._spare_wakeup = Wakeup(loop, self._check_for_stall)
+        self._spares_due_s = self._proposed_s = -math.inf
+        self._awaited_index = 0
+        """The entry that must be committed by the next check for a stall."""
         self._timer_role = Role.FOLLOWER
         """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
         self._is_writing = False
@@ -204,15 +210,29 @@ class Driver:
         self._is_about_to_flush = True
         if self._peers is None:
             self.write()
+            return
+        previous_s, self._proposed_s = self._proposed_s, self._loop.time()
+        is_due = self._proposed_s >= self._spares_due_s or self._proposed_s > previous_s + STALL_S
         # While this node's own disk is behind, the quorum needs one more follower.
-        elif self._is_writing or self._loop.time() >= self._spares_due_s or len(self._log[-1].command) >= SMALL_BYTES:
+        if is_due or self._is_writing or len(self._log[-1].command) >= SMALL_BYTES:
             self._flush_spares()
         else:
             had_spares = bool(self._replica.spares)
             self._replica.flush_to_quorum()
             if self._replica.spares and not had_spares:
-                self._spare_wakeup.set(self._spares_due_s)
+                self._await_commit()
             self.write()
+
+    def _await_commit(self) -> None:
+        self._awaited_index = self._log[-1].index
+        self._spare_wakeup.set(self._loop.time() + STALL_S)
+
+    def _check_for_stall(self) -> None:
+        """Keep the spares waiting only while new entries arrive and the earlier ones are committed without them."""
+        if self._awaited_index <= min(self._consensus.commit_index, self._log[-1].index - 1) and self._replica.spares:
+            self._await_commit()
+        elif self._replica.spares:
+            self._flush_spares()
 
     def _flush_spares(self) -> None:
         self._is_about_to_flush, self._spares_due_s = True, self._loop.time() + SPARE_INTERVAL_S
