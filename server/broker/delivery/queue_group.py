@@ -221,14 +221,14 @@ class QueueGroupDispatcher(Dispatcher):
             if slot not in choice.members:
                 choice.add(self._members[slot])
             choice.set_failing(self._members[slot], is_failing=subscriber.contact.is_silent)
-        elif slot in choice.members:
-            choice.remove(slot)
-        if slot in choice.members or (
-            (subscriber.trial or subscriber.contact.is_congested) and subscriber.contact.is_reachable
-        ):
             self._present.add(slot)
         else:
-            self._present.discard(slot)
+            if slot in choice.members:
+                choice.remove(slot)
+            if (subscriber.trial or subscriber.contact.is_congested) and subscriber.contact.is_reachable:
+                self._present.add(slot)
+            else:
+                self._present.discard(slot)
 
     def cost_of_leaving(self, slot: int) -> int:
         """Estimate the time needed to reassign a departing queue member's messages, as a multiple of one request.
