@@ -132,12 +132,14 @@ class Simulation:
 
     def settle(self, unrest: Callable[[], str]) -> None:
         """Run until `unrest`, which is too expensive to call after every callback, has nothing to report."""
-        # A poison message behind another one counts no attempts during its grace period (B458).
-        within_s = CONVERGENCE_S + 5 * self.profile.max_deliveries * self.profile.ack_wait_s
-        end = self.time.now + within_s
+        end, awaited = self.time.now + CONVERGENCE_S, set()
         while text := unrest():
+            # Consecutive poison messages each have a grace period (B458), so the limit is per message.
+            if "nor given up" in text and text not in awaited:
+                awaited.add(text)
+                end = self.time.now + CONVERGENCE_S
             if self.time.now > end:
-                raise ViolationError("R19", f"after {within_s} s, {text}: {'; '.join(map(str, self.groups))}")
+                raise ViolationError("R19", f"after {CONVERGENCE_S} s, {text}: {'; '.join(map(str, self.groups))}")
             self.wait(5 * LOOK_S)
 
     def do(self, work: Coroutine[Any, Any, Any], text: str = "a client did not finish", within_s: float = 60.0) -> Any:
