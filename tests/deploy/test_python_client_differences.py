@@ -93,5 +93,6 @@ def test_only_the_intended_differences() -> None:
 
 def test_readme_lists_the_differences() -> None:
     """The table in the client's README has exactly one row for each intended difference."""
-    _header, *rows = re.findall(r"^\| (.+?) \|", (STAN_CLIENT / "README.md").read_text(), re.MULTILINE)
+    section = (STAN_CLIENT / "README.md").read_text().partition("## Programs written for")[2]
+    _header, *rows = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
     assert rows == list(DIFFERENCES)
