@@ -1,12 +1,13 @@
 """Runs one seed: clients and operators under faults, then healing, one failover, and the verdict on the history.
 
 After healing, a publish must succeed within RECOVERY_S, and after the leader of a healthy cluster dies, within
-FAILOVER_S. All nodes must converge, and all subscribers catch up, within CONVERGENCE_S (R19).
+FAILOVER_S. All nodes must converge, and all subscribers catch up, within CONVERGENCE_S (R19), plus the time that
+B458 allows for the remaining poison messages.
 """
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
@@ -130,16 +131,12 @@ class Simulation:
         if not self.time.run_until(is_over, self.time.now + within_s):
             raise ViolationError("R19", f"{text} within {within_s} s: {'; '.join(map(str, self.groups))}")
 
-    def settle(self, unrest: Callable[[], str]) -> None:
+    def settle(self, unrest: Callable[[], str], within_s: float = CONVERGENCE_S) -> None:
         """Run until `unrest`, which is too expensive to call after every callback, has nothing to report."""
-        end, awaited = self.time.now + CONVERGENCE_S, set()
+        end = self.time.now + within_s
         while text := unrest():
-            # Consecutive poison messages each have a grace period (B458), so the limit is per message.
-            if "nor given up" in text and text not in awaited:
-                awaited.add(text)
-                end = self.time.now + CONVERGENCE_S
             if self.time.now > end:
-                raise ViolationError("R19", f"after {CONVERGENCE_S} s, {text}: {'; '.join(map(str, self.groups))}")
+                raise ViolationError("R19", f"after {within_s} s, {text}: {'; '.join(map(str, self.groups))}")
             self.wait(5 * LOOK_S)
 
     def do(self, work: Coroutine[Any, Any, Any], text: str = "a client did not finish", within_s: float = 60.0) -> Any:
@@ -232,6 +229,12 @@ class Simulation:
             return f"both cluster groups have {twice}"
         if any(link.open for link in self.links if isinstance(link, Client)):
             return "publishes are open"
+        for recording, left in self._unsettled():
+            return f"{recording.name} has neither acked nor given up {min(left)} of {recording.channel}"
+        return ""
+
+    def _unsettled(self) -> Iterator[tuple[Recording, set[int]]]:
+        """Update the recordings, and yield each that has sequences left to ack or give up, with those sequences."""
         letters = defaultdict(list)
         for message in self._read("dead.jobs"):
             letter = DeadLetter.decode(message.reply)
@@ -245,12 +248,25 @@ class Simulation:
                 }
                 done |= dropped(recording)
                 if not recording.is_abandoned and (left := {*range(recording.first_kept, channel.last_seq + 1)} - done):
-                    return f"{recording.name} has neither acked nor given up {min(left)} of {recording.channel}"
-        return ""
+                    yield recording, left
+
+    def _poison_s(self) -> float:
+        """Return the time that the slowest consumer may need to give up its remaining poison messages (B458).
+
+        Each takes one ack wait per excused delivery and per attempt. At worst, they do so one after another.
+        """
+        if not all(group.leader() for group in self.groups):  # only scenarios finish during an election
+            return 0.0
+        attempts, longest_ns = self.profile.max_deliveries, 0
+        for recording, left in self._unsettled():
+            poison = left & {one.sequence for one in self._read(recording.channel) if one.data.startswith(b"poison")}
+            excused = max(min(len(poison), recording.max_in_flight), 5 * attempts)
+            longest_ns = max(longest_ns, len(poison) * (excused + attempts) * recording.ack_wait_ns)
+        return longest_ns / 1e9
 
     def finish(self) -> None:
         """Wait until everything is at rest, and check the stores and the history."""
-        self.settle(self._unrest)
+        self.settle(self._unrest, CONVERGENCE_S + self._poison_s())
         appended = [message for group in self.groups for message in group.checks.finish()]
         self._note_only_attempts(appended)
         read = {}
