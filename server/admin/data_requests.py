@@ -153,7 +153,8 @@ class LocalDataLink(DataLink):
     def _new_retries(self, channel: object) -> Retries[object]:
         return Retries(
             lambda: self._probe(channel),
-            "the local server has stopped, has no leader, or has a leader of an earlier release",
+            "the local server has stopped, has no leader, or has a leader of release 0.5.0 or earlier: check"
+            " `stan-admin status`. Upgrade such a leader, or pass a NATS URL to --server (needs -allow_data_requests)",
         )
 
     async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:

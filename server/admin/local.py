@@ -14,6 +14,12 @@ from server.protocol.local_socket import NAME_PREFIX, NO_LEADER, URL
 
 SOCKETS: Final = Path("/proc/net/unix")
 
+NO_SOCKET_ADVICE: Final = (
+    "If the server is an FT standby, run this command on the active server (see `stan-admin status`)."
+    " If it runs release 0.5.0 or earlier, upgrade it, or pass a NATS URL to --server (needs -allow_data_requests)."
+    " Otherwise, run this command on the server's Linux machine or in its container, once the server has started"
+)
+
 
 def find_socket(url: str) -> str:
     """Return the socket name of the one server that `url` selects. Raises ServerError."""
@@ -22,13 +28,11 @@ def find_socket(url: str) -> str:
         table = SOCKETS.read_text(encoding="utf-8", errors="replace")
     found: dict[str, str] = dict(re.findall(rf"(?m) @({re.escape(NAME_PREFIX)}(\d+)\.\w+)$", table))
     names = [name for name, pid in found.items() if wanted in ("", pid)]
-    if not found:
-        raise ServerError(
-            f"no server is running here: {URL} works on Linux, on the machine or in the container of a server that has"
-            " started and is not an FT standby"
-        )
-    if len(names) != 1:
-        allowed = ", ".join(URL + pid for pid in sorted(found.values(), key=int))
+    allowed = ", ".join(URL + pid for pid in sorted(found.values(), key=int))
+    if not names:
+        others = f", available: {allowed}" if found else ""
+        raise ServerError(f"no server here accepts {url}{others}. {NO_SOCKET_ADVICE}")
+    if len(names) > 1:
         raise ServerError(f"--server {url} matches {len(names)} servers here, select one by process ID: {allowed}")
     return names[0]
 

@@ -1,16 +1,23 @@
 """Covers the choice of a local socket, and who may use it."""
 
+import asyncio
+from unittest.mock import AsyncMock
+
 import pytest
 
-from server.admin import local
+from server.admin import local, retries
+from server.admin.connection import ClusterAddress
+from server.admin.data_requests import LocalDataLink
 from server.errors import ServerError
+from server.nats.link import NoRespondersError
 from server.node.local_requests import has_access
+from server.protocol.data_requests import ReadLeader
 
 
 def test_a_server_is_never_guessed(tmp_path, monkeypatch):
     """O870: the kernel lists a socket once more for each connection."""
     monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
-    with pytest.raises(ServerError, match="no server is running here"):
+    with pytest.raises(ServerError, match="no server here accepts local://"):
         local.find_socket("local://")
     local.SOCKETS.write_text("01 5 @stan-admin.7.A\n03 6 @stan-admin.7.A\n01 8 /run/other\n")
     assert local.find_socket("local://") == "stan-admin.7.A"
@@ -21,7 +28,35 @@ def test_a_server_is_never_guessed(tmp_path, monkeypatch):
             local.find_socket(url)
 
 
+@pytest.mark.parametrize(
+    ("table", "url", "problem"),
+    [
+        ("", "local://", "no server here accepts local://"),
+        ("", "local://8", "no server here accepts local://8"),
+        ("01 5 @stan-admin.7.A\n", "local://8", "no server here accepts local://8, available: local://7"),
+    ],
+)
+def test_advice_for_a_server_without_a_socket(tmp_path, monkeypatch, table, url, problem):
+    """O870: an FT standby and a server of release 0.5.0 have none, and may share a machine with one that has."""
+    monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
+    local.SOCKETS.write_text(table)
+    with pytest.raises(ServerError) as caught:
+        local.find_socket(url)
+    assert str(caught.value).startswith(f"{problem}. ")
+    assert caught.match("FT standby.* active server")
+    assert caught.match(r"0\.5\.0.* NATS URL .*-allow_data_requests")
+
+
 @pytest.mark.parametrize(("pid", "uid", "expected"), [(5, 0, True), (5, 10, True), (5, 11, False), (0, 0, False)])
 def test_access(pid, uid, expected):
     """O870."""
     assert has_access(pid, uid, 10) == expected
+
+
+def test_advice_if_no_leader_answers(monkeypatch):
+    """O871: a leader of release 0.5.0 does not accept forwarded requests."""
+    monkeypatch.setattr(local, "find_socket", lambda _url: "stan-admin.7.A")
+    monkeypatch.setattr(local, "exchange", AsyncMock(side_effect=NoRespondersError))
+    monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
+    with pytest.raises(ServerError, match=r"leader of release 0\.5\.0.* NATS URL"):
+        asyncio.run(LocalDataLink(ClusterAddress("local://")).request(ReadLeader(channel=None)))
