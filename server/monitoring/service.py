@@ -1,6 +1,6 @@
 """Assembles the monitoring service from its endpoints, the HTTP server and the NATS server proxy (O300-O304).
 
-This module, and aiohttp with it, is imported only if a monitoring port is configured.
+This module is imported only if a monitoring port is configured.
 """
 
 import asyncio

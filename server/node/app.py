@@ -123,7 +123,7 @@ class Server:
         port = self._early.listeners.monitoring
         if port is None:
             return
-        from server.monitoring.service import Monitoring  # noqa: PLC0415  aiohttp is slow to import, and often unused
+        from server.monitoring.service import Monitoring  # noqa: PLC0415  it is slow to import, and often unused
 
         monitoring = Monitoring(self._reloader.options, self._source, self._early.nats.child, self._status_watch().view)
         self._stops.push_async_callback(monitoring.stop)

@@ -70,7 +70,7 @@ def test_nobody_pays_for_what_he_does_not_use() -> None:
     code = "import sys, server.node.app, server.node.launch, server.cli.serve_command; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     unused = {
-        "aiohttp",
+        "httptools",
         "msgpack",
         "nkeys",
         "server.cluster.ft",

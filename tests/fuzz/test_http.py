@@ -116,7 +116,7 @@ class FakeChild:
         self.bad: list[bytes] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        expected = rb"(GET|HEAD) /[\x21-\x7e]* HTTP/1\.1\r\nHost: 127\.0\.0\.1:\d+\r\nConnection: close\r\n\r\n"
+        expected = rb"(GET|HEAD|POST) /[\x21-\x7e]* HTTP/1\.1\r\nHost: 127\.0\.0\.1:\d+\r\nConnection: close\r\n\r\n"
         with suppress(OSError, asyncio.IncompleteReadError):
             head = await reader.readuntil(b"\r\n\r\n")
             if re.fullmatch(expected, head) is None:

@@ -56,7 +56,7 @@ sys.exit(main(words))
 """Runs the server, and pauses before `step` until `fifo` is written. A step is a module to import, or the recovery."""
 
 NEEDED_LATER: Final = {
-    *("aiohttp", "cryptography", "google.protobuf", "importlib.metadata", "lmdb", "nats", "nkeys",
+    *("httptools", "cryptography", "google.protobuf", "importlib.metadata", "lmdb", "nats", "nkeys",
       "psycopg", "pydantic"),
     *("pymysql", "pysyncobj", "raft.node", "rich", "server.node.app", "server.broker.ingest",
       "server.node.leader", "store.machine", "typer"),
@@ -146,7 +146,7 @@ async def test_connect_before_the_server_is_imported(kind: str, tmp_path: Path) 
         )
         options = () if url else ("-c", str(tmp_path / "stan.conf"))
         server, modules, fifo = stack.enter_context(paused("server.node.app", tmp_path, options=options, nats_url=url))
-        assert modules & {"aiohttp", "google.protobuf", "lmdb", "pysyncobj", "rich", "typer"} == set()
+        assert modules & {"httptools", "google.protobuf", "lmdb", "pysyncobj", "rich", "typer"} == set()
         wait_served(server.monitoring_port, served=True, timeout_s=START_TIMEOUT_S)
         await connects_once(server, fifo)
 

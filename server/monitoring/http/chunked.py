@@ -9,14 +9,11 @@ import asyncio
 from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
-from aiohttp import HttpVersion10, HttpVersion11, hdrs, web
-
 from server.clock import monotonic_ns
-from server.monitoring.response import EndpointResponse, text_response
+from server.monitoring.response import EndpointResponse
 
-from .limits import CHUNK_BYTES, PRODUCE_NS, SERVER_NAME, HttpLimits
-
-SUPPORTED_VERSIONS: Final = (HttpVersion10, HttpVersion11)
+from .exchange import Exchange, response_headers
+from .limits import CHUNK_BYTES, PRODUCE_NS, HttpLimits
 
 TOO_MANY: Final = "503 too many concurrent large responses, try again later"
 
@@ -30,9 +27,7 @@ class ResponseSender:
         """Lets only one HTTP response at a time generate its body, so that all share a time budget per iteration."""
         self._slots = asyncio.Semaphore(limits.large_responses_max)
 
-    async def send_response(
-        self, request: web.BaseRequest, create: Callable[[], EndpointResponse]
-    ) -> web.StreamResponse:
+    async def send_response(self, exchange: Exchange, create: Callable[[], EndpointResponse]) -> None:
         """Call `create` and send the response that it returns.
 
         Raises TimeoutError if sending takes longer than `response_s`, and ConnectionError if the client disconnects.
@@ -47,10 +42,10 @@ class ResponseSender:
             while size < CHUNK_BYTES:  # a small response needs no slot, however many chunks it has
                 produced = await self._produce(chunks, CHUNK_BYTES - size)
                 if not produced:
-                    return await send(request, result, "".join(first))
+                    return await exchange.send(result, "".join(first))
                 first += produced
                 size += sum(map(len, produced))
-            return await self._send_large(request, result, first, chunks)
+            return await self._send_large(exchange, result, first, chunks)
         finally:
             if isinstance(chunks, Generator):
                 chunks.close()  # otherwise a traceback could keep the generator's records in memory
@@ -63,31 +58,23 @@ class ResponseSender:
         return "".join(produced)
 
     async def _send_large(
-        self, request: web.BaseRequest, result: EndpointResponse, first: list[str], chunks: Iterator[str]
-    ) -> web.StreamResponse:
+        self, exchange: Exchange, result: EndpointResponse, first: list[str], chunks: Iterator[str]
+    ) -> None:
         try:
             async with asyncio.timeout(self._limits.response_wait_s):
                 await self._slots.acquire()
         except TimeoutError:
-            return await send_text(request, 503, TOO_MANY)
+            return await exchange.send_text(503, TOO_MANY)
         try:
             async with asyncio.timeout(self._limits.response_s):
-                return await self._write_chunks(request, result, first, chunks)
+                await exchange.start(result.status, response_headers(result))
+                produced = first
+                while produced and exchange.wants_body:
+                    await exchange.write("".join(produced).encode())
+                    produced = await self._produce(chunks)
+                return await exchange.finish()
         finally:
             self._slots.release()
-
-    async def _write_chunks(
-        self, request: web.BaseRequest, result: EndpointResponse, first: list[str], chunks: Iterator[str]
-    ) -> web.StreamResponse:
-        response = web.StreamResponse(status=result.status, headers=response_headers(result))
-        await response.prepare(request)
-        if request.method != hdrs.METH_HEAD:
-            produced = first
-            while produced:
-                await response.write("".join(produced).encode())
-                produced = await self._produce(chunks)
-        await response.write_eof()
-        return response
 
     async def _produce(self, chunks: Iterator[str], wanted: int = CHUNK_BYTES) -> list[str]:
         """Generate more of a response body, until there are `wanted` characters or the time budget is used up.
@@ -105,28 +92,3 @@ class ResponseSender:
                     break
             await asyncio.sleep(0)
         return produced
-
-
-async def send(request: web.BaseRequest, result: EndpointResponse, text: str) -> web.StreamResponse:
-    """Send a complete response with the status and headers of `result`, and `text` as its body.
-
-    The connection is then closed if the request has a body, requests an upgrade or uses an unsupported HTTP version.
-    """
-    response = web.Response(status=result.status, headers=response_headers(result), body=text.encode())
-    if request.body_exists or hdrs.UPGRADE in request.headers or request.version not in SUPPORTED_VERSIONS:
-        response.force_close()
-    await response.prepare(request)
-    await response.write_eof()
-    return response
-
-
-async def send_text(
-    request: web.BaseRequest, status: int, text: str, headers: tuple[tuple[str, str], ...] = ()
-) -> web.StreamResponse:
-    """Send a one-line plain-text response (O308)."""
-    result = text_response(status, text, headers)
-    return await send(request, result, "".join(result.body))
-
-
-def response_headers(result: EndpointResponse) -> list[tuple[str, str]]:
-    return [(hdrs.CONTENT_TYPE, result.content_type), *result.headers, (hdrs.SERVER, SERVER_NAME)]

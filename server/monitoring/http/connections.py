@@ -1,195 +1,195 @@
 """Accepts connections on the monitoring port, and enforces their timeouts and the connection limit.
 
 A connection always has a deadline, except while a response is being generated, which has its own limits. The socket is
-aborted if the client takes too long to send its request headers, to read the response, or to finish closing. At most
+closed if the client takes too long to send its request headers, to read the response, or to finish closing. At most
 `connections_max` connections are open. At that limit, a new connection evicts the one that has been idle longest.
 """
 
 import asyncio
 import logging
 import socket
-from collections.abc import Callable
+import ssl
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from http import HTTPStatus
-from typing import Final
+from typing import Final, cast
 
-from aiohttp import hdrs, web
-
-from .limits import SERVER_NAME, HttpLimits
+from .exchange import Exchange
+from .limits import HttpLimits
 from .listener import MonitoringPort
+from .parsing import RequestParser
 
 logger = logging.getLogger(__name__)
-
-BODY_DISCARD_S: Final = 1.0
-"""Time in seconds for which the body of a rejected request is read and discarded, so that the client sees the error."""
 
 READ_BYTES: Final = 4096
 """Maximum number of bytes read from a connection in one loop iteration. Most requests are shorter."""
 
-_disabled_logger = logging.getLogger(f"{__name__}.aiohttp")
-_disabled_logger.disabled = True  # aiohttp logs a traceback per bad request, so any client could flood the log
+QUEUED_MAX: Final = 32
+"""The number of waiting pipelined requests at which reading pauses."""
+
+Handler = Callable[[Exchange], Awaitable[None]]
 
 
-class HttpConnection(web.RequestHandler, asyncio.BufferedProtocol):
-    """One client connection, from accept to close.
+class HttpConnection(asyncio.BufferedProtocol):
+    """One client connection. `serve` runs it from accept to close, and is cancelled when the connection is lost.
 
-    As a `BufferedProtocol`, it limits how much is read in one loop iteration. The default of 256 KiB can hold tens of
-    thousands of HTTP chunks, which aiohttp would parse without yielding.
+    As a `BufferedProtocol`, it limits how much is read in one loop iteration. The default of 256 KiB can hold thousands
+    of requests, which would be parsed without yielding.
     """
 
-    __slots__ = (
-        "_buffer",
-        "_connected",
-        "_deadline",
-        "_ignores_rest",
-        "_limits",
-        "_on_lost",
-        "_socket",
-        "idle_since",
-        "is_responding",
-    )
+    _transport: asyncio.Transport
 
-    def __init__(
-        self,
-        server: web.Server,
-        accepted: socket.socket,
-        *,
-        limits: HttpLimits,
-        on_lost: Callable[["HttpConnection"], None],
-    ) -> None:
-        loop = asyncio.get_running_loop()
-        super().__init__(
-            server,
-            loop=loop,
-            keepalive_timeout=limits.idle_s,
-            logger=_disabled_logger,
-            access_log=_disabled_logger,
-            max_line_size=limits.line_max_bytes,
-            max_field_size=limits.line_max_bytes,
-            max_headers=limits.headers_max,
-            lingering_time=BODY_DISCARD_S,
-            auto_decompress=False,
-        )
-        self._socket = accepted
+    def __init__(self, accepted: socket.socket, tls: ssl.SSLContext | None, limits: HttpLimits) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.socket = accepted
+        self._tls = tls
         self._limits = limits
-        self._on_lost = on_lost
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self._ignores_rest = False
+        self._parser = RequestParser(limits)
+        self._task: asyncio.Task[None] | None = None
+        self._changed = asyncio.Event()
+        self._eof_timer: asyncio.TimerHandle | None = None
+        self._is_connected = False
+        self._is_writable = True
+        self._expects_input = True
         self.is_responding = False
-        self.idle_since = loop.time()
+        self.idle_since = self._loop.time()
         """The event loop time at which the connection began to wait for a request. Unused while it is responding."""
-        self._deadline: asyncio.TimerHandle | None = loop.call_later(limits.head_s, self.abort)
+
+    async def serve(self, handle: Handler) -> None:
+        """Pass each request to `handle`. Timeouts, disconnects and failed TLS handshakes are not logged."""
+        self._task = asyncio.current_task()
+        try:
+            await self._loop.connect_accepted_socket(
+                lambda: self,
+                self.socket,
+                ssl=self._tls,
+                ssl_handshake_timeout=self._limits.head_s if self._tls else None,
+            )
+            await self._respond_to_all(handle)
+            if not self._transport.is_closing():
+                self._transport.close()
+            await self._wait(lambda: not self._is_connected, self._limits.write_s)
+        except OSError as error:
+            error.__traceback__ = None  # a reference cycle through asyncio's frames would retain 256 KiB per handshake
+        finally:
+            self._task = None
+            self._parser.close()
+            self.abort()
+
+    async def _respond_to_all(self, handle: Handler) -> None:
+        parser, limits = self._parser, self._limits
+        head_s = self.idle_since + limits.head_s - self._loop.time()  # the TLS handshake counts too
+        while await self._receive(lambda: parser.requests, head_s):
+            exchange = Exchange(parser.requests.popleft(), self)
+            self.is_responding = True
+            await handle(exchange)
+            self.is_responding = False
+            self.idle_since = self._loop.time()
+            if exchange.request.has_body:  # closing with unread input would send a reset, which can hide the response
+                if self._transport.can_write_eof():
+                    self._transport.write_eof()
+                await self._receive(lambda: False, limits.linger_s)
+            if not exchange.keeps_alive:
+                return
+            await asyncio.sleep(0)  # pipelined requests must not block the event loop
+            if not await self._receive(lambda: parser.requests or parser.has_partial_request, limits.idle_s):
+                return
+            head_s = limits.head_s
+
+    async def _receive(self, condition: Callable[[], object], timeout_s: float) -> bool:
+        """Read until `condition` is true. Return False if the input ends or the timeout expires first."""
+        if not condition():
+            self._transport.resume_reading()
+            with suppress(TimeoutError):
+                await self._wait(lambda: condition() or not self._expects_input, timeout_s)
+        return bool(condition())
+
+    async def write(self, data: bytes) -> None:
+        if self._transport.is_closing():
+            raise ConnectionResetError
+        self._transport.write(data)
+        await self._wait(lambda: self._is_writable, self._limits.write_s)
+
+    async def _wait(self, condition: Callable[[], object], timeout_s: float) -> None:
+        deadline = self._loop.time() + timeout_s
+        while not condition():
+            self._changed.clear()
+            async with asyncio.timeout_at(deadline):
+                await self._changed.wait()
+
+    def ignore_further_requests(self) -> None:
+        """Discard all input, but keep reading: a paused TLS transport does not report a disconnect."""
+        self._parser.discard_rest()
+        if self._is_connected:
+            self._transport.resume_reading()
+
+    def close(self) -> None:
+        """Close the connection after the current response, if any."""
+        self.ignore_further_requests()
+        self._expects_input = False
+        self._changed.set()
+        if not self._is_connected:
+            self.abort()
+
+    def abort(self) -> None:
+        """Abort the connection immediately, whatever its state."""
+        if self._is_connected:
+            self._transport.abort()
+        else:  # this fails a TLS handshake
+            with suppress(OSError):
+                self.socket.shutdown(socket.SHUT_RDWR)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Set the write buffer limits. With TLS, asyncio calls this after the handshake."""
-        assert isinstance(transport, asyncio.WriteTransport)
+        self._transport = cast("asyncio.Transport", transport)
+        self._is_connected = True
         # Pause writing whenever any data is buffered, so that a pause means that the client is not reading.
         # A TLS transport would pause even with an empty buffer if the limit were 0.
-        is_tls = transport.get_extra_info("sslcontext") is not None
-        transport.set_write_buffer_limits(high=1 if is_tls else 0, low=0)
-        super().connection_made(transport)
+        self._transport.set_write_buffer_limits(high=1 if self._tls else 0, low=0)
 
-    def connection_lost(self, exc: BaseException | None) -> None:
-        self._set_deadline(None)
-        super().connection_lost(exc)
-        self._on_lost(self)
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  the reason is not logged
+        self._is_connected = False
+        self._transport.close()  # unlike abort(), this breaks a reference cycle within the transport
+        del self._transport  # with TLS, it still refers to this object
+        for pending in (self._task, self._eof_timer):
+            if pending is not None:
+                pending.cancel()
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  the buffer has a fixed size
         """Return the receive buffer. It is a memoryview because the TLS transport writes into slices of it."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Pass the received bytes to the HTTP parser, unless the rest of the request is being discarded."""
-        if not self._ignores_rest:
-            self.data_received(bytes(self._buffer[:nbytes]))
+        if not self._parser.is_finished:
+            self._parser.feed(self._buffer[:nbytes])
+            self._changed.set()
+            if len(self._parser.requests) >= QUEUED_MAX:
+                self._transport.pause_reading()
 
-    def data_received(self, data: bytes) -> None:
-        """Parse request data, and start the timeout for the request headers if no response is in progress."""
-        super().data_received(data)
-        if not self.is_responding:
-            self._tighten_deadline(self._limits.head_s)
+    def eof_received(self) -> bool:
+        """Keep responding for `linger_s`: the client may have left, or have closed only its own side, as `nc` does."""
+        self._expects_input = False
+        self._changed.set()
+        self._eof_timer = self._eof_timer or self._loop.call_later(self._limits.linger_s, self.abort)
+        return self._tls is None  # asyncio cannot keep a TLS connection half open
 
     def pause_writing(self) -> None:
-        """Start the write timeout, because the client is not reading the response."""
-        super().pause_writing()
-        self._tighten_deadline(self._limits.write_s)
+        self._is_writable = False
 
     def resume_writing(self) -> None:
-        """Cancel the write timeout, because the client has read all buffered data."""
-        super().resume_writing()
-        if self.is_responding:
-            self._set_deadline(None)
-
-    def begin_response(self) -> None:
-        self.is_responding = True
-        if not self.writing_paused:
-            self._set_deadline(None)
-
-    def ignore_rest(self) -> None:
-        """Discard all further input. The body of a rejected request is read only so that the client sees the error."""
-        self._ignores_rest = True
-
-    def end_response(self) -> None:
-        """Mark the connection as idle after a response, and set the deadline for the next request or the close."""
-        loop = asyncio.get_running_loop()
-        self.is_responding = False
-        self.idle_since = loop.time()
-        self._set_deadline(self.idle_since + self._limits.idle_s + self._limits.write_s)
-
-    def abort(self) -> None:
-        """Abort the connection immediately, whatever its state. `connection_lost` is called afterwards."""
-        if self.transport is not None:
-            self.transport.abort()
-        else:  # during the TLS handshake, or closed but not yet flushed
-            with suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
-
-    def abandon(self) -> None:
-        """Clean up after a failed TLS handshake, for which asyncio does not call `connection_lost`."""
-        self._set_deadline(None)
-        self._on_lost(self)
-
-    def handle_error(
-        self,
-        request: web.BaseRequest,
-        status: int = 500,
-        exc: BaseException | None = None,
-        message: str | None = None,  # noqa: ARG002  it may quote request headers
-    ) -> web.StreamResponse:
-        """Return the response to a malformed request. The request is neither echoed nor logged."""
-        if exc is not None:
-            exc.__traceback__ = None  # break a reference cycle through aiohttp's frame that retains the connection
-        if request.writer.output_size > 0:
-            raise ConnectionResetError("cannot send an HTTP error: the response has already started") from exc
-        text = f"{status} {HTTPStatus(status).phrase}\n"
-        response = web.Response(status=status, text=text, headers={hdrs.SERVER: SERVER_NAME})
-        response.force_close()
-        return response
-
-    def _tighten_deadline(self, delay_s: float) -> None:
-        """Set the deadline to `delay_s` seconds from now, unless an earlier deadline is already set."""
-        at = asyncio.get_running_loop().time() + delay_s
-        if self._deadline is None or self._deadline.when() > at:
-            self._set_deadline(at)
-
-    def _set_deadline(self, at: float | None) -> None:
-        if self._deadline is not None:
-            self._deadline.cancel()
-        self._deadline = asyncio.get_running_loop().call_at(at, self.abort) if at is not None else None
+        self._is_writable = True
+        self._changed.set()
 
 
 class Acceptor:
     """Accepts connections, at most one per loop iteration, and enforces the connection limit."""
 
-    def __init__(self, port: MonitoringPort, server: web.Server, accepting: asyncio.Event, limits: HttpLimits) -> None:
+    def __init__(self, port: MonitoringPort, handle: Handler, accepting: asyncio.Event, limits: HttpLimits) -> None:
         self._port = port
         self._listener = port.socket
-        self._server = server
+        self._handle = handle
         self._limits = limits
         self._open: set[HttpConnection] = set()
-        self._handshakes: set[asyncio.Task[None]] = set()
-        self._empty = asyncio.Event()
-        self._empty.set()
+        self._tasks: set[asyncio.Task[None]] = set()
         self._accepting = asyncio.create_task(self._accept_all(accepting), name="monitoring accept")
 
     @property
@@ -201,24 +201,11 @@ class Acceptor:
         self._accepting.cancel()
         await asyncio.wait((self._accepting,))
         self._listener.close()
-        for connection in list(self._open):
-            if connection.is_responding:
-                connection.close()  # takes effect after the current response
-            elif connection.connected:
-                connection.force_close()
-            else:
-                connection.abort()
-        await self._wait_empty()
-        for connection in list(self._open):
-            connection.abort()
-        await self._wait_empty()
-
-    async def _wait_empty(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.stop_s / 2):
-                await self._empty.wait()
-                if self._handshakes:
-                    await asyncio.wait(self._handshakes)
+        for end in (HttpConnection.close, HttpConnection.abort):
+            for connection in self._open:
+                end(connection)
+            if self._tasks:
+                await asyncio.wait(self._tasks, timeout=self._limits.stop_s / 2)
 
     async def _accept_all(self, accepting: asyncio.Event) -> None:
         await accepting.wait()
@@ -244,27 +231,12 @@ class Acceptor:
         if len(self._open) >= self._limits.connections_max and not self._evict_idle():
             accepted.close()
             return
-        connection = HttpConnection(self._server, accepted, limits=self._limits, on_lost=self._remove)
+        connection = HttpConnection(accepted, self._port.ssl_context, self._limits)
+        task = asyncio.create_task(connection.serve(self._handle), name="monitoring connection")
         self._open.add(connection)
-        self._empty.clear()
-        task = asyncio.create_task(self._connect(connection, accepted), name="monitoring connect")
-        self._handshakes.add(task)
-        task.add_done_callback(self._handshakes.discard)
-
-    async def _connect(self, connection: HttpConnection, accepted: socket.socket) -> None:
-        """Attach the socket to `connection` and perform the TLS handshake, if any. Failures are not logged."""
-        is_tls = self._port.ssl_context is not None
-        try:
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: connection,
-                accepted,
-                ssl=self._port.ssl_context,
-                ssl_handshake_timeout=self._limits.head_s if is_tls else None,
-                ssl_shutdown_timeout=self._limits.write_s if is_tls else None,
-            )
-        except OSError as error:
-            error.__traceback__ = None  # as in `handle_error`: asyncio's frames would retain 256 KiB per handshake
-            connection.abandon()
+        self._tasks.add(task)
+        task.add_done_callback(lambda _: self._open.discard(connection))
+        task.add_done_callback(self._tasks.discard)
 
     def _evict_idle(self) -> bool:
         """Abort the longest-idle connection, and return whether one had been idle for at least `evict_after_s`.
@@ -275,11 +247,6 @@ class Acceptor:
         oldest = min(waiting, key=lambda connection: connection.idle_since, default=None)
         if oldest is None or oldest.idle_since + self._limits.evict_after_s > asyncio.get_running_loop().time():
             return False
-        self._remove(oldest)
+        self._open.remove(oldest)
         oldest.abort()
         return True
-
-    def _remove(self, connection: HttpConnection) -> None:
-        self._open.discard(connection)
-        if not self._open:
-            self._empty.set()

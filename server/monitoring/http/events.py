@@ -10,9 +10,8 @@ import socket
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from aiohttp import hdrs, web
-
-from server.monitoring.http.chunked import ResponseSender, response_headers, send_text
+from server.monitoring.http.chunked import ResponseSender
+from server.monitoring.http.exchange import Exchange, response_headers
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.response import EndpointResponse
 
@@ -50,21 +49,19 @@ class EventStream:
         self._producer: asyncio.Task[None] | None = None
         self._is_stopped = False
 
-    async def send(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def send(self, exchange: Exchange) -> None:
         if self._is_stopped:
-            return await send_text(request, 503, STOPPING)
+            return await exchange.send_text(503, STOPPING)
         if self._client_count >= self._limits.event_clients_max:
-            return await send_text(request, 503, TOO_MANY)
+            return await exchange.send_text(503, TOO_MANY)
         self._client_count += 1
         try:
-            response = web.StreamResponse(status=HEAD.status, headers=response_headers(HEAD))
-            response.force_close()
-            await response.prepare(request)
-            if request.method != hdrs.METH_HEAD:
-                _set_user_timeout(request.transport, self._limits.write_s)
-                await self._forward_events(response)
-            await response.write_eof()
-            return response
+            exchange.keeps_alive = False
+            await exchange.start(HEAD.status, response_headers(HEAD))
+            if exchange.wants_body:
+                _set_user_timeout(exchange.connection.socket, self._limits.write_s)
+                await self._forward_events(exchange)
+            return await exchange.finish()
         finally:
             self._client_count -= 1
 
@@ -76,13 +73,13 @@ class EventStream:
             if not self._next.done():  # the task was cancelled before it started
                 self._next.set_result(b"")
 
-    async def _forward_events(self, response: web.StreamResponse) -> None:
+    async def _forward_events(self, exchange: Exchange) -> None:
         if self._producer is None or self._producer.done():
             self._next = asyncio.get_running_loop().create_future()
             self._producer = asyncio.create_task(self._produce_events(), name="monitoring events")
         event = self._last or await asyncio.shield(self._next)
         while event:
-            await response.write(event)
+            await exchange.write(event)
             event = await asyncio.shield(self._next)
 
     async def _produce_events(self) -> None:
@@ -100,11 +97,10 @@ class EventStream:
             self._next.set_result(b"")
 
 
-def _set_user_timeout(transport: asyncio.Transport | None, timeout_s: float) -> None:
+def _set_user_timeout(connected: socket.socket, timeout_s: float) -> None:
     """Make the kernel drop the connection if sent data stays unacknowledged for `timeout_s` seconds.
 
     Otherwise a client that has disappeared would keep its connection for about 15 minutes.
     """
-    connected = None if transport is None else transport.get_extra_info("socket")
-    if connected is not None and hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
+    if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(timeout_s * 1000))

@@ -23,8 +23,10 @@ class HttpLimits:
     """Keep-alive timeout between two requests. It is longer than the usual scrape interval of 60 seconds."""
     write_s: float = 10.0
     """Timeout for the client to read one write of about 64 KiB at most. A slower client is disconnected."""
+    linger_s: float = 1.0
+    """Time for which a half-closed connection stays open, to finish a response or to discard a rejected body."""
     line_max_bytes: int = 8190
-    """Maximum length of the request line and of each header line, in bytes."""
+    """Maximum length of the request target, and of the name and the value of each header, in bytes."""
     headers_max: int = 64
     """Maximum number of header lines in a request."""
     large_responses_max: int = 4

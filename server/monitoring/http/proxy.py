@@ -4,32 +4,31 @@ Only the method, path and query are forwarded. Request headers are not, so crede
 reach the child. The child's status, headers and body are relayed as they arrive.
 """
 
+import asyncio
 import os
-from collections.abc import Iterator
+import socket
+from contextlib import ExitStack, closing
 from typing import Final, Protocol
 
-import aiohttp
-from aiohttp import hdrs, web
-from yarl import URL
+from httptools import HttpParserError
 
 from server.nats.embedded.command import LOOPBACK
 
-from .chunked import send_text
-from .limits import CHUNK_BYTES, SERVER_NAME, HttpLimits
+from .exchange import Exchange
+from .limits import CHUNK_BYTES, HttpLimits
+from .parsing import ResponseParser
 
-_EXCLUDED_HEADERS: Final = frozenset(
-    name.lower()
-    for name in (
-        hdrs.CONNECTION,
-        hdrs.KEEP_ALIVE,
-        hdrs.TE,
-        hdrs.TRAILER,
-        hdrs.TRANSFER_ENCODING,
-        hdrs.UPGRADE,
-        hdrs.SERVER,
-    )
+_EXCLUDED_HEADERS: Final = (
+    "connection",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "server",
+    "date",
 )
-"""Response headers that are not relayed: hop-by-hop headers (RFC 9110, 7.6.1) and `Server`."""
+"""Response headers that are not relayed: hop-by-hop headers (RFC 9110, 7.6.1), and those that `Exchange` adds."""
 
 
 class Child(Protocol):
@@ -45,58 +44,57 @@ class ChildProxy:
 
     def __init__(self, child: Child, limits: HttpLimits) -> None:
         self._child = child
-        self._session = aiohttp.ClientSession(
-            # Use a new connection per request: the child may restart in between, and loopback connections are cheap.
-            connector=aiohttp.TCPConnector(limit=limits.child_connections_max, force_close=True),
-            timeout=aiohttp.ClientTimeout(
-                total=limits.response_s, connect=limits.child_connect_s, sock_read=limits.child_read_s
-            ),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            auto_decompress=False,
-            skip_auto_headers=(hdrs.ACCEPT, hdrs.ACCEPT_ENCODING, hdrs.USER_AGENT),
-            read_bufsize=CHUNK_BYTES,
-        )
+        self._limits = limits
+        self._slots = asyncio.Semaphore(limits.child_connections_max)
 
-    async def send(self, request: web.BaseRequest, path: str, query: str) -> web.StreamResponse:
+    async def send(self, exchange: Exchange, path: str, query: str) -> None:
         """Relay the child's response for the percent-encoded `path` and `query`, or send 502 if it does not respond.
 
-        Raises TimeoutError or ConnectionError if the child or the client fails while the body is being sent.
+        Raises ConnectionError if the child or the client fails while the body is being sent.
         """
         port = self._child.http_port
         if port == 0:
-            return await send_text(request, 502, "502 the NATS server is not running at the moment")
-        url = URL.build(scheme="http", host=LOOPBACK, port=port, path=path, query_string=query, encoded=True)
-        response: web.StreamResponse | None = None
+            return await exchange.send_text(502, "502 the NATS server is not running at the moment")
         try:
-            async with self._session.request(request.method, url, allow_redirects=False) as upstream:
-                response = web.StreamResponse(
-                    status=upstream.status, reason=upstream.reason, headers=list(_headers(upstream))
-                )
-                await response.prepare(request)
-                async for chunk in upstream.content.iter_any():
-                    await response.write(chunk)
-                await response.write_eof()
-                return response
-        except (aiohttp.ClientError, TimeoutError) as error:
-            if response is not None:
+            async with asyncio.timeout(self._limits.response_s):
+                return await self._forward(exchange, port, f"{path}?{query}" if query else path)
+        except (OSError, HttpParserError) as error:
+            if exchange.has_started:
                 raise ConnectionResetError("the proxied response was interrupted") from error
-            return await send_text(request, 502, f"502 the NATS server did not respond: {_reason(error)}")
+            return await exchange.send_text(502, f"502 the NATS server did not respond: {_reason(error)}")
 
-    async def close(self) -> None:
-        """Close the connections to the child. This method is idempotent."""
-        await self._session.close()
+    async def _forward(self, exchange: Exchange, port: int, target: str) -> None:
+        """Use a new connection per request: the child may restart in between, and loopback connections are cheap."""
+        loop = asyncio.get_running_loop()
+        request = f"{exchange.request.method} {target} HTTP/1.1\r\nHost: {LOOPBACK}:{port}\r\nConnection: close\r\n\r\n"
+        with ExitStack() as stack:
+            async with asyncio.timeout(self._limits.child_connect_s):
+                await self._slots.acquire()
+                stack.callback(self._slots.release)
+                upstream = stack.enter_context(socket.socket())
+                upstream.setblocking(False)
+                await loop.sock_connect(upstream, (LOOPBACK, port))
+                await loop.sock_sendall(upstream, request.encode())
+            response = stack.enter_context(closing(ResponseParser(self._limits)))
+            body = b""
+            while not response.status:
+                body = response.feed(await self._receive(upstream))
+            headers = [(name, value) for name, value in response.headers if name.lower() not in _EXCLUDED_HEADERS]
+            await exchange.start(response.status, headers)
+            await exchange.write(body)
+            while exchange.wants_body and not response.is_finished:
+                await exchange.write(response.feed(await self._receive(upstream)))
+            await exchange.finish()
 
-
-def _headers(upstream: aiohttp.ClientResponse) -> Iterator[tuple[str, str]]:
-    for name, value in upstream.headers.items():
-        if name.lower() not in _EXCLUDED_HEADERS:
-            yield name, value
-    yield hdrs.SERVER, SERVER_NAME
+    async def _receive(self, upstream: socket.socket) -> bytes:
+        await asyncio.sleep(0)  # sock_recv does not yield while data is available
+        async with asyncio.timeout(self._limits.child_read_s):
+            return await asyncio.get_running_loop().sock_recv(upstream, CHUNK_BYTES)
 
 
 def _reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "timeout"
-    if isinstance(error, aiohttp.ClientOSError) and error.errno:
+    if isinstance(error, OSError) and error.errno:
         return os.strerror(error.errno).lower()
     return "invalid HTTP response"

@@ -6,9 +6,7 @@ Any method is answered like GET. Unlike the original, it rejects requests with a
 import asyncio
 import logging
 from collections.abc import Iterator
-from typing import Final, Protocol
-
-from aiohttp import hdrs, web
+from typing import Protocol
 
 from server.monitoring import routes
 from server.monitoring.console.page import Console
@@ -18,14 +16,14 @@ from server.monitoring.node_status import NodeStatus, is_degraded
 from server.monitoring.response import EndpointResponse
 from server.monitoring.routes import Responder, Route
 
-from .chunked import SUPPORTED_VERSIONS, ResponseSender, send, send_text
-from .connections import Acceptor, HttpConnection
+from .chunked import ResponseSender
+from .connections import Acceptor
 from .events import EventStream
+from .exchange import Exchange
 from .limits import HttpLimits
 from .listener import MonitoringPort
+from .parsing import MALFORMED, SUPPORTED_VERSIONS
 from .proxy import Child, ChildProxy
-
-SHUTDOWN_TIMEOUT_S: Final = 0.1
 
 logger = logging.getLogger(__name__)
 
@@ -67,8 +65,7 @@ class MonitoringServer:
         self._proxy = None if child is None else ChildProxy(child, limits)
         self._sender = ResponseSender(limits)
         self._events = EventStream(endpoints.next_event, self._sender, limits)
-        self._server = web.Server(self._handle, handler_cancellation=True)
-        self._acceptor = Acceptor(port, self._server, accepting, limits)
+        self._acceptor = Acceptor(port, self._handle, accepting, limits)
 
     @property
     def connection_count(self) -> int:
@@ -78,52 +75,43 @@ class MonitoringServer:
         """Close the port and all connections within about `HttpLimits.stop_s`. This method is idempotent."""
         await self._events.stop()  # event responses never finish on their own
         await self._acceptor.close()
-        await self._server.shutdown(SHUTDOWN_TIMEOUT_S)
-        if self._proxy is not None:
-            await self._proxy.close()
 
-    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Handle one request. The response is sent here, not by aiohttp, so that this server's timeouts cover it."""
-        connection = request.protocol
-        assert isinstance(connection, HttpConnection)
-        connection.begin_response()
-        if request.body_exists:
-            connection.ignore_rest()
+    async def _handle(self, exchange: Exchange) -> None:
+        """Respond to one request. An OSError aborts the connection, so that the client sees an incomplete response."""
         try:
-            return await self._validate_and_route(request)
-        except ConnectionError:
-            raise  # aiohttp closes the connection: the client disconnected, or must see that the body is incomplete
-        except TimeoutError:
-            raise ConnectionResetError("the client reads too slowly") from None
+            await self._validate_and_route(exchange)
+        except (ConnectionError, TimeoutError):
+            raise
         except Exception as error:  # top level of the request
-            logger.exception("monitoring request failed: path=%s", request.raw_path.partition("?")[0])
-            if request.writer.output_size:
+            logger.exception("monitoring request failed: path=%s", exchange.request.target.partition("?")[0])
+            if exchange.has_started:
                 raise ConnectionResetError("the request failed after part of the response was sent") from error
-            return await send_text(request, 500, "500 internal server error: see the server's log")
-        finally:
-            connection.end_response()
+            await exchange.send_text(500, "500 internal server error: see the server's log")
 
-    async def _validate_and_route(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _validate_and_route(self, exchange: Exchange) -> None:
+        request = exchange.request
+        if request is MALFORMED:  # not logged, or any client could flood the log
+            return await exchange.send_text(400, "400 Bad Request")
         if request.version not in SUPPORTED_VERSIONS:
-            return await send_text(request, 505, "505 HTTP version not supported: use HTTP/1.0 or HTTP/1.1")
-        if request.method == hdrs.METH_CONNECT:  # a successful response would open a tunnel
-            return await send_text(request, 405, "405 method not allowed: use GET or HEAD", (("Allow", "GET, HEAD"),))
-        if request.body_exists:
-            return await send_text(request, 413, "413 requests with a body are not accepted")
-        route = routes.route(request.raw_path, base_path=self._base_path, has_child=self._proxy is not None)
+            return await exchange.send_text(505, "505 HTTP version not supported: use HTTP/1.0 or HTTP/1.1")
+        if request.method == "CONNECT":  # a successful response would open a tunnel
+            return await exchange.send_text(405, "405 method not allowed: use GET or HEAD", (("Allow", "GET, HEAD"),))
+        if request.has_body:
+            return await exchange.send_text(413, "413 requests with a body are not accepted")
+        route = routes.route(request.target, base_path=self._base_path, has_child=self._proxy is not None)
         if route is None:
-            return await send_text(request, 400, "400 the request has no path")
-        return await self._send_route(request, route)
+            return await exchange.send_text(400, "400 the request has no path")
+        return await self._send_route(exchange, route)
 
-    async def _send_route(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
+    async def _send_route(self, exchange: Exchange, route: Route) -> None:
         match route.responder:
             case Responder.STREAMING:
-                return await self._sender.send_response(request, lambda: self._streaming(route.path, route.query))
+                return await self._sender.send_response(exchange, lambda: self._streaming(route.path, route.query))
             case Responder.METRICS:
                 result = await self._endpoints.metrics(route.query)
-                return await self._sender.send_response(request, lambda: result)
+                return await self._sender.send_response(exchange, lambda: result)
             case Responder.CONSOLE:
-                result = self._console.respond(request.headers.get(hdrs.IF_NONE_MATCH, ""))
+                result = self._console.respond(exchange.request.headers.get("if-none-match", ""))
             case Responder.HEALTH:
                 result = health.respond(route.query, self._endpoints.status())
             case Responder.CHILD if route.path == self._base_path + routes.HEALTH and is_degraded(
@@ -132,13 +120,13 @@ class MonitoringServer:
                 # The NATS server would answer "ok" (O602). The HTTP status is the same, so probes see no difference.
                 result = health.respond("", self._endpoints.status())
             case Responder.EVENTS:
-                return await self._events.send(request)
+                return await self._events.send(exchange)
             case Responder.CHILD:
                 assert self._proxy is not None
-                return await self._proxy.send(request, route.path, route.query)
+                return await self._proxy.send(exchange, route.path, route.query)
             case Responder.EXTERNAL:
                 result = idle_nats.respond(route.path.removeprefix(self._base_path), self._endpoints.status().server_id)
-        return await send(request, result, "".join(result.body))
+        return await exchange.send(result, "".join(result.body))
 
     def _streaming(self, path: str, query: str) -> EndpointResponse:
         response = self._endpoints.respond(path, query)

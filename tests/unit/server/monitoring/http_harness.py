@@ -96,7 +96,7 @@ async def serving(
     finally:
         await server.stop()
     left = {repr(task) for task in asyncio.all_tasks() - before}
-    assert {text for text in left if "monitoring" in text.split(" coro=")[0] or "RequestHandler." in text} == set()
+    assert {text for text in left if "monitoring" in text.split(" coro=")[0]} == set()
     assert failures == []
 
 

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack
 
 import pytest
-from aiohttp import web
 
 from server.monitoring.http.connections import READ_BYTES, HttpConnection
 from server.monitoring.http.limits import HttpLimits
+from server.monitoring.http.parsing import RequestParser
 from tests.support.ports import HOST
 from tests.unit.server.monitoring.http_harness import Client, Pages, fetch, serving, text_page, until
 
@@ -92,13 +92,13 @@ async def test_pipelined_requests_without_reading() -> None:
 def parsed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Bytes of each piece that was parsed at a time."""
     sizes: list[int] = []
-    parse = web.RequestHandler.data_received
+    parse = RequestParser.feed
 
-    def recorded(connection: web.RequestHandler, data: bytes) -> None:
+    def recorded(parser: RequestParser, data: memoryview) -> None:
         sizes.append(len(data))
-        parse(connection, data)
+        parse(parser, data)
 
-    monkeypatch.setattr(web.RequestHandler, "data_received", recorded)
+    monkeypatch.setattr(RequestParser, "feed", recorded)
     return sizes
 
 
@@ -121,11 +121,10 @@ async def test_a_refused_body_is_not_parsed(parsed: list[int]) -> None:
         client.ask("/streaming/small", "POST", "Transfer-Encoding: chunked")
         assert (await client.reply()).status == 413
         parsed.clear()
-        ended = asyncio.ensure_future(client.end())
-        while not ended.done():
+        while server.connection_count:
             if not client.writer.is_closing():
                 client.send(chunks)
-            await asyncio.wait((ended,), timeout=0.01)
+            await asyncio.sleep(0.01)
     assert parsed == []
 
 

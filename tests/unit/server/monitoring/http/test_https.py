@@ -80,3 +80,13 @@ async def test_stop_amid_a_handshake(trusting: tuple[ssl.SSLContext, ssl.SSLCont
         async with asyncio.timeout(10):
             await server.stop()
         assert await silent.end() == b""
+
+
+@pytest.mark.asyncio
+async def test_disconnect_with_pipelined_requests(trusting: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+    """O311: an event stream ends with its client, although asyncio hides a TLS disconnect while reading is paused."""
+    async with serving(ssl_context=trusting[0], limits=HttpLimits(event_s=1000)) as server:
+        async with Client(server.port, tls=trusting[1]) as client:
+            client.send(b"GET /streaming/events HTTP/1.1\r\nHost: x\r\n\r\n" * 50)
+            assert b"data: " in await client.reader.readuntil(b"\n\n")
+        await until(lambda: server.connection_count == 0)
