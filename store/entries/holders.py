@@ -41,10 +41,8 @@ HEAD: Final = struct.Struct("<QI")
 class Holders:
     """Maps each pending message of a queue group to the slot that holds it.
 
-    Invariants: `_pages[seq
-
-    PAGE][seq % PAGE]` is the slot of `seq`, and the keys of `_pages` ascend. Only pages marked as modified (`_changed`)
-    can be empty or have an outdated cached encoding (`_encoded`).
+    Invariants: `_pages[seq // PAGE][seq % PAGE]` is the slot of `seq`, and the keys of `_pages` ascend. Only pages
+    marked as modified (`_changed`) can be empty or have an outdated cached encoding (`_encoded`).
     """
 
     __slots__ = ("_changed", "_encoded", "_pages", "floor", "last")
