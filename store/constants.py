@@ -29,6 +29,9 @@ its own memory mapping. A block with a single message may be larger.
 BLOCK_SMALL_BYTES: Final = 8 * 1024
 """New messages are merged into a channel's last stored block if both they and that block are smaller than this."""
 
+REWRITE_MAX_BYTES: Final = scaled(64 * 1024 * 1024)
+"""The total size of the stored blocks that one transaction may merge new messages into. It holds them all in memory."""
+
 TAIL_MAX_BYTES: Final = scaled(48 * 1024 * 1024)
 """The default size limit of the in-memory cache of the newest messages, for all channels together."""
 
@@ -67,7 +70,7 @@ on the number of channels than on the number of messages. The journal holds the 
 WRITE_DUE_BYTES: Final = scaled(8 * 1024 * 1024)
 """The size of unwritten messages at which the store writes without delay, to bound memory use and crash recovery."""
 
-WRITE_DUE_BLOCKS: Final = 16 * 1024
+WRITE_DUE_BLOCKS: Final = scaled(16 * 1024, at_least=512)
 """The number of unwritten blocks at which the store writes without delay. Even a tiny block takes time and memory."""
 
 WAIT_MAX_S: Final = 20.0
@@ -87,7 +90,7 @@ LMDB_MAP_MIN_BYTES: Final = 512 * 1024**2
 """The smallest LMDB map size to fall back to if the operating system refuses a larger one."""
 
 MEMORY_DIRECTORY_FREE_MIN_BYTES: Final = 1024**3
-"""The free space that a tmpfs must have to be used for the MEMORY store."""
+"""The free space, and the memory limit, from which the MEMORY store uses a tmpfs. The kernel cannot evict its pages."""
 
 ARCHIVE_RETRY_S: Final = 10.0
 """The minimum interval between retries after an archive slice could not be written."""

@@ -20,6 +20,7 @@ from store.errors import DirectoryInUseError, LockLostError
 from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, try_lock, uptime_ns, write_at
 from store.files.temporary import SHARED_MEMORY, TemporaryDirectory, default_parent
 from store.files.volume import mount_of, read_volume
+from store.memory_budget import LIMIT_BYTES
 
 LOCK_FILE: Final = "store.lock"
 MARK_BYTES: Final = 16
@@ -185,4 +186,5 @@ def _is_usable_tmpfs(directory: Path) -> bool:
     except OSError:
         return False
     is_memory = mount is not None and mount.point == directory and mount.file_system == "tmpfs"
-    return is_memory and os.access(directory, os.W_OK) and free_bytes >= MEMORY_DIRECTORY_FREE_MIN_BYTES
+    has_room = min(free_bytes, LIMIT_BYTES or free_bytes) >= MEMORY_DIRECTORY_FREE_MIN_BYTES
+    return is_memory and has_room and os.access(directory, os.W_OK)

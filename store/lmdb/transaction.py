@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import lmdb
 
-from store.constants import BLOCK_SMALL_BYTES
+from store.constants import BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES
 from store.encryption.keyring import Keyring
 from store.entries import block
 from store.errors import CorruptionError
@@ -58,9 +58,11 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") 
                 else:
                     transaction.put(key, record, db=databases[name])
         values: list[tuple[bytes, bytes | memoryview]] = []
+        small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1))
         for channel_id, new in batch.blocks.items():
-            is_small = sum([len(data) for _, data in new]) < BLOCK_SMALL_BYTES
-            blocks = _small_predecessor(messages, channel_id, new[0][0], environment.keyring) + new if is_small else new
+            blocks = new
+            if sum([len(data) for _, data in new]) < small_bytes:
+                blocks = _small_predecessor(messages, channel_id, new[0][0], small_bytes, environment.keyring) + new
             for start, run in block.runs([data for _, data in blocks]):
                 key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
                 data = run[0] if len(run) == 1 else block.merge(run)
@@ -100,14 +102,14 @@ def _delete_below(cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq:
 
 
 def _small_predecessor(
-    cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int, keyring: Keyring | None
+    cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int, small_bytes: int, keyring: Keyring | None
 ) -> list[Stored]:
     """Return the stored block just before `first_seq` if it is small, intact and can be merged, else an empty list."""
     if not (cursor.prev() if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, first_seq)) else cursor.last()):
         return []
     key = bytes(cursor.key())
     found_channel_id, previous_first_seq = layout.MESSAGE_KEY.unpack(key)
-    if found_channel_id != channel_id or len(value := cursor.value()) >= BLOCK_SMALL_BYTES:
+    if found_channel_id != channel_id or len(value := cursor.value()) >= small_bytes:
         return []
     try:
         data = stored.from_stored(key, bytes(value), keyring)

@@ -98,15 +98,16 @@ def test_private_directory_is_gone_at_once():
 
 
 @pytest.mark.parametrize(
-    ("mounts", "free_min", "is_memory"),
+    ("mounts", "free_min", "limit", "is_memory"),
     [
-        ("tmpfs {} tmpfs rw 0 0\n", 0, True),
-        ("tmpfs {} tmpfs rw 0 0\n", 1 << 60, False),
-        ("/dev {} ext4 rw 0 0\n", 0, False),
+        ("tmpfs {} tmpfs rw 0 0\n", 0, 0, True),
+        ("tmpfs {} tmpfs rw 0 0\n", 2, 1, False),
+        ("tmpfs {} tmpfs rw 0 0\n", 1 << 60, 0, False),
+        ("/dev {} ext4 rw 0 0\n", 0, 0, False),
     ],
-    ids=["memory", "no room", "disk"],
+    ids=["memory", "low limit", "no room", "disk"],
 )
-def test_memory_is_used_only_when_it_is_memory_and_roomy(tmp_path, monkeypatch, mounts, free_min, is_memory):
+def test_memory_is_used_only_when_it_is_memory_and_roomy(tmp_path, monkeypatch, mounts, free_min, limit, is_memory):
     """Else the usual temporary directory is taken."""
     shared, other = tmp_path / "shm", tmp_path / "tmp"
     shared.mkdir()
@@ -115,6 +116,7 @@ def test_memory_is_used_only_when_it_is_memory_and_roomy(tmp_path, monkeypatch, 
     monkeypatch.setattr(directory, "SHARED_MEMORY", shared)
     monkeypatch.setattr("store.files.volume.MOUNTS", tmp_path / "mounts")
     monkeypatch.setattr(directory, "MEMORY_DIRECTORY_FREE_MIN_BYTES", free_min)
+    monkeypatch.setattr(directory, "LIMIT_BYTES", limit)
     monkeypatch.setattr("tempfile.tempdir", str(other))
     with private_directory() as private:
         assert private.parent == (shared if is_memory else other)

@@ -75,6 +75,16 @@ def test_small_last_block_is_not_rewritten_for_a_large_one(written):
     assert [first_seq for first_seq, _, _ in written.blocks()] == [1, 2]
 
 
+@pytest.mark.parametrize(("channel_ids", "first_seqs"), [([1], [1]), ([1, 2], [1, 3])])
+def test_channels_share_the_memory_for_rewriting(written, monkeypatch, channel_ids, first_seqs):
+    monkeypatch.setattr("store.lmdb.transaction.REWRITE_MAX_BYTES", 1000)
+    for first_seq, count in ((1, 2), (3, 1)):
+        for channel_id in channel_ids:
+            written.publish(channel_id, messages(first_seq, count, size=300))
+        written.write()
+    assert [first_seq for first_seq, _, _ in written.blocks()] == first_seqs
+
+
 def test_merged_blocks_keep_their_bound(written):
     """Peers are merged up to the largest block only."""
     for seq in range(1, 12):
