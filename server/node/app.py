@@ -5,7 +5,6 @@ This module is the composition root. It connects the components to each other an
 
 import asyncio
 import logging
-import os
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -155,8 +154,6 @@ class Server:
             self._ft_group.opened(data.incarnation)
         memory.resume_gc()
         self._selector.watch()
-        if (release := memory.tune_malloc(os.environ)) is not None:
-            self._until_shutdown(memory.idle_release(self._loop, self._selector, release)).start()
         for line in banner.recovered_lines(options, data):
             logger.info("%s", line)
         await self._connect(router.connection)

@@ -1,6 +1,7 @@
 """Runs a server in two stages, so that the client port opens before most of the code is imported (O610)."""
 
 import asyncio
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -32,6 +33,11 @@ async def run(
     early = EarlyStart(options, read_config, loop)
     shutdown = early.shutdown
     server = None
+    # This precedes the derivation of encryption keys, whose 16 MiB malloc would otherwise keep.
+    if (release := memory.tune_malloc(os.environ)) is not None:
+        releasing = memory.idle_release(loop, selector, release)
+        early.stops.callback(releasing.stop)
+        releasing.start()
     try:
         await early.open(head_start)
         # Import in a thread so that the loop keeps running: a slow NATS server may open its port meanwhile, or a
