@@ -1,5 +1,6 @@
 """Builds the lines that a server logs at startup (O200-O203, O206-O212). Pure."""
 
+import math
 import platform
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -7,10 +8,11 @@ from typing import TYPE_CHECKING, Final
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
+from server.config.nats_checks import max_payload
 from server.config.units import format_duration, friendly_bytes, quote
 from server.version import VERSION
 from store import compiled
-from store.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, LIMIT_BYTES, MIB
+from store.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, IDLE_BYTES, LIMIT_BYTES, MIB
 
 if TYPE_CHECKING:
     from server.storage.opening import Data
@@ -20,6 +22,9 @@ RECOVERING_LINE: Final = "Recovering the state..."
 
 READY_LINE: Final = "Streaming Server is ready"
 """The line that is logged once clients can be served. Source: O211."""
+
+_MESSAGE_COPIES: Final = 11
+"""How many copies of a large message the server and its NATS server hold at the peak (measured)."""
 
 _VALUE_WIDTH: Final = 13
 _STORE_TITLE: Final = "---------- Store Limits ----------"
@@ -44,6 +49,22 @@ def _memory_lines() -> list[str]:
     if BUDGET_BYTES == BUDGET_MAX_BYTES:
         return []
     return [f"Memory limit: {LIMIT_BYTES // MIB} MiB, caches and buffers are reduced to fit"]
+
+
+def memory_warnings(options: Options, limit_bytes: int, *, runs_jetstream: bool) -> list[str]:
+    """Return a warning for each configured feature that needs more than the memory limit, if there is one (O884)."""
+    payload = max_payload(options.nats_settings) or 0
+    features = (
+        ("clustering", options.cluster is not None, 100 * MIB),
+        ("the embedded JetStream", runs_jetstream, 256 * MIB),
+        (f"messages of {friendly_bytes(payload)} (max_payload)", payload > MIB, IDLE_BYTES + _MESSAGE_COPIES * payload),
+    )
+    return [
+        f"the memory limit of {limit_bytes // MIB} MiB is too low, and the server may be killed: "
+        f"it needs {math.ceil(needed_bytes / MIB)} MiB for {feature}"
+        for feature, is_used, needed_bytes in features
+        if is_used and 0 < limit_bytes < needed_bytes
+    ]
 
 
 def _inner_loop() -> str:

@@ -9,6 +9,7 @@ from typing import Any
 
 from server.clock import now_ns
 from server.config.model import Options
+from server.config.nats_jetstream import NatsJetStream
 from server.monitoring.http.listener import MonitoringPort, tls_context
 from server.nats.address import parse
 from server.nats.embedded import binary
@@ -25,6 +26,7 @@ from server.runtime.background import start_in_thread
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
 from server.version import COMMIT
+from store.memory_budget import find_limit
 
 logger = logging.getLogger(__name__)
 
@@ -65,6 +67,11 @@ class EarlyStart:
         self.stops.push_async_exit(self.slow_stops)
         for line in banner.opening_lines(options.cluster_id, self.server_id, COMMIT):
             logger.info("%s", line)
+        enforced_bytes = find_limit({})  # the environment variable only sizes the buffers
+        for line in banner.memory_warnings(
+            options, enforced_bytes, runs_jetstream=NatsJetStream.of(options).is_enabled
+        ):
+            logger.warning("%s", line)
         if head_start is None and not await self._prepare_streams(options):
             return
         self.listeners = listeners = head_start or Listeners(lobby(options), await _bind_monitoring(options))

@@ -14,9 +14,10 @@ def generators() -> None:
     build()
 
 
-def limited(mib: int, *options: str) -> Container:
+def limited(mib: int, *options: str, flags: str = "") -> Container:
     limits = ("--memory", f"{mib}m", "--memory-swap", f"{mib}m", "--no-healthcheck", "--network", "host")
-    return Container("-a", "127.0.0.1", "-p", str(PORT), "-st", "file", "-dir", "store", options=(*limits, *options))
+    words = f"-a 127.0.0.1 -p {PORT} -m {PORT + 1} -st file -dir store {flags}".split()
+    return Container(*words, options=(*limits, *options))
 
 
 def completed(mode: str, **options: object) -> int:
@@ -45,6 +46,13 @@ def test_burst_recovery_and_replay_within_100_mib() -> None:
         podman("start", server.name)
         server.wait_log(READY, times=2)
         assert completed("sub", count=300_000, start="first") == 300_000
+
+
+def test_encryption_and_many_channels_within_100_mib() -> None:
+    """O881."""
+    with limited(100, "--env", "NATS_STREAMING_ENCRYPTION_KEY=key", flags="-encrypt -mc 0") as server:
+        server.wait_log(READY)
+        assert completed("pub", count=40_000, size=1000, window=500, channels=2000) == 40_000
 
 
 def test_a_limit_that_cannot_work_is_reported() -> None:

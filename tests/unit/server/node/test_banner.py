@@ -13,6 +13,7 @@ from server.node.banner import (
     RECOVERING_LINE,
     cluster_lines,
     limits_lines,
+    memory_warnings,
     opening_lines,
     recovered_lines,
     store_lines,
@@ -162,3 +163,26 @@ def test_long_names_widen_the_rules() -> None:
     name = "a" * 60
     lines = limits_lines(StoreLimits.model_validate({"channels": {name: {"max_msgs": 1}}}))
     assert (len(lines[8]), lines[9], lines[-1]) == (60, name, "-" * 60)
+
+
+@pytest.mark.parametrize(
+    ("settings", "runs_jetstream", "mib", "feature"),
+    [
+        (
+            {"cluster": ClusterOptions(), "store": "FILE", "dir": "d", "nats_urls": ("nats://n:1",)},
+            False,
+            100,
+            "clustering",
+        ),
+        ({}, True, 256, "the embedded JetStream"),
+        ({"nats_settings": {"max_payload": 8 << 20}}, False, 144, "messages of 8.00 MB (max_payload)"),
+    ],
+)
+def test_feature_that_needs_more_memory(settings, runs_jetstream, mib, feature):
+    """O884."""
+
+    def warnings(limit_mib):
+        return memory_warnings(Options(**settings), limit_mib << 20, runs_jetstream=runs_jetstream)
+
+    assert [line.partition(": ")[2] for line in warnings(64)] == [f"it needs {mib} MiB for {feature}"]
+    assert warnings(mib) == warnings(0) == []
