@@ -6,12 +6,15 @@ An httptools parser and the object with its callbacks refer to each other, so ea
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
+from urllib.parse import quote_from_bytes
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, HttpResponseParser
 
 from .limits import HttpLimits
 
 SUPPORTED_VERSIONS: Final = ("1.0", "1.1")
+
+_ASCII: Final = bytes(range(128))
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +62,10 @@ class RequestParser(_HeaderCollector):
         self.is_finished = False
         self._target = b""
         self._parser = HttpRequestParser(self)
+        self._trailing_cr = b""
 
-    def feed(self, data: memoryview) -> None:
+    def feed(self, received: memoryview) -> None:
+        data = self._normalize(received)
         while data:
             parsed = len(data)
             try:
@@ -71,6 +76,13 @@ class RequestParser(_HeaderCollector):
             except HttpParserError:
                 self._add(MALFORMED)
             data = data[parsed:]
+
+    def _normalize(self, received: memoryview) -> bytes:
+        """Correct what the original accepts but httptools does not: UTF-8 from curl, and bare LFs from `echo | nc`."""
+        data = self._trailing_cr + received
+        self._trailing_cr = b"\r" if data.endswith(b"\r") else b""
+        lines = data.removesuffix(b"\r").replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
+        return quote_from_bytes(lines, _ASCII).encode()
 
     def discard_rest(self) -> None:
         self.is_finished = True

@@ -5,6 +5,7 @@ from email.utils import parsedate_to_datetime
 import pytest
 
 from server.monitoring.http.limits import HttpLimits
+from server.monitoring.http.parsing import Request, RequestParser
 from tests.unit.server.monitoring.http_harness import Client, Pages, Producer, fetch, serving
 
 START = b"GET /streaming/small HTTP/1.1\r\nHost: x\r\n"
@@ -15,6 +16,8 @@ START = b"GET /streaming/small HTTP/1.1\r\nHost: x\r\n"
     ("sent", "status"),
     [
         pytest.param(b"\r\n" + START + b"\r\n", 200, id="leading blank line"),
+        pytest.param(b"GET /streaming/small HTTP/1.0\nX: y\n\n", 200, id="line feeds only"),
+        pytest.param("GET /streaming/small?channel=заказ HTTP/1.0\r\n\r\n".encode(), 200, id="unencoded query"),
         pytest.param(START + b"Content-Length: 0\r\nExpect: 100-continue\r\n\r\n", 200, id="empty body"),
         pytest.param(START + b"Cookie: " + b"x" * 8190 + b"\r\n\r\n", 200, id="longest header"),
         pytest.param(START + b"Cookie: " + b"x" * 8191 + b"\r\n\r\n", 400, id="header too long"),
@@ -70,3 +73,10 @@ async def test_no_content_has_a_date_and_no_framing() -> None:
         reply = await fetch(server.port, "/streaming/nothing")
     assert reply.headers.keys() == {"content-type", "server", "date"}
     assert parsedate_to_datetime(reply.headers["date"]).tzname() == "UTC"
+
+
+def test_request_that_arrives_byte_by_byte() -> None:
+    parser = RequestParser(HttpLimits())
+    for byte in "GET /é HTTP/1.0\r\nA: b\nC: d\r\n\r\n".encode():
+        parser.feed(memoryview(bytes([byte])))
+    assert list(parser.requests) == [Request("GET", "/%C3%A9", "1.0", {"a": "b", "c": "d"})]
