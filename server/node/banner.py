@@ -23,8 +23,8 @@ RECOVERING_LINE: Final = "Recovering the state..."
 READY_LINE: Final = "Streaming Server is ready"
 """The line that is logged once clients can be served. Source: O211."""
 
-_MESSAGE_COPIES: Final = 11
-"""How many copies of a large message the server and its NATS server hold at the peak (measured)."""
+_MESSAGE_COPIES: Final = 16
+"""How many copies of a large message the server and its NATS server may hold at once (measured: about 12)."""
 
 _VALUE_WIDTH: Final = 13
 _STORE_TITLE: Final = "---------- Store Limits ----------"
@@ -56,6 +56,7 @@ def memory_warnings(options: Options, limit_bytes: int, *, runs_jetstream: bool)
     payload = max_payload(options.nats_settings) or 0
     features = (
         ("clustering", options.cluster is not None, 100 * MIB),
+        ("an SQL store", options.store == "SQL", 100 * MIB),
         ("the embedded JetStream", runs_jetstream, 256 * MIB),
         (f"messages of {friendly_bytes(payload)} (max_payload)", payload > MIB, IDLE_BYTES + _MESSAGE_COPIES * payload),
     )

@@ -174,8 +174,9 @@ def test_long_names_widen_the_rules() -> None:
             100,
             "clustering",
         ),
+        ({"store": "SQL", "sql": {"driver": "postgres", "source": "dbname=d"}}, False, 100, "an SQL store"),
         ({}, True, 256, "the embedded JetStream"),
-        ({"nats_settings": {"max_payload": 8 << 20}}, False, 144, "messages of 8.00 MB (max_payload)"),
+        ({"nats_settings": {"max_payload": 8 << 20}}, False, 184, "messages of 8.00 MB (max_payload)"),
     ],
 )
 def test_feature_that_needs_more_memory(settings, runs_jetstream, mib, feature):
