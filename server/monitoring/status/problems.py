@@ -230,7 +230,8 @@ def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
             yield other_version(member.id, node.version, serving.version)
         elif node is None and not facts.is_partial:
             text = "it has sent no report, so its version and disk space are not checked"
-            yield _at_node(member.id, "version", UNKNOWN, text, f"Releases before 0.5.0 send none. {_UPGRADE}")
+            advice = "If it has just started, wait a few seconds. If it runs a release before 0.5.0, upgrade it"
+            yield _at_node(member.id, "version", UNKNOWN, text, advice)
 
 
 def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
