@@ -20,7 +20,7 @@ from store.constants import ENTRY_FORMAT_VERSION
 from store.entries import entry_pb2 as pb
 from store.entries import old_forms
 from store.entries.holders import SLOT_MAX
-from store.entries.operations import Append, GroupProgress, Operation, Progress
+from store.entries.operations import Append, GroupProgress, Operation, Progress, SetDelays
 from store.entries.tallies import TALLY_MAX
 from store.errors import EntryError, FormatVersionError
 
@@ -211,12 +211,25 @@ def _read_tallies(flat: Sequence[int], owner: str) -> tuple[tuple[int, int], ...
     return tuple(zip(flat[::2], values, strict=True))
 
 
+def _write_delays(target: pb.Operation, operation: SetDelays) -> None:
+    target.set_delays.consumer_id = operation.consumer_id
+    target.set_delays.delays.extend(list(chain.from_iterable(operation.delays)))
+
+
+def _read_delays(target: pb.Operation) -> SetDelays:
+    consumer_id, flat = target.set_delays.consumer_id, target.set_delays.delays
+    if len(flat) % 2:
+        raise EntryError(f"invalid log entry: the delays of consumer {consumer_id} have a sequence without a value")
+    return SetDelays(consumer_id, tuple(zip(flat[::2], flat[1::2], strict=True)))
+
+
 _READERS, _WRITERS = oneof_codecs(
     pb.Operation,
     get_args(Operation),
     by_hand={
         Progress: (_read_progress, _write_progress),
         GroupProgress: (_read_group_progress, _write_group_progress),
+        SetDelays: (_read_delays, _write_delays),
         **old_forms.SHARED_CODECS,
     },
 )

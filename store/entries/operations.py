@@ -348,6 +348,20 @@ class GroupProgress:
 
 
 @dataclass(frozen=True, slots=True)
+class SetDelays:
+    """Record when pending messages are due for redelivery. A value remains until its message is acknowledged."""
+
+    level: ClassVar[int] = 6
+    consumer_id: int
+    """The ID of a queue group or, if there is none with this ID, of a plain subscription. Either may be offline."""
+    delays: tuple[tuple[int, int], ...]
+    """(sequence, value) pairs in any order. The store does not interpret the 64-bit values, but 0 removes the delay.
+
+    Pairs are ignored unless the log already records their message as pending.
+    """
+
+
+@dataclass(frozen=True, slots=True)
 class CleanStop:
     """Record that a stopping leader has logged every delivery and ack, so the next leader knows what was sent."""
 
@@ -391,6 +405,7 @@ Operation = (
     | Unsubscribe
     | Progress
     | GroupProgress
+    | SetDelays
     | CleanStop
     | BeginLeadership
 )

@@ -11,6 +11,7 @@ from itertools import chain, count, islice
 
 from store.entries.holders import SLOT_MAX, Holders
 from store.entries.operations import GroupProgress
+from store.entries.tallies import Pages
 from store.machine import refusals
 from store.machine.handlers import applies
 from store.machine.state import Channel, FormerMember, Group, Refusal, Result, State, Subscription, group_key
@@ -129,16 +130,24 @@ def advance(state: State, operation: GroupProgress) -> Result:
     state.changes.group_progress.add(group.group_id)
     if operation.tallies or operation.lost or group.tallies:
         _update_counts(state, group, operation)
+    if group.delays and _drop_acknowledged(group.delays, holders.floor, operation):
+        state.changes.counts.add(group.group_id)
     return None
+
+
+def _drop_acknowledged(values: Pages, floor: int, operation: GroupProgress) -> bool:
+    """Remove the values of the messages that `operation` has acknowledged. Return whether there were any."""
+    has_dropped = values.drop(0, floor)
+    for seq in chain(operation.acked, (seq for seq, slot in operation.moved if not slot)):
+        has_dropped |= values.put(seq, 0)
+    return has_dropped
 
 
 def _update_counts(state: State, group: Group, operation: GroupProgress) -> None:
     """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
     tallies, holders = group.tallies, group.holders
-    is_changed = tallies.drop(0, holders.floor) | (operation.lost > group.lost)
+    is_changed = _drop_acknowledged(tallies, holders.floor, operation) | (operation.lost > group.lost)
     group.lost = max(group.lost, operation.lost)
-    for seq in chain(operation.acked, (seq for seq, slot in operation.moved if not slot)):
-        is_changed |= tallies.put(seq, 0)
     for seq, value in operation.tallies:
         if holders.at(seq):
             is_changed |= tallies.put(seq, value)

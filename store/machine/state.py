@@ -11,7 +11,7 @@ from operator import itemgetter
 from store.entries.holders import Holders
 from store.entries.operations import Limits, Subscribe
 from store.entries.ranges import Ranges
-from store.entries.tallies import Tallies
+from store.entries.tallies import Delays, Tallies
 from store.machine.closed_connections import ClosedConnections, digest
 from store.machine.tail import Block, ChannelTail, Tail
 
@@ -148,6 +148,8 @@ class Subscription:
     """The number of messages that limits removed before they were acknowledged. 0 for a queue member."""
     tallies: Tallies = field(default_factory=Tallies)
     """How often each pending message was delivered. Empty for a queue member, whose queue group has the counts."""
+    delays: Delays = field(default_factory=Delays)
+    """When pending messages are due for redelivery, as set by `SetDelays`. Empty for a queue member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +190,8 @@ class Group:
     """The number of messages that limits removed before they were acknowledged."""
     tallies: Tallies = field(default_factory=Tallies)
     """How often each pending message was delivered."""
+    delays: Delays = field(default_factory=Delays)
+    """When pending messages are due for redelivery, whichever queue member holds them."""
     peak_in_flight: int = 0
     """The peak sum of the members' `max_in_flight` in a durable queue group, since it last came online, or 0.
 
@@ -262,7 +266,7 @@ class Changes:
     groups: set[int] = field(default_factory=set)
     group_progress: set[int] = field(default_factory=set)
     counts: set[int] = field(default_factory=set)
-    """The IDs of the subscriptions and queue groups whose loss count, delivery counts or peak MaxInflight changed.
+    """The IDs of the subscriptions and queue groups whose lost count, tallies, delays or peak MaxInflight changed.
 
     A queue group shares its ID with the subscription that created it. Such an ID refers to the queue group.
     """

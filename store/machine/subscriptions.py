@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Sequence
 
-from store.entries.operations import CloseSubscription, Progress, Subscribe, Unsubscribe
+from store.entries.operations import CloseSubscription, Progress, SetDelays, Subscribe, Unsubscribe
 from store.entries.ranges import Ranges
+from store.entries.tallies import Pages
 from store.machine import queue_groups, refusals
 from store.machine.handlers import applies
 from store.machine.state import Channel, Refusal, Result, State, Subscription
@@ -180,18 +181,45 @@ def advance(state: State, operation: Progress) -> Result:
     state.changes.progress.add(subscription.subscription_id)
     if operation.tallies or operation.lost or subscription.tallies:
         _update_counts(state, subscription, operation)
+    if subscription.delays and _drop_acknowledged(subscription.delays, subscription.floor, operation):
+        state.changes.counts.add(subscription.subscription_id)
     return None
+
+
+@applies(SetDelays)
+def set_delays(state: State, operation: SetDelays) -> Result:
+    """Set or remove the delays of a queue group's or plain subscription's pending messages."""
+    number = operation.consumer_id
+    if (group := state.groups.get(number)) is not None:
+        changed = [group.delays.put(seq, value) for seq, value in operation.delays if group.holders.at(seq)]
+    elif (plain := state.subscriptions.get(number)) is not None and not plain.queue_group:
+        changed = [plain.delays.put(seq, value) for seq, value in operation.delays if _is_pending(plain, seq)]
+    else:
+        return refusals.INVALID_SUBSCRIPTION
+    if any(changed):
+        state.changes.counts.add(number)
+    return None
+
+
+def _is_pending(subscription: Subscription, seq: int) -> bool:
+    return subscription.floor < seq <= subscription.last_sent and seq not in subscription.acked
+
+
+def _drop_acknowledged(values: Pages, floor: int, operation: Progress) -> bool:
+    """Remove the values of the messages that `operation` has acknowledged. Return whether there were any."""
+    has_dropped = values.drop(0, floor)
+    for first, last in operation.acked:
+        has_dropped |= values.drop(first, last)
+    return has_dropped
 
 
 def _update_counts(state: State, subscription: Subscription, operation: Progress) -> None:
     """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
-    tallies, floor = subscription.tallies, subscription.floor
-    is_changed = tallies.drop(0, floor) | (operation.lost > subscription.lost)
+    tallies = subscription.tallies
+    is_changed = _drop_acknowledged(tallies, subscription.floor, operation) | (operation.lost > subscription.lost)
     subscription.lost = max(subscription.lost, operation.lost)
-    for first, last in operation.acked:
-        is_changed |= tallies.drop(first, last)
     for seq, value in operation.tallies:
-        if floor < seq <= subscription.last_sent and seq not in subscription.acked:
+        if _is_pending(subscription, seq):
             is_changed |= tallies.put(seq, value)
     if is_changed:
         state.changes.counts.add(subscription.subscription_id)
