@@ -6,6 +6,7 @@ import json
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from itertools import cycle
 from typing import Any, Final
 
 from server.admin import local
@@ -144,11 +145,13 @@ class DataLink:
 
 
 class LocalDataLink(DataLink):
-    """Sends the requests to a server's local socket. Those that must reach several servers raise ServerError."""
+    """Sends the requests to a node's local socket. Those that must reach several servers raise ServerError."""
 
     def __init__(self, address: ClusterAddress) -> None:
         super().__init__(None, "" if address.cluster_id == ClusterAddress().cluster_id else address.cluster_id)
-        self._socket = local.find_socket(address.server)
+        self._sockets = cycle(local.find_sockets(address.server))
+        self._socket = next(self._sockets)
+        """The socket that last replied. Probes try each node in turn, because one may hang or be cut off."""
 
     def _new_retries(self, channel: object) -> Retries[object]:
         return Retries(
@@ -159,8 +162,11 @@ class LocalDataLink(DataLink):
 
     async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
         payload = json.dumps(request.document() | {"from": f"{self._operator} {local_socket.URL}"}).encode()
+        name = next(self._sockets) if isinstance(request, ReadLeader) else self._socket
         async with asyncio.timeout(timeout_s):
-            return dict(json.loads(await local.exchange(self._socket, self._cluster_id, request.verb, payload)))
+            reply = await local.exchange(name, self._cluster_id, request.verb, payload)
+        self._socket = name
+        return dict(json.loads(reply))
 
 
 def send_request(address: ClusterAddress, request: Request[Result]) -> Result:

@@ -5,7 +5,7 @@ import re
 import sys
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.config.units import quote
 from server.errors import NatsUnavailableError, ServerError
@@ -21,20 +21,32 @@ NO_SOCKET_ADVICE: Final = (
 )
 
 
-def find_socket(url: str) -> str:
-    """Return the socket name of the one server that `url` selects. Raises ServerError."""
+class _Socket(NamedTuple):
+    """A socket's name and its parts. The tags are empty up to release 0.6.0, and until a node has joined a cluster."""
+
+    name: str
+    pid: str
+    server_id: str
+    cluster_tag: str
+    node_tag: str
+
+
+def find_sockets(url: str) -> list[str]:
+    """Return the sockets of the servers that `url` selects. Raises ServerError unless they are nodes of one cluster."""
     table, wanted = "", url.removeprefix(URL)
     with suppress(OSError):
         table = SOCKETS.read_text(encoding="utf-8", errors="replace")
-    found: dict[str, str] = dict(re.findall(rf"(?m) @({re.escape(NAME_PREFIX)}(\d+)\.\w+)$", table))
-    names = [name for name, pid in found.items() if wanted in ("", pid)]
-    allowed = ", ".join(URL + pid for pid in sorted(found.values(), key=int))
-    if not names:
-        others = f", available: {allowed}" if found else ""
+    rows = re.findall(rf"(?m) @({re.escape(NAME_PREFIX)}(\d+)\.(\w+)(?:\.(\w+)\.(\w+))?)$", table)
+    servers = {one.server_id: one for one in map(_Socket._make, sorted(rows))}.values()  # the name with tags wins
+    found = [one for one in servers if wanted in ("", one.pid, one.cluster_tag)]
+    allowed = ", ".join(URL + pid for pid in sorted((one.pid for one in found or servers), key=int))
+    if not found:
+        others = f", available: {allowed}" if servers else ""
         raise ServerError(f"no server here accepts {url}{others}. {NO_SOCKET_ADVICE}")
-    if len(names) > 1:
-        raise ServerError(f"--server {url} matches {len(names)} servers here, select one by process ID: {allowed}")
-    return names[0]
+    has_copies = len({one.node_tag for one in found}) < len(found)  # a copied data directory has the same tags
+    if has_copies or len({one.cluster_tag for one in found}) > 1:
+        raise ServerError(f"--server {url} matches {len(found)} servers here, select one by process ID: {allowed}")
+    return [one.name for one in found]
 
 
 async def exchange(name: str, cluster_id: str, verb: str, payload: bytes) -> bytes:

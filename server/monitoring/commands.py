@@ -10,10 +10,10 @@ from server.nats.address import Address, parse
 from server.protocol import local_socket
 
 
-def connection_options(options: Options) -> list[str]:
+def connection_options(options: Options, cluster_tag: str) -> list[str]:
     """Return the options that select this cluster, without credentials. The default URL is left to `STAN_SERVER`."""
     if not options.allow_data_requests and sys.platform == "linux":
-        return [f"--cluster={options.cluster_id}", f"--server={local_socket.URL}"]
+        return [f"--cluster={options.cluster_id}", f"--server={local_socket.URL}{cluster_tag}"]
     host = "127.0.0.1" if options.host in (ANY_HOST, "::") else options.host
     addresses = [parse(url) for url in options.nats_urls] or [Address(host, options.port)]
     urls = ",".join(address.url for address in addresses if address.port > 0)

@@ -120,6 +120,9 @@ class MonitoringSource(Protocol):
     def now_ns(self) -> int:
         """Return the wall-clock time."""
 
+    def cluster_tag(self) -> str:
+        """Return the tag with which `local://` selects this node's cluster (O870), or "" until it has one."""
+
     def status(self) -> NodeStatus: ...
 
     def traffic(self) -> Traffic: ...

@@ -168,7 +168,7 @@ class Server:
         )
         local = LocalRequests(options.cluster_id, extensions)
         self._stops.callback(local.close)
-        await local.open(self._server_id)
+        await local.open(self._server_id, data.node_id, self._source.cluster_tag)
         self._role = self._reloader.role = role = RaftRole(
             self._reloader, data, cluster, self._ft_group, router, self.shutdown, local.build_extensions, exchange
         )

@@ -17,7 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from server.extensions.port import BrokerPort, BuildExtensions, Extension
-from server.protocol.local_socket import NAME_PREFIX, NO_LEADER, REPLY_TIMEOUT_S
+from server.protocol.local_socket import NAME_PREFIX, NO_LEADER, REPLY_TIMEOUT_S, tag
 from server.runtime.background import start_in_thread
 
 if TYPE_CHECKING:
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from server.extensions.data_api.service import DataApi
 
 logger = logging.getLogger(__name__)
+
+JOIN_POLL_S: Final = 0.1
+"""The interval at which a new node checks whether it has formed or joined a cluster."""
 
 _CREDENTIALS: Final = struct.Struct("iII")
 """Linux's `struct ucred`: the process, user and group IDs of a socket's peer."""
@@ -66,7 +69,7 @@ class LocalRequests:
         self._cluster_id = cluster_id
         self._build = build
         self._leader: _Leader | None = None
-        self._server: asyncio.Server | None = None
+        self._servers: list[asyncio.Server] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self.forwarding: Forwarding | None = None
 
@@ -76,17 +79,29 @@ class LocalRequests:
         port.shell.at_end(partial(setattr, self, "_leader", None))
         return [*extensions, self._leader]
 
-    async def open(self, server_id: str) -> None:
+    async def open(self, server_id: str, node_id: str, cluster_tag: Callable[[], str]) -> None:
+        """Listen now, and under a second name once `cluster_tag` returns a tag."""
+        name = f"\0{NAME_PREFIX}{os.getpid()}.{server_id}"
+
+        async def listen_as_member() -> None:
+            while not cluster_tag():  # noqa: ASYNC110  Raft has no event for this, and it happens once
+                await asyncio.sleep(JOIN_POLL_S)
+            await self._listen(f"{name}.{cluster_tag()}.{tag(node_id.encode())}")
+
+        await self._listen(name)
+        if self._servers:
+            self._keep(asyncio.create_task(listen_as_member()))
+
+    async def _listen(self, name: str) -> None:
         if sys.platform == "linux":
             try:
-                name = f"\0{NAME_PREFIX}{os.getpid()}.{server_id}"
-                self._server = await asyncio.start_unix_server(self._accept, name)
+                self._servers.append(await asyncio.start_unix_server(self._accept, name))
             except (OSError, NotImplementedError) as error:  # a sandbox or an event loop may lack Unix sockets
                 logger.info("The local socket for stan-admin is unavailable: %s", error)
 
     def close(self) -> None:
-        if self._server is not None:
-            self._server.close()
+        for server in self._servers:
+            server.close()
         for task in self._tasks:
             task.cancel()
 

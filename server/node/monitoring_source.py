@@ -24,6 +24,7 @@ from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
+from server.protocol import local_socket
 from server.runtime.loop_timing import LoopLoad, TimedSelector
 from server.storage.opening import Data
 from store.files.volume import SIZELESS, read_volume
@@ -79,6 +80,10 @@ class NodeMonitoringSource:
 
     def now_ns(self) -> int:
         return now_ns()
+
+    def cluster_tag(self) -> str:
+        configuration = None if self.raft is None else self.raft.configuration
+        return "" if configuration is None else local_socket.tag(configuration.genesis)
 
     def state(self) -> State | None:
         return None if self.data is None else self.data.store.state

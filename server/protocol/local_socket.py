@@ -5,13 +5,17 @@ The client sends a line with the verb, a space and the request's JSON. The serve
 and disconnects. If it sends neither, the outcome is unknown.
 """
 
+from hashlib import sha256
 from typing import Final
 
 URL: Final = "local://"
-"""The value of `stan-admin --server` that selects the local socket. The server's process ID may follow."""
+"""The value of `stan-admin --server` that selects the local socket. A process ID or a cluster's tag may follow."""
 
 NAME_PREFIX: Final = "stan-admin."
-"""The start of the socket's name, before `<process ID>.<server ID>`. Containers may share both a network and a PID."""
+"""The start of the socket's name, before `<process ID>.<server ID>`. Containers may share both a network and a PID.
+
+Once a server knows its genesis, it also listens on that name followed by `.<tag of the genesis>.<tag of its node ID>`.
+"""
 
 REPLY_TIMEOUT_S: Final = 30.0
 
@@ -19,3 +23,8 @@ NO_LEADER: Final = b"no leader"
 """The reply to a request that no leader has received."""
 
 NEEDS_NATS: Final = f"this command does not work with {URL}, pass a NATS URL to --server"
+
+
+def tag(identity: bytes) -> str:
+    """Return a short public name for `identity`. It is longer than any process ID, so the two cannot be confused."""
+    return sha256(identity).hexdigest()[:8]

@@ -1,10 +1,16 @@
 """`stan-admin --server local://` changes the data of servers that accept no data requests from NATS."""
 
 import asyncio
+import shlex
+from contextlib import ExitStack
 
 from server.admin.connection import ClusterAddress, run_connected
+from server.admin.monitoring_client import open_monitors
+from server.monitoring.console.details import DETAILS, MESSAGES
 from server.protocol.data_api import subject
 from tests.support.admin_process import in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.three_nodes import ThreeNodes, bad_lines
 
@@ -29,3 +35,63 @@ def test_purge_on_any_node():
         purges = subject(cluster.cluster_id, "change.channels.purge")
         assert run_connected(ClusterAddress(cluster.url), lambda link: link.has_no_subscribers(purges))
         assert bad_lines(cluster.nodes.values()) == []
+
+
+def paste(line, *more):
+    done = in_process(*shlex.split(line)[1:], *more)
+    assert done.status == 0, (line, done.err)
+    return done.out
+
+
+def offered(cluster, node, channel):
+    """Return the commands that a node offers: to list the durable's backlog, and to read and to skip each message."""
+    with open_monitors([node.monitoring_url]) as (monitor,):
+
+        def backlogs():
+            return [one for one in monitor.get_json("/streaming/statusz")["problems"] if one["kind"] == "near_limit"]
+
+        cluster.wait_until(backlogs, "the durable's backlog is listed")
+        (problem,) = backlogs()
+        pending = monitor.get_json(DETAILS, channel=channel, consumer=problem["consumer_id"])["consumer"]["pending"]
+        messages = monitor.get_json(MESSAGES, channel=channel)["messages"]
+    return problem["advice"].split("`")[1], [one["get"] for one in messages], [one["skip"] for one in pending]
+
+
+def test_offered_commands_work_when_nodes_share_a_machine(tmp_path):
+    """O855, O870: with two cluster groups, from any node's page, and after that node has exited or while it hangs."""
+
+    async def leave_pending(url, channel):
+        async with await RawClient.connect(url, f"app-{channel}") as client:
+            durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
+            for _ in range(5):
+                await client.publish(channel, f"in-{channel}".encode())
+            await durable.wait_count(5)
+
+    with ExitStack() as running:
+        nats, groups = running.enter_context(NatsProcess()), {}
+        for name, node_ids in (("eu", "abc"), ("us", "a")):
+            file = tmp_path / f"{name}.conf"
+            file.write_text(f"streaming {{ partitioning: true, store_limits {{ channels {{ {name}: {{}} }} }} }}")
+            options = ("-c", str(file), "-cluster_group", name, "-max_msgs", "5")
+            groups[name] = ThreeNodes(node_ids, nats=nats, cluster_id="test-cluster", options=options)
+            for node in groups[name].nodes.values():
+                node.monitoring_port = free_port()
+            running.enter_context(groups[name])
+        for name, group in groups.items():
+            asyncio.run(leave_pending(nats.url, name))
+            for node in group.nodes.values():
+                listing, gets, skips = offered(group, node, name)
+                assert f"in-{name}" in paste(listing)
+                assert f"in-{name}" in paste(gets[0])
+                assert f'channel "{name}"' in paste(skips[0], "--dry-run")
+
+        eu = groups["eu"]
+        author = eu.wait_leader()
+        skips = offered(eu, author, "eu")[2]
+        for skip, node in zip(skips, eu.nodes.values(), strict=False):
+            node.pause()
+            assert paste(skip, "--yes").startswith("skipped message ")
+            node.resume()
+        author.kill()
+        eu.wait_leader(other_than=author)
+        assert paste(skips[3], "--yes").startswith("skipped message 4 ")

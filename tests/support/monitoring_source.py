@@ -128,6 +128,9 @@ class MonitoringSource:
     def now_ns(self) -> int:
         return NOW_NS
 
+    def cluster_tag(self) -> str:
+        return "5ca1ab1e"
+
     def snapshot_space(self) -> None:
         return None
 

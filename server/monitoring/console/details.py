@@ -114,7 +114,7 @@ def _pending(record: Record) -> Generator[Fragment, None, tuple[list[tuple[int, 
 
 def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Building:
     oldest, held = yield from _pending(record)
-    key, connection = consumers.id_of(record), connection_options(source.options())
+    key, connection = consumers.id_of(record), connection_options(source.options(), source.cluster_tag())
     dispatcher = source.dispatchers().get(key)
     members = record.members if isinstance(record, Group) else {0: record} if record.is_online else {}
     return {
@@ -173,7 +173,7 @@ def _page(source: MonitoringSource, channel: Channel, query: Mapping[str, str]) 
 
 def _message(source: MonitoringSource, channel: Channel, message: MsgProto) -> Document:
     options, letter = source.options(), DeadLetter.decode(message.reply)
-    connection = connection_options(options)
+    connection = connection_options(options, source.cluster_tag())
     document: Document = {
         "seq": message.sequence,
         "time_ms": message.timestamp // 1_000_000,

@@ -13,6 +13,7 @@ from typing import Annotated, Final
 from pydantic import BeforeValidator
 
 from server.monitoring.node_status import SnapshotSpace
+from server.protocol import local_socket
 from server.protocol.copy_status import CopyStatus
 
 _COPY_KEYS: Final = {name: name for name in ("channel", "stream", "direction", "lag", "lost")} | {"trouble": "error"}
@@ -166,7 +167,7 @@ class Facts:
     peers: Mapping[str, NodeFacts] = field(default_factory=dict)
     """The facts that other nodes have recently sent, by node ID. This includes removed and joining nodes."""
     unreachable: Sequence[str] = ()
-    connection: Sequence[str] = ()
+    connection: Sequence[str] = (f"--server={local_socket.URL}",)
     """The options with which `stan-admin` reaches this cluster."""
     is_partial: bool = False
     """True if the server is older than 0.5.0, so the facts come from its metrics and lack losses and peers' reports."""

@@ -43,11 +43,6 @@ _UPGRADE: Final = "Finish the upgrade: `stan-admin manual upgrade`"
 _SHRINK_STREAMS: Final = (
     "Shrink the streams, or free or add space: `stan-admin manual jetstream/storage streams-fill-the-disk`"
 )
-_MAKE_ROOM: Final = (
-    "Free or add space, or find a large channel with `stan-admin channels ls` and purge it from a node's machine or"
-    " container: `stan-admin channels purge CHANNEL --keep 1000 --server local://`."
-    " See `stan-admin manual repair a-full-disk`"
-)
 
 _LOSSES: Final = {
     "lost": (
@@ -96,7 +91,7 @@ class Problem:
 
 def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     """Return a limited list of the most severe problems, and the number of problems omitted from it."""
-    found = list(_of_node(facts.own))
+    found = list(_of_node(facts.own, facts.connection))
     omitted = 0
     if not facts.has_leader:
         found = [_no_leader(facts), *(problem for problem in found if problem.text != NO_LEADER)]
@@ -105,7 +100,7 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     down = set() if facts.leader is None else {member.id for member in facts.leader.members if member.is_up is False}
     for peer in facts.peers.values():
         if peer.id not in down or not peer.is_member:  # the replacement of a member has the same ID
-            found += _of_node(peer)
+            found += _of_node(peer, facts.connection)
     if facts.leader is not None:
         of_channels = [*_of_backlogs(facts.leader.backlogs, facts.connection), *_of_channels(facts.leader)]
         found += (*_of_members(facts, facts.leader), *of_channels)
@@ -171,7 +166,7 @@ def _unchecked(facts: Facts) -> Problem:
     return Problem("unchecked", UNKNOWN, CLUSTER, text, advice, node=facts.leader_id)
 
 
-def _of_node(node: NodeFacts) -> Iterator[Problem]:
+def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
     if node.unready:
         yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
     space = node.snapshot_space
@@ -182,7 +177,7 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
             " are available. Without one, a new or lagging member cannot catch up"
         )
         text = f"{text}. {node.stream_advice}" if node.stream_advice else text
-        yield _at_node(node.id, "snapshot_space", WARNING, text, _space_advice(node, text))
+        yield _at_node(node.id, "snapshot_space", WARNING, text, _space_advice(node, text, connection))
     if node.is_nats_unresponsive:
         text = "its NATS server does not answer pings"
         yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")
@@ -194,7 +189,7 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
         yield _at_node(node.id, "requests_blocked", ERROR, text, advice)
     if node.shortage:
         kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
-        yield _at_node(node.id, kind, severity, node.shortage, _space_advice(node, node.shortage))
+        yield _at_node(node.id, kind, severity, node.shortage, _space_advice(node, node.shortage, connection))
     elif node.is_backlog_full:
         text = "publishes are refused: they arrive faster than they can be stored"
         advice = "Look for a slow disk or database, on the followers too"
@@ -205,8 +200,14 @@ def _of_node(node: NodeFacts) -> Iterator[Problem]:
         yield _at_node(node.id, "load", WARNING, text, advice)
 
 
-def _space_advice(node: NodeFacts, text: str) -> str:
-    return _SHRINK_STREAMS if node.stream_advice and node.stream_advice in text else _MAKE_ROOM
+def _space_advice(node: NodeFacts, text: str, connection: Sequence[str]) -> str:
+    if node.stream_advice and node.stream_advice in text:
+        return _SHRINK_STREAMS
+    purge = command("channels purge", ("CHANNEL",), ("--keep=1000", *connection))
+    return (
+        "Free or add space, or find a large channel with `stan-admin channels ls` and purge it from a node's machine or"
+        f" container: `{purge}`. See `stan-admin manual repair a-full-disk`"
+    )
 
 
 def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:

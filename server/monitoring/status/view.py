@@ -117,7 +117,7 @@ class StatusView:
         leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
         return Facts(
             own=own.node,
-            connection=connection_options(self._source.options()),
+            connection=connection_options(self._source.options(), self._source.cluster_tag()),
             has_leader=status.is_leader_known or not (status.is_clustered or status.is_standby),
             awaits_takeover=status.is_standby and status.is_clustered,
             is_standby=status.is_standby,

@@ -18,14 +18,31 @@ def test_a_server_is_never_guessed(tmp_path, monkeypatch):
     """O870: the kernel lists a socket once more for each connection."""
     monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
     with pytest.raises(ServerError, match="no server here accepts local://"):
-        local.find_socket("local://")
+        local.find_sockets("local://")
     local.SOCKETS.write_text("01 5 @stan-admin.7.A\n03 6 @stan-admin.7.A\n01 8 /run/other\n")
-    assert local.find_socket("local://") == "stan-admin.7.A"
+    assert local.find_sockets("local://") == ["stan-admin.7.A"]
     local.SOCKETS.write_text("01 5 @stan-admin.7.A\n01 6 @stan-admin.71.B\n")
-    assert local.find_socket("local://7") == "stan-admin.7.A"
+    assert local.find_sockets("local://7") == ["stan-admin.7.A"]
     for url in ("local://", "local://1"):
         with pytest.raises(ServerError, match="local://7, local://71"):
-            local.find_socket(url)
+            local.find_sockets(url)
+
+
+def test_nodes_of_one_cluster_are_interchangeable(tmp_path, monkeypatch):
+    """O870: but not with another cluster, a server of release 0.6.0, or one that runs on a copy of a node's data."""
+    monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
+    nodes = ["stan-admin.7.A.eu.a", "stan-admin.8.B.eu.b"]
+
+    def find(url, *others):
+        names = [*nodes, "stan-admin.7.A", "stan-admin.8.B", *others]
+        local.SOCKETS.write_text("".join(f"01 5 @{name}\n" for name in names))
+        return local.find_sockets(url)
+
+    assert find("local://") == find("local://eu", "stan-admin.9.C.us.c", "stan-admin.10.D") == nodes
+    assert find("local://8") == nodes[1:]
+    for url, other in (("local://", "9.C.us.c"), ("local://", "9.C"), ("local://eu", "9.C.eu.a")):
+        with pytest.raises(ServerError, match="local://7, local://8, local://9"):
+            find(url, f"stan-admin.{other}")
 
 
 @pytest.mark.parametrize(
@@ -41,7 +58,7 @@ def test_advice_for_a_server_without_a_socket(tmp_path, monkeypatch, table, url,
     monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
     local.SOCKETS.write_text(table)
     with pytest.raises(ServerError) as caught:
-        local.find_socket(url)
+        local.find_sockets(url)
     assert str(caught.value).startswith(f"{problem}. ")
     assert caught.match("FT standby.* active server")
     assert caught.match(r"0\.5\.0.* NATS URL .*-allow_data_requests")
@@ -55,7 +72,7 @@ def test_access(pid, uid, expected):
 
 def test_advice_if_no_leader_answers(monkeypatch):
     """O871: a leader of release 0.5.0 does not accept forwarded requests."""
-    monkeypatch.setattr(local, "find_socket", lambda _url: "stan-admin.7.A")
+    monkeypatch.setattr(local, "find_sockets", lambda _url: ["stan-admin.7.A"])
     monkeypatch.setattr(local, "exchange", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
     with pytest.raises(ServerError, match=r"leader of release 0\.5\.0.* NATS URL"):

@@ -22,9 +22,9 @@ def test_a_shell_reads_the_names_back():
 def test_credentials_are_left_out():
     """O855."""
     options = Options(cluster_id="c", allow_data_requests=True, nats_urls=("nats://me:secret@a:1", "nats://token@b:2"))
-    assert connection_options(options) == ["--cluster=c", "--server=nats://a:1,nats://b:2"]
-    assert connection_options(Options(allow_data_requests=True)) == ["--cluster=test-cluster"]
+    assert connection_options(options, "tag") == ["--cluster=c", "--server=nats://a:1,nats://b:2"]
+    assert connection_options(Options(allow_data_requests=True), "tag") == ["--cluster=test-cluster"]
 
 
 def test_local_socket_without_data_requests():
-    assert connection_options(Options()) == ["--cluster=test-cluster", "--server=local://"]
+    assert connection_options(Options(), "tag") == ["--cluster=test-cluster", "--server=local://tag"]
