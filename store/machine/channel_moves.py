@@ -10,7 +10,7 @@ Each cluster group has its own log, and a move writes to both:
 The *handover* (`content`) is all that moves except messages: subscriptions, queue groups, clients and extension state.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import count
 from typing import Final
 
@@ -20,6 +20,7 @@ from store.entries.operations import (
     Operation,
     ReceiveChannel,
     ReleaseChannel,
+    SetDelays,
     SetExtensionState,
 )
 from store.machine import channels, clients, refusals, subscribers
@@ -94,6 +95,14 @@ def restoring_operations(channel: Channel, content: bytes) -> list[Operation]:
     return [operation for part in PARTS for operation in part.restore(channel, handover)]
 
 
+def has_delays(content: bytes) -> bool:
+    """Return whether the handover has delays, which AdoptChannel keeps only if their feature level is already used."""
+    handover = pb.Handover.FromString(content)
+    return any(pb.Group.FromString(record.content).delays for record in handover.groups) or any(
+        pb.Subscription.FromString(record.content).delays for record in handover.subscriptions
+    )
+
+
 def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, int]]:
     """Return the handover's redelivery counts, by new subscription or queue group ID (from `first_id`) and sequence."""
     handover = pb.Handover.FromString(content)
@@ -128,6 +137,7 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     )
     if sent > channel.last_seq:
         return Refusal(f"subscriptions were sent {sent}, the copy ends with {channel.last_seq}")
+    _drop_unsupported_delays(state, (*groups, *subscriptions))
     owners = [subscribers.decode_client(0, record) for record in content.clients]
     for group in groups:
         state.add_group(group)
@@ -146,6 +156,13 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     state.set_owner(channel.name, operation.home, operation.epoch)
     del state.arriving[channel.name]
     return None
+
+
+def _drop_unsupported_delays(state: State, consumers: Iterable[Group | Subscription]) -> None:
+    """Drop the delays unless their level is used. Until then, nodes that ignore them may apply the same entry."""
+    if state.used_level < SetDelays.level:
+        for consumer in consumers:
+            consumer.delays.clear()
 
 
 def _decode_subscribers(content: pb.Handover, channel_id: int, first_id: int) -> tuple[list[Group], list[Subscription]]:

@@ -12,7 +12,7 @@ from typing import Final
 from store.codec import codec_of
 from store.entries.holders import Holders
 from store.entries.ranges import Ranges
-from store.entries.tallies import Tallies
+from store.entries.tallies import Delays, Tallies
 from store.machine import subscribers_pb2 as pb
 from store.machine.state import Client, Group, State, Subscription
 
@@ -22,9 +22,9 @@ CLIENTS_PER_PIECE: Final = 250
 # The fields named here are not copied automatically: they form the record's key, or are encoded separately.
 _CLIENT: Final = codec_of(Client, pb.Client, "number")
 _SUBSCRIPTION: Final = codec_of(
-    Subscription, pb.Subscription, "subscription_id", "last_sent", "floor", "acked", "tallies"
+    Subscription, pb.Subscription, "subscription_id", "last_sent", "floor", "acked", "tallies", "delays"
 )
-_GROUP: Final = codec_of(Group, pb.Group, "group_id", "holders", "tallies")
+_GROUP: Final = codec_of(Group, pb.Group, "group_id", "holders", "tallies", "delays")
 
 
 def encode_client(client: Client) -> bytes:
@@ -63,6 +63,8 @@ def encode_subscription(subscription: Subscription) -> bytes:
     record = pb.Subscription()
     if subscription.tallies:
         record.tallies = subscription.tallies.encode()
+    if subscription.delays:
+        record.delays = subscription.delays.encode()
     return _SUBSCRIPTION.write(record, subscription).SerializeToString()
 
 
@@ -82,12 +84,13 @@ def decode_subscription(subscription_id: int, content: bytes, progress: bytes | 
         floor=floor,
         acked=Ranges.decode(progress[PROGRESS.size :] if progress is not None else b""),
         tallies=Tallies.decode(record.tallies),
+        delays=Delays.decode(record.delays),
     )
 
 
 def encode_group(group: Group) -> bytes:
     """Serialize a queue group for storage, without its delivery state, its members and its ID (the record's key)."""
-    record = pb.Group(tallies=group.tallies.encode())
+    record = pb.Group(tallies=group.tallies.encode(), delays=group.delays.encode())
     _GROUP.write(record, group)
     if group.members:
         record.ClearField("last_member")
@@ -102,5 +105,9 @@ def decode_group(group_id: int, content: bytes, progress: bytes) -> Group:
     """Decode a queue group from its two records. Its `members` is left empty."""
     record = pb.Group.FromString(content)
     return _GROUP.read(
-        record, group_id=group_id, holders=Holders.decode(progress), tallies=Tallies.decode(record.tallies)
+        record,
+        group_id=group_id,
+        holders=Holders.decode(progress),
+        tallies=Tallies.decode(record.tallies),
+        delays=Delays.decode(record.delays),
     )

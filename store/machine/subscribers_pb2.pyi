@@ -32,7 +32,7 @@ class ClientView(_message.Message):
     def __init__(self, closed: _Optional[bytes] = ..., clients: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Subscription(_message.Message):
-    __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "suspect_to", "group_id", "slot", "tallies", "lost", "offline_since_ns")
+    __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "suspect_to", "group_id", "slot", "tallies", "lost", "offline_since_ns", "delays")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     INBOX_FIELD_NUMBER: _ClassVar[int]
@@ -48,6 +48,7 @@ class Subscription(_message.Message):
     TALLIES_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_SINCE_NS_FIELD_NUMBER: _ClassVar[int]
+    DELAYS_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     client_id: str
     inbox: str
@@ -63,10 +64,11 @@ class Subscription(_message.Message):
     tallies: bytes
     lost: int
     offline_since_ns: int
-    def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., suspect_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., offline_since_ns: _Optional[int] = ...) -> None: ...
+    delays: bytes
+    def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., suspect_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., offline_since_ns: _Optional[int] = ..., delays: _Optional[bytes] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("channel_id", "durable_name", "name", "suspect_to", "last_member", "tallies", "lost", "peak_in_flight")
+    __slots__ = ("channel_id", "durable_name", "name", "suspect_to", "last_member", "tallies", "lost", "peak_in_flight", "delays")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     DURABLE_NAME_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +77,7 @@ class Group(_message.Message):
     TALLIES_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     PEAK_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
+    DELAYS_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     durable_name: str
     name: str
@@ -83,7 +86,8 @@ class Group(_message.Message):
     tallies: bytes
     lost: int
     peak_in_flight: int
-    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., suspect_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., peak_in_flight: _Optional[int] = ...) -> None: ...
+    delays: bytes
+    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., suspect_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., peak_in_flight: _Optional[int] = ..., delays: _Optional[bytes] = ...) -> None: ...
 
 class FormerMember(_message.Message):
     __slots__ = ("client_id", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s", "offline_since_ns")

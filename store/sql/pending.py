@@ -10,7 +10,7 @@ appends only the changes, until too many rows have accumulated.
 The table also stores the *counters* of each subscription and queue group: `tallies`, how often each pending message was
 delivered, and `lost`, how many messages limits removed before they were acknowledged. They do not fit in the
 subscription's row, which is limited to 64 KiB in the original's MySQL schema. Their rows use a `subid` that no
-subscription has, so the original and earlier releases ignore them.
+subscription has, so the original and earlier releases ignore them. The `delays` are stored like the tallies.
 """
 
 import json
@@ -41,6 +41,9 @@ ARRAY_MAX: Final = 2000
 COUNTS_SUBID: Final = 1 << 62
 """Offset added to a subscription or queue group ID to form the `subid` of the rows for its counters."""
 
+DELAYS_SUBID: Final = 3 << 61
+"""The same offset for the rows of delays. A release without delays finds no owner for these rows, and deletes them."""
+
 LOST_ROW: Final = 1
 """The `row` value of the counter row that stores the number of lost messages, in its `lastsent` column.
 
@@ -48,10 +51,10 @@ Its `pending` column, which releases before 0.4.0 ignore, holds a queue group's 
 """
 
 FIRST_PAGE_ROW: Final = 2
-"""The `row` value of the first counter row for tallies. Each row's `pending` column holds those of 8192 sequences."""
+"""The `row` value of page 0 of the tallies or delays. Each page is the `pending` column of one row."""
 
-Rows = dict[int, tuple[int, bytes | None]]
-"""The `lastsent` and `pending` columns of one subscription's or queue group's counter rows, by row number.
+Rows = dict[tuple[int, int], tuple[int, bytes | None]]
+"""The `lastsent` and `pending` columns of one subscription's or queue group's counter rows, by `subid` and `row`.
 
 The `seq` column repeats the row number, because rows are deleted by `seq`.
 """
@@ -213,34 +216,38 @@ class CountRows:
         for subid, rows in rows_by_subid.items():
             if subid < COUNTS_SUBID:
                 continue
-            number = subid - COUNTS_SUBID
-            written = self._written[number] = {row: (lost, page and bytes(page)) for _, row, _, lost, page, _ in rows}
+            is_delays = subid >= DELAYS_SUBID
+            number = subid - (DELAYS_SUBID if is_delays else COUNTS_SUBID)
+            written = {(subid, row): (lost, page and bytes(page)) for _, row, _, lost, page, _ in rows}
+            self._written.setdefault(number, {}).update(written)
             owner = _owner(state, number)
             if owner is None:  # an earlier release removed it; the next transaction deletes the rows
                 state.changes.counts.add(number)
                 continue
-            for row, (lost, page) in written.items():
+            for (_, row), (lost, page) in written.items():
                 if row == LOST_ROW:
                     owner.lost = lost
                     if isinstance(owner, Group):
                         owner.peak_in_flight = int(page or 0)
                 else:
-                    owner.tallies.decode_page(row - FIRST_PAGE_ROW, page or b"")
+                    (owner.delays if is_delays else owner.tallies).decode_page(row - FIRST_PAGE_ROW, page or b"")
 
     def collect(self, state: State, numbers: Iterable[int], changes: PendingChanges) -> None:
         """Add to `changes` the changed counter rows of the subscriptions and queue groups with the IDs `numbers`."""
         for number in numbers:
             owner, written = _owner(state, number), self._written.pop(number, {})
-            wanted = {} if owner is None else _rows(owner)
+            wanted = {} if owner is None else _rows(number, owner)
             if wanted:
                 self._written[number] = wanted
             if wanted == written:
                 continue
-            subid = COUNTS_SUBID + number
-            if outdated := [row for row, content in written.items() if wanted.get(row) != content]:
-                changes.acked[subid] = outdated
+            for (subid, row), content in written.items():
+                if wanted.get((subid, row)) != content:
+                    changes.acked.setdefault(subid, []).append(row)
             changes.rows += [
-                (subid, row, row, *content, None) for row, content in wanted.items() if written.get(row) != content
+                (subid, row, row, *content, None)
+                for (subid, row), content in wanted.items()
+                if written.get((subid, row)) != content
             ]
 
 
@@ -252,9 +259,13 @@ def _owner(state: State, number: int) -> Subscription | Group | None:
     return state.groups.get(number) or state.subscriptions.get(number)
 
 
-def _rows(owner: Subscription | Group) -> Rows:
-    rows: Rows = {FIRST_PAGE_ROW + number: (0, owner.tallies.encode_page(number)) for number in owner.tallies}
+def _rows(number: int, owner: Subscription | Group) -> Rows:
+    rows: Rows = {
+        (offset + number, FIRST_PAGE_ROW + page): (0, values.encode_page(page))
+        for offset, values in ((COUNTS_SUBID, owner.tallies), (DELAYS_SUBID, owner.delays))
+        for page in values
+    }
     peak = owner.peak_in_flight if isinstance(owner, Group) else 0
     if owner.lost or peak:
-        rows[LOST_ROW] = owner.lost, b"%d" % peak if peak else None
+        rows[COUNTS_SUBID + number, LOST_ROW] = owner.lost, b"%d" % peak if peak else None
     return rows

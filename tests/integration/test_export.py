@@ -9,6 +9,7 @@ import pytest
 from server.errors import DataError
 from server.protocol import stan_pb2 as pb
 from server.storage.migrate import exporting
+from store.entries.operations import SetDelays
 from store.migrate.stored import read_snapshot
 from tests.conformance.steps import settle
 from tests.integration.test_import import import_folder
@@ -18,6 +19,7 @@ from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
 from tests.support.warm_python import run
+from tests.unit.store.test_counts import pending
 
 
 def export(*words):
@@ -123,3 +125,11 @@ async def test_unrecorded_deliveries_and_stale_copies_are_reported(tmp_path, mon
         monkeypatch.setattr(exporting, "open_copy", with_a_stale_copy)
         with pytest.raises(DataError, match='stale copy of channel "a"'):
             exporting.export_data([(server.directory, None)], tmp_path / "other", exporting.ExportOptions())
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_delays_are_reported_as_left_out(group):
+    machine = pending(group)
+    machine.apply(SetDelays(1, ((2, 7),)))
+    notes = exporting._differences(machine.state, machine.state.channels["foo"])
+    assert "left out: the redelivery delays of its pending messages" in notes

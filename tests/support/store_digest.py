@@ -78,7 +78,7 @@ def _subscription(subscription: Subscription) -> tuple[object, ...]:
         (subscription.max_in_flight, subscription.ack_wait_s, subscription.is_online),
         (subscription.last_sent, subscription.floor, subscription.acked.encode(), subscription.suspect_to),
         (subscription.group_id, subscription.slot, subscription.offline_since_ns),
-        (subscription.lost, subscription.tallies.encode()),
+        (subscription.lost, subscription.tallies.encode(), subscription.delays.encode()),
     )
 
 
@@ -88,5 +88,5 @@ def _group(group: Group) -> tuple[object, ...]:
         (group.holders.floor, group.holders.encode(), group.suspect_to),
         [(slot, member.subscription_id) for slot, member in group.members.items()],
         asdict(group.last_member),
-        (group.lost, group.tallies.encode(), group.peak_in_flight, group.max_in_flight),
+        (group.lost, group.tallies.encode(), group.delays.encode(), group.peak_in_flight, group.max_in_flight),
     )

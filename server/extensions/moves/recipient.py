@@ -26,7 +26,7 @@ from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
 from store.entries.message import lost, timestamp_ns
-from store.entries.operations import Expire, Progress, SetExtensionState
+from store.entries.operations import Expire, Progress, SetDelays, SetExtensionState
 from store.machine import channel_moves
 from store.machine.channel_moves import MOVE_KEY
 from store.machine.state import Channel, Group, Subscription
@@ -214,6 +214,9 @@ class Recipient(Side):
         for operation in channel_moves.restoring_operations(channel, content.subscriptions):
             await self.commit(operation)
         await self.until_done(transfer.merge_clients, content.clients)
+        if channel_moves.has_delays(content.subscriptions):
+            # Even a refused operation uses its feature level. If that is not in effect, the adoption drops the delays.
+            self.port.propose(SetDelays(0, ()))
         await self.until_done(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
         await self.port.shell.run_in_slices(transfer.unfreeze(channel))
         self._index_ack_inboxes(channel, content.subscriptions)

@@ -184,6 +184,8 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
         group.tallies or group.lost for group in groups
     ):
         yield "left out: its subscriptions' counts of deliveries and of lost messages"
+    if any(plain.delays for plain in subscriptions) or any(group.delays for group in groups):
+        yield "left out: the redelivery delays of its pending messages"
 
 
 def _messages(store: Store, channel: Channel, report: ExportReport) -> Iterator[tuple[int, bytes]]:

@@ -26,6 +26,7 @@ from store.entries.operations import (
     RecordGroupToken,
     RecordOwner,
     ReleaseChannel,
+    SetDelays,
     SetExtensionState,
     SetLimits,
     SetMark,
@@ -53,6 +54,7 @@ LIMITS = (
     Limits(20, 2000, 0, LeaderLimits(0, 2, 0)),
 )
 DURABLES = ("", "d", "e")
+DELAYS = (0, 1, 2**40, 2**64 - 1)
 GROUPS = ("", "", "g", "h")
 
 
@@ -87,7 +89,7 @@ class RandomLog:
                 self.append(blocks) if self.random.random() < 0.5 else self.other()
                 for _ in range(self.random.randint(1, 4))
             ]
-            operations += self.extension_state()
+            operations += self.extension_state() + self.delays()
         entry = log_entry(len(self.entries) + 1, operations, blocks, term=1 + len(self.entries) // 5)
         self.entries.append(entry)
         self.machine.apply(*operations, blocks=blocks)
@@ -110,6 +112,18 @@ class RandomLog:
         operation = SetExtensionState(channel_id, random.choice(("k", "kept.l")), random.randbytes(random.randrange(3)))
         operations: list[Operation] = [operation] * (random.random() < 0.4)
         return operations + [RecordClosedConnections(random.randbytes(400))] * (random.random() < 0.1)
+
+    def delays(self) -> list[Operation]:
+        """Set or remove delays of some consumers, including those of messages that are not pending."""
+        state = self.machine.state
+        random = Random(f"delays {len(self.entries)} {state.next_subscription_id}")  # as in `counts`
+        spans = {number: (plain.floor, plain.last_sent) for number, plain in state.subscriptions.items()}
+        spans |= {number: (group.holders.floor, group.holders.last) for number, group in state.groups.items()}
+        return [
+            SetDelays(number, tuple((random.randint(floor, last + 1), random.choice(DELAYS)) for _ in range(4)))
+            for number, (floor, last) in spans.items()
+            if random.random() < (0.3 if floor < last else 0.01)
+        ]
 
     def create(self) -> Operation:
         state, random = self.machine.state, self.random

@@ -155,6 +155,7 @@ def wrapped(envelope: bytes) -> bytes:
         (wrapped(b"\x08\x01\x1a\x05\x62\x03\x22\x01\x05"), "ack range without an end"),
         (wrapped(b"\x08\x01\x1a\x05\x62\x03\x2a\x01\x05"), "subscription 0 has a sequence without its delivery count"),
         (wrapped(b"\x08\x01\x1a\x08\x7a\x06\x42\x04\x05\x80\x80\x04"), "value of 65536, allowed: 0 to 65535"),
+        (wrapped(b"\x08\x01\x1a\x06\x92\x02\x03\x12\x01\x05"), "consumer 0 have a sequence without a value"),
     ],
 )
 def test_other_bytes_are_refused(data, text):

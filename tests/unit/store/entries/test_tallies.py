@@ -6,18 +6,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from store.entries.tallies import PAGE, TALLY_MAX, Tallies
+from store.entries.tallies import DELAY_PAGE, PAGE, TALLY_MAX, Delays, Tallies
 
-SEQS = [1, 2, 3, PAGE - 1, PAGE, PAGE + 1, 2 * PAGE - 1, 5 * PAGE, 2**64 - 1]
+SEQS = [1, 2, 3, DELAY_PAGE - 1, DELAY_PAGE, PAGE - 1, PAGE, PAGE + 1, 2 * PAGE - 1, 5 * PAGE, 2**64 - 1]
 seqs = st.sampled_from(SEQS)
 
 
-@given(st.lists(st.tuples(seqs, st.none() | seqs, st.sampled_from([0, 1, 256, TALLY_MAX])), max_size=30))
-def test_behaves_like_a_dict(steps):
+@pytest.mark.parametrize(("kind", "largest"), [(Tallies, TALLY_MAX), (Delays, 2**64 - 1)])
+@given(st.lists(st.tuples(seqs, st.none() | seqs, st.sampled_from([0, 1, 256, None])), max_size=30))
+def test_behaves_like_a_dict(kind, largest, steps):
     """It also reports each change, and its bytes depend on the content alone."""
-    tallies, model = Tallies(), {}
-    for seq, other, value in steps:
-        before = model
+    tallies, model = kind(), {}
+    for seq, other, drawn in steps:
+        before, value = model, largest if drawn is None else drawn
         if other is None:
             is_changed = tallies.put(seq, value)
             model = {key: one for key, one in (model | {seq: value}).items() if one}
@@ -27,11 +28,11 @@ def test_behaves_like_a_dict(steps):
             model = {key: one for key, one in model.items() if not first <= key <= last}
         assert is_changed == (model != before)
         assert [tallies.at(one) for one in SEQS] == [model.get(one, 0) for one in SEQS]
-    direct = Tallies()
+    direct = kind()
     for seq in sorted(model, reverse=True):
         direct.put(seq, model[seq])
     assert direct.encode() == tallies.encode()
-    assert Tallies.decode(tallies.encode()) == tallies
+    assert kind.decode(tallies.encode()) == tallies
     assert bool(tallies) == bool(model)
 
 
@@ -41,6 +42,10 @@ def test_stored_bytes():
     assert tallies.encode() == b""
     tallies.put(8192 + 3, 0x0102)
     assert tallies.encode() == bytes.fromhex("0100000000000000 04000000 0201 0300")
+    delays = Delays()
+    delays.put(2048 + 3, 0x0102)
+    delays.put(2048, 5)
+    assert delays.encode() == struct.pack("<QI4Q", 1, 32, 2048, 2051, 5, 0x0102)
 
 
 def test_truncated_bytes_are_refused():

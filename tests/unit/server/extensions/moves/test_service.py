@@ -20,7 +20,7 @@ from server.node.leader.shell import LeaderShell
 from server.protocol.data_api import Request
 from server.protocol.data_requests import MoveChannel
 from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
-from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel
+from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel, SetDelays
 from store.machine import channels
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
 
@@ -199,6 +199,22 @@ def test_the_feature_level_is_checked_at_the_offer_and_the_adoption(groups: Grou
     batches.feature_level.claim = lambda _level: ""
     groups.run(8)
     assert groups.stored() == (False, True)
+
+
+@pytest.mark.parametrize(("has_delay", "level", "used"), [(True, 6, 6), (True, 5, 4), (False, 6, 4)])
+def test_delays_move_if_their_level_is_in_effect(groups: Groups, has_delay: bool, level: int, used: int) -> None:
+    """O698: otherwise the channel moves without them."""
+    groups.eu.leadership.components.batches.feature_level.claim = lambda wanted: "waiting" if wanted > level else ""
+    client = Client(groups.us, "me")
+    durable = client.subscribe("foo", "inbox", durable="d")
+    client.end("close", "foo", "inbox")
+    if has_delay:
+        groups.us.leadership.components.batches.add(SetDelays(durable.subscription_id, ((2, 7),)))
+    groups.command()
+    groups.run(8)
+    state = groups.eu.store.state
+    (moved,) = state.subscriptions.values()
+    assert (groups.stored(), moved.delays.at(2), state.used_level) == ((False, True), 7 if used == 6 else 0, used)
 
 
 def test_moves_to_and_from_an_earlier_release_are_refused(groups: Groups) -> None:
