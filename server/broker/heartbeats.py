@@ -78,8 +78,8 @@ class Heartbeats:
         self.deadlines.schedule(session.client_id, due_ns)
         return True
 
-    def probe_answered(self, client_id: str) -> None:
-        """Reset the failure count of a client that answered a probe, as a heartbeat reply would (B342)."""
+    def note_alive(self, client_id: str) -> None:
+        """Reset the failure count of a client that has shown a sign of life, as a heartbeat reply would (B342)."""
         session = self.sessions.get(client_id)
         if session is not None:
             session.failures = 0

@@ -80,7 +80,7 @@ _LISTED_FIRST: Final = {
     "": (
         "id discover_prefix store dir sd sv log_json ns credentials username password token nkey_seed_file secure "
         "hb_interval hb_timeout hb_fail_count ft_group partitioning syslog_name encrypt encryption_cipher "
-        "encryption_key replace_durable allow_data_requests console_payloads"
+        "encryption_key replace_durable pacing allow_data_requests console_payloads"
     ),
     "tls": ("client_cert"),
     "cluster": (

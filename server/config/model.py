@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal, Self, get_args
 
-from pydantic import Field, SecretStr, field_validator, model_validator
+from pydantic import Field, SecretStr, ValidationInfo, field_validator, model_validator
 
 from server.errors import OptionError
 
@@ -155,6 +155,8 @@ class Options(Frozen):
     sql: SqlOptions = SqlOptions()
     jetstream: JetStreamOptions = JetStreamOptions()
     replace_durable: bool = default("replace_durable")
+    pacing: Literal["auto", "always", "never"] = default("pacing")
+    """Which clients' deliveries are limited in bytes: those that NATS has dropped, all, or none (B465)."""
     allow_data_requests: bool = default("allow_data_requests")
     """Whether the data API is enabled, so that NATS requests can read, change and delete stored data."""
     console_payloads: bool = default("console_payloads")
@@ -177,13 +179,13 @@ class Options(Frozen):
             return store
         raise OptionError(f"unsupported store type: {store}", option="--store")
 
-    @field_validator("nats_queue_groups", mode="before")
+    @field_validator("nats_queue_groups", "pacing", mode="before")
     @classmethod
-    def _known_queue_group_mode(cls, value: object) -> object:
+    def _known_mode(cls, value: object, info: ValidationInfo) -> object:
         if value in get_args(QueueGroupMode):
             return value
-        text = f'nats_queue_groups must be "auto", "always" or "never", got "{value}"'
-        raise OptionError(text, option="nats_queue_groups")
+        name = str(info.field_name)
+        raise OptionError(f'{name} must be "auto", "always" or "never", got "{value}"', option=name)
 
     @field_validator("nats_urls", mode="after")
     @classmethod

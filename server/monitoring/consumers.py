@@ -51,12 +51,12 @@ def is_stuck(dispatcher: Dispatcher) -> bool:
     if (overdue_s := no_progress_s(dispatcher) - GRACE_S) <= 0:
         return False
     oldest = unsettled(dispatcher.record).start
-    slot = dispatcher.holder_of(oldest)
+    slot = dispatcher.window.holder_of(oldest)
     holder = None if slot is None else dispatcher.subscribers.get(slot)
     if holder is None or overdue_s < holder.record.ack_wait_s:
         return False
-    is_blocking = dispatcher.next_seq <= dispatcher.channel.last_seq
-    return is_blocking or bool(dispatcher.counts.get(oldest)) or not holder.contact.is_reachable
+    is_blocking = dispatcher.window.next_seq <= dispatcher.channel.last_seq
+    return is_blocking or bool(dispatcher.counts.get(oldest)) or holder.contact.failed_ns is not None
 
 
 def describe(consumer: Consumer) -> str:

@@ -1,4 +1,4 @@
-"""In-progress, NAK and terminate requests, and pacing by bytes."""
+"""In-progress, NAK and terminate requests."""
 
 import asyncio
 import json
@@ -83,16 +83,86 @@ async def test_a_removed_message_is_no_longer_delayed(client, group):
 
 @either_kind
 @in_virtual_time(*LIMITED)
-async def test_a_restart_keeps_the_attempt_and_not_the_delay(server, client, group):
-    """B462, B464."""
+async def test_a_restart_keeps_the_attempt_and_the_delay(server, client, group):
+    """B462, B464: the reply follows the commit, and a repeated request is no further attempt."""
     jobs, dead = await holding(client, group), await client.subscribe("dead")
-    assert [await ask(client, "nak", delay=500) for _ in range(2)] == [OK, OK]
-    await asyncio.sleep(2)
-    await server.restart("kill")
+    for _ in range(2):
+        assert await ask(client, "nak", delay=50) == OK
+        await server.restart("kill")
+        await asyncio.sleep(2)
+    await asyncio.sleep(45)
+    assert jobs.sequences == [1]
     await jobs.wait_count(2)
     assert dead.received == []
     await ask(client, "nak", delay=500)
     assert "deliveries=2" in (await dead.next(timeout_s=0.2)).reply
+
+
+@pytest.mark.parametrize(("group", "overlaps"), [("", False), ("g", False), ("g", True)])
+@in_virtual_time(*LIMITED)
+async def test_a_delay_outlasts_its_holders(client, group, overlaps):
+    """B464: the workers are replaced six times, and other messages keep flowing."""
+    options = {"durable_name": "d", "queue_group": group, "ack_wait_s": 1, "auto_ack": False}
+    jobs = await client.subscribe("jobs", **options)
+    await client.publish("jobs", b"job")
+    assert await ask(client, "nak", delay=20) == OK
+    for seq in range(2, 8):
+        former = jobs
+        if not overlaps:
+            await client.close_subscription(former)
+        jobs = await client.subscribe("jobs", **options)
+        if overlaps:
+            await client.close_subscription(former)
+        await client.publish("jobs", b"other")
+        await asyncio.sleep(0.3)
+        assert jobs.sequences == [seq]
+        assert await ask(client, "term", seq) == OK
+    await asyncio.sleep(17.5)
+    assert jobs.sequences == [7]
+    await asyncio.sleep(1.2)
+    assert jobs.sequences == [7, 1]
+
+
+@either_kind
+@in_virtual_time()
+async def test_a_delay_outlasts_a_close_in_the_same_entry(client, group):
+    """B464: the delivery is not in the log yet either."""
+    options = {"durable_name": "d", "queue_group": group, "auto_ack": False}
+    jobs = await client.subscribe("jobs", **options)
+    await client.publish("jobs", b"job")
+    request = {"action": "nak", "client": client.identity.client_id, "channel": "jobs", "sequence": 1, "delay": 5}
+    client.nats.publish(f"{client.connect_subject}.pings", json.dumps(request).encode())
+    await client.close_subscription(jobs)
+    jobs = await client.subscribe("jobs", **options)
+    await asyncio.sleep(4.9)
+    assert jobs.sequences == []
+    await asyncio.sleep(0.2)
+    assert jobs.sequences == [1]
+
+
+@pytest.mark.parametrize("returns", [False, True])
+@in_virtual_time()
+async def test_a_running_job_waits_for_its_holder_after_a_restart(server, clients, returns):
+    """B464: the holder is silent for several ack waits while it reconnects."""
+    holder, other = await clients.connect(), await clients.connect()
+    jobs, idle = await holding(holder, "g"), await other.subscribe("jobs", queue_group="g")
+    await work(holder, 1)
+    await server.restart("kill")
+    await asyncio.sleep(8)
+    assert (jobs.sequences, idle.sequences) == ([1], [])
+    await (work(holder, 1) if returns else asyncio.sleep(4))
+    assert (jobs.sequences, idle.sequences) == ([1], [] if returns else [1])
+
+
+@in_virtual_time()
+async def test_a_running_job_moves_at_once_if_its_holder_leaves(clients):
+    """B464."""
+    holder, other = await clients.connect(), await clients.connect()
+    jobs, idle = await holding(holder, "g", ack_wait_s=30), await other.subscribe("jobs", queue_group="g")
+    assert await ask(holder, "in_progress") == OK
+    await holder.close_subscription(jobs)
+    await asyncio.sleep(0.2)
+    assert idle.sequences == [1]
 
 
 @either_kind
@@ -146,73 +216,6 @@ async def test_invalid_requests_name_the_field(client):
     assert "no matching" in (await ask(client, "nak", channel="\ud800"))["error"]
 
 
-@either_kind
-@in_virtual_time()
-async def test_bytes_in_transit_are_bounded_and_shared(client, group):
-    """B465: a client that acknowledges nothing still gets its whole windows."""
-    for _ in range(6):
-        await client.publish("jobs", bytes(600_000))
-    client.answers_heartbeats = False
-    readers = [
-        await client.subscribe("jobs", start=pb.First, queue_group=group * number, auto_ack=False)
-        for number in (1, 2, 3)
-    ]
-    await asyncio.sleep(2)
-    assert [reader.sequences for reader in readers] == [[1, 2], [], []]
-    client.answers_heartbeats = True
-    await readers[0].wait_count(6)
-    assert all(reader.sequences for reader in readers)
-    await asyncio.sleep(1)
-    assert [reader.sequences for reader in readers] == [[1, 2, 3, 4, 5, 6]] * 3
-
-
-@either_kind
-@in_virtual_time()
-async def test_paced_redeliveries_precede_new_messages(client, group):
-    """B465, B284."""
-    first = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
-    for _ in range(7):
-        await client.publish("jobs", bytes(600_000))
-    await first.wait_count(7)
-    await client.close_subscription(first)
-    await client.publish("jobs", b"new")
-    resumed = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
-    await resumed.wait_count(8)
-    assert resumed.sequences == list(range(1, 9))
-
-
-@either_kind
-@in_virtual_time()
-async def test_redeliveries_on_a_slow_link_leave_room_for_the_window(client, group):
-    """B466: the link carries fewer messages per ack wait than the window holds."""
-    for _ in range(8):
-        await client.publish("jobs", bytes(600_000))
-    client.answers_heartbeats = False
-
-    def answer_slowly(probe):
-        asyncio.get_running_loop().call_later(1.2, client.nats.publish, probe.reply, b"")
-
-    client.nats.subscribe(client.identity.heartbeat_inbox, answer_slowly)
-    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=1, auto_ack=False)
-    await asyncio.sleep(20)
-    assert set(jobs.sequences) == set(range(1, 9))
-    assert jobs.sequences.index(1, 1) < jobs.sequences.index(8)
-
-
-@either_kind
-@in_virtual_time()
-async def test_a_paced_redelivery_gets_a_full_ack_wait(client, group):
-    """B466."""
-    for _ in range(2):
-        await client.publish("jobs", bytes(600_000))
-    client.answers_heartbeats = False
-    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=4, auto_ack=False)
-    await asyncio.sleep(7)
-    client.answers_heartbeats = True
-    await asyncio.sleep(3.5)
-    assert jobs.sequences == [1, 2, 1, 2]
-
-
 @in_virtual_time()
 async def test_term_does_not_make_suspects_without_max_deliveries(client):
     """B463, B307: a message that two departing members held does not hold up new ones."""
@@ -235,18 +238,3 @@ async def test_a_request_needs_no_reply_subject(client):
     client.nats.publish(f"{client.connect_subject}.pings", json.dumps(request).encode())
     await asyncio.sleep(0.1)
     assert jobs.sequences == [1, 1]
-
-
-@in_virtual_time()
-async def test_a_restart_returns_large_messages_to_their_holder(server, clients):
-    """B466, B363: another queue member would run the jobs a second time."""
-    holder, other = await clients.connect(), await clients.connect()
-    jobs = await holder.subscribe("jobs", queue_group="g", ack_wait_s=5, auto_ack=False)
-    for _ in range(6):
-        await holder.publish("jobs", bytes(600_000))
-    await jobs.wait_count(6)
-    idle = await other.subscribe("jobs", queue_group="g")
-    await work(holder, [1, 2, 3, 4, 5, 6])
-    await server.restart("kill")
-    await asyncio.sleep(2)
-    assert (jobs.sequences, idle.sequences) == ([1, 2, 3, 4, 5, 6] * 2, [])

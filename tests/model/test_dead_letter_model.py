@@ -4,10 +4,10 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
+from server.broker.delivery.triage import Triage
 
 from server.broker.delivery.attempts import Attempts
 from server.broker.delivery.probes import Probes
-from server.broker.delivery.triage import Triage
 from tests.model.machine import DeliveryMachine
 from tests.model.poisoned import check_scenario, scenarios
 from tests.model.rules import Condition, DisagreementError, Rules

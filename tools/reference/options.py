@@ -58,6 +58,7 @@ NEW_NAMES: Final = frozenset(
         "json",
         "log_json",
         "max_deliveries",
+        "pacing",
         "redelivery_backoff",
     }
 )

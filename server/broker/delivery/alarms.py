@@ -20,12 +20,12 @@ class Alarm:
         self._alarms = alarms
         self._action: Callable[[], None] | None = action
 
-    def set(self, due_ns: int | None) -> None:
-        """Schedule the callback for `due_ns` (monotonic clock), unless it is None or an earlier deadline is set.
+    def set(self, due_ns: int) -> None:
+        """Schedule the callback for `due_ns` (monotonic clock), unless an earlier deadline is set.
 
         The callback may therefore run early, and must check for itself whether its work is due.
         """
-        if due_ns is not None and due_ns < self.due_ns and self._action is not None:
+        if due_ns < self.due_ns and self._action is not None:
             self._alarms.add(self, due_ns)
 
     def end(self) -> None:

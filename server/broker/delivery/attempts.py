@@ -1,128 +1,82 @@
-"""Counts the attempts and interruptions of each pending message, for `triage` (B453, B454). Pure.
+"""Decides whether an expired ack wait is an attempt (B458). Pure.
 
-The two counts are replicated as one integer, the *tally*. A message gets a `History`, which starts from the replicated
-tally, when it is first due or interrupted, so messages that are acknowledged in time cost nothing. A message is *in
-flight* until its latest delivery is known to have failed, and then *idle* until it is redelivered.
+A subscriber works through a *buffer* in its client, so an expired ack wait alone does not show that the handler has
+seen the message. The evidence is the order of its acks.
 """
 
-from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass
-from itertools import islice
+from bisect import bisect_left
+from operator import itemgetter
 from typing import Final
 
-SUSPECT_AT: Final = 2
-"""The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
+from server.broker.delivery.pending import History
+from server.broker.delivery.schedule import SLACK_NS
+from server.broker.delivery.subscriber import LONG_AGO_NS
 
-TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
-"""The most attempts that a 16-bit tally can hold. Larger counts are replicated as this value."""
-
-IN_FLIGHT: Final = -1
-"""Sentinel for `History.idle_at`: the message was sent, and it is not yet known whether that delivery failed."""
+ACK_PERIODS: Final = 16
+"""The number of periods per ack wait in a subscriber's history of acks, which keeps only one item per period."""
 
 
-@dataclass(slots=True)
-class History:
-    """The delivery history of one pending message."""
+class RecentEvents:
+    """Remembers when an event last concerned a message below a given sequence, for at least `span_ns`."""
 
-    attempts: int
-    """The number of deliveries that a subscriber could have processed but did not acknowledge."""
-    interruptions: int
-    """The message's interruptions, up to SUSPECT_AT. Reset if a subscriber holds it for an ack wait and survives."""
-    sent_ns: int
-    followed_by: int
-    """The sequence of the first new message sent after this message's latest delivery. Subscribers process deliveries
-    in order, so an ack of that sequence or a higher one shows that this delivery was processed."""
-    excused: int = 0
-    """The deliveries not counted as attempts, because a stalled subscriber may not have got to them yet."""
-    idle_at: int = IN_FLIGHT
-    """The slot that holds the message while it is idle, and otherwise IN_FLIGHT."""
-    is_parked: bool = False
-    """Whether redelivery waits for a probe, a trial or a free subscriber. The message then has no deadline."""
+    __slots__ = ("_events", "_period_ns", "_span_ns")
 
-    @property
-    def is_suspect(self) -> bool:
-        return self.interruptions >= SUSPECT_AT
+    def __init__(self, span_ns: int, period_ns: int) -> None:
+        self._events: list[tuple[int, int]] = []
+        """Pairs of the lowest sequence and the latest time within one period. Both values ascend."""
+        self._span_ns, self._period_ns = span_ns, period_ns
+
+    def note(self, seq: int, now_ns: int) -> None:
+        events = self._events
+        if events and events[-1][1] // self._period_ns == now_ns // self._period_ns:
+            seq = min(seq, events[-1][0])
+        events[bisect_left(events, (seq,)) :] = [(seq, now_ns)]
+        if events[0][1] < now_ns - 2 * self._span_ns:
+            del events[: bisect_left(events, now_ns - self._span_ns, key=itemgetter(1))]
+
+    def last_below_ns(self, seq: int) -> int:
+        index = bisect_left(self._events, (seq,))
+        return self._events[index - 1][1] if index else LONG_AGO_NS
 
 
-class Attempts:
-    """The attempts and interruptions of one dispatcher's pending messages."""
+class Buffer:
+    """What the server knows about one subscriber's progress through its deliveries."""
 
-    __slots__ = ("_changed", "_counts", "_tally_of", "histories", "idle", "idle_suspects")
+    __slots__ = ("_ack_wait_ns", "_acks", "_highest_acked", "_pending", "_received_below")
 
-    def __init__(self, tally_of: Callable[[int], int], counts: dict[int, int]) -> None:
-        """Start without histories. `tally_of` returns the replicated tally of a sequence.
+    def __init__(self, ack_wait_ns: int) -> None:
+        self._ack_wait_ns = ack_wait_ns
+        self._highest_acked = self._received_below = 0
+        self._acks = RecentEvents(ack_wait_ns, ack_wait_ns // ACK_PERIODS)
+        self._pending = RecentEvents(ack_wait_ns, 1)
+        """The expiries and redeliveries. A message in flight has one in every ack wait, unless an ack restarts that,
+        so they show whether an older message was pending without a search through the window."""
 
-        `counts` maps sequences to the redelivery counts that clients see. Every message with a history is added to it,
-        because an ack discards the message's history only if `counts` is not empty.
-        """
-        self.histories: dict[int, History] = {}
-        self.idle: Counter[int] = Counter()
-        """The number of idle messages that each slot holds."""
-        self.idle_suspects = 0
-        self._tally_of = tally_of
-        self._counts = counts
-        self._changed: dict[int, None] = {}
+    def note_acked(self, seqs: list[int], now_ns: int) -> None:
+        self._highest_acked = max(self._highest_acked, *seqs)
+        self._acks.note(min(seqs), now_ns)
 
-    def history_of(self, seq: int, sent_ns: int) -> History:
-        """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
-        history = self.histories.get(seq)
-        if history is None:
-            attempts, interruptions = divmod(self._tally_of(seq), 4)
-            history = self.histories[seq] = History(attempts, interruptions, sent_ns, seq + 1)
-            self._counts.setdefault(seq, attempts)
-        return history
+    def note_working(self, seq: int, now_ns: int) -> None:
+        self._acks.note(seq, now_ns)
 
-    def is_in_flight(self, seq: int) -> bool:
-        """Return whether the message has a history, and the outcome of its latest delivery is still unknown."""
-        history = self.histories.get(seq)
-        return history is not None and history.idle_at == IN_FLIGHT
+    def note_expired(self, seq: int, now_ns: int) -> None:
+        self._pending.note(seq, now_ns)
 
-    def settle(self, seq: int, slot: int, *, attempts: int = 0, interruptions: int = 0) -> None:
-        """Mark a message as idle in `slot`, and add `attempts` and `interruptions` to its counts."""
-        history = self.histories[seq]
-        self._uncount(history)
-        before = (history.attempts, history.interruptions)
-        history.attempts += attempts
-        history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
-        history.idle_at, history.is_parked = slot, False
-        self.idle[slot] += 1
-        self.idle_suspects += history.is_suspect
-        if (history.attempts, history.interruptions) != before:
-            self._changed[seq] = None
+    def note_redelivered(self, seq: int, new_below: int, now_ns: int) -> int:
+        """Return the lowest sequence above all that the subscriber has received, given that bound for new messages."""
+        self._pending.note(seq, now_ns)
+        self._received_below = max(self._received_below, new_below, seq + 1)
+        return self._received_below
 
-    def sent(self, seq: int, next_seq: int, now_ns: int) -> None:
-        """Mark the redelivered message `seq` as in flight. `next_seq` is the lowest sequence not yet sent at all."""
-        history = self.history_of(seq, now_ns)
-        self._uncount(history)
-        history.idle_at, history.sent_ns, history.is_parked = IN_FLIGHT, now_ns, False
-        history.followed_by = next_seq
+    def restarted_until_ns(self, history: History) -> int:
+        """Return the end of the ack wait that an ack ahead of the delivery has restarted, or LONG_AGO_NS."""
+        acked_ns = self._acks.last_below_ns(history.followed_by)
+        return acked_ns + self._ack_wait_ns if acked_ns > history.sent_ns else LONG_AGO_NS
 
-    def forget(self, seq: int) -> None:
-        history = self.histories.pop(seq, None)
-        if history is not None:
-            self._uncount(history)
-            self._changed.pop(seq, None)
-
-    def _uncount(self, history: History) -> None:
-        if history.idle_at != IN_FLIGHT:
-            self.idle[history.idle_at] -= 1
-            self.idle_suspects -= history.is_suspect
-
-    @property
-    def unreported(self) -> int:
-        """The number of messages whose tally has changed and has yet to be replicated."""
-        return len(self._changed)
-
-    def take_tallies(self, limit: int) -> tuple[tuple[int, int], ...]:
-        """Return up to `limit` changed `(sequence, tally)` pairs for replication, and mark them as unchanged.
-
-        The most recent changes come first, because a subscription that is closing gets only one more update in the log.
-        """
-        seqs = list(islice(reversed(self._changed), limit))
-        for seq in seqs:
-            del self._changed[seq]
-        found = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
-        return tuple(
-            (seq, min(history.attempts, TALLY_ATTEMPTS_MAX) * 4 + history.interruptions) for seq, history in found
-        )
+    def is_attempt(self, seq: int, history: History, now_ns: int) -> bool:
+        """Return whether a later message is acknowledged, or this one was the oldest for its whole ack wait."""
+        if 0 < history.passed_from <= self._highest_acked:
+            return True
+        began_ns = max(history.sent_ns, self._acks.last_below_ns(history.followed_by))
+        # A short backoff ends an ack wait early, perhaps before an older message's next expiry.
+        return self._pending.last_below_ns(seq) <= min(began_ns, now_ns + SLACK_NS - self._ack_wait_ns)

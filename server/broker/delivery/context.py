@@ -8,6 +8,8 @@ from server.broker.channels import Channels
 from server.broker.delivery.ages import Ages
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.probes import Probes
+from server.broker.delivery.progress import ProgressQueue
+from server.broker.delivery.reservations import Reservations
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace
@@ -30,7 +32,9 @@ class DeliveryContext:
     output: OutputBuffer
     batches: Batches
     scheduler: Scheduler[Any]
+    progress: ProgressQueue[Any]
     probes: Probes
+    reservations: Reservations
     monotonic_ns: Callable[[], int]
     wall_ns: Callable[[], int]
     max_payload: int

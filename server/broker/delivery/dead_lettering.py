@@ -8,19 +8,16 @@ recording of acks could put the ack into an earlier or later entry, and the move
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
-from server.broker.delivery.attempts import Attempts
-from server.broker.delivery.context import DeliveryContext
-from server.broker.delivery.queue_group_schedule import Deadline
-from server.broker.delivery.schedule import BACKOFF_MIN_NS
-from server.broker.delivery.subscriber import Subscriber
-from server.broker.recent_counts import GivenUp
-from server.config.channel_limits import EffectiveLimits
+from server.broker.delivery.pending import PendingMessages
+from server.broker.delivery.port import DispatcherPort
+from server.broker.delivery.progress import acknowledgement
+from server.broker.delivery.schedule import BACKOFF_MIN_NS, Deadline
+from server.broker.recent_counts import Consumer, GivenUp
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
-from store.entries.operations import GroupProgress, Progress
-from store.machine.state import Channel, Group, Refusal, Result, Subscription
+from store.machine.state import Refusal, Result
 
 GIVE_UP_MAX: Final = 128
 """The maximum number of messages that are dropped or dead-lettered in one step. That many take about 4 ms."""
@@ -28,71 +25,60 @@ GIVE_UP_MAX: Final = 128
 GIVE_UP_RETRY_NS: Final = 1_000_000_000
 
 
-class DeadLetterOrigin(Protocol):
-    """The methods of `Dispatcher` with which dead-lettering reads, postpones and acknowledges pending messages."""
-
-    key: int
-    record: Subscription | Group
-    context: DeliveryContext
-    channel: Channel
-    limits: EffectiveLimits
-    subscribers: dict[int, Subscriber]
-
-    @property
-    def names(self) -> tuple[str, str]: ...
-    @property
-    def replicated_last(self) -> int: ...
-    @property
-    def counts(self) -> dict[int, int]: ...
-    def read_pending(self, pending: list[int]) -> tuple[int, list[int], list[bytes]]: ...
-    def postpone(self, seqs: list[int], due_ns: int) -> None: ...
-    def acknowledgement(self, seqs: list[int]) -> Progress | GroupProgress: ...
-    def mark_acked(self, seq: int) -> bool: ...
-    def drop(self, seq: int) -> None: ...
-
-
 @dataclass(slots=True)
 class DeadLettering:
     """Drops or dead-letters the messages of one dispatcher that have reached `max_deliveries`."""
 
-    dispatcher: DeadLetterOrigin
-    attempts: Attempts
-    terminated: dict[int, Callable[[str], None]] = field(default_factory=dict)
+    dispatcher: DispatcherPort
+    pending: PendingMessages
+    _terminated: dict[int, Callable[[str], None]] = field(default_factory=dict)
     """The messages that their holder has terminated, each with the function that answers it with an error or ""."""
     _moving: set[int] = field(default_factory=set)
     """The sequences of the messages whose move to the dead-letter channel is queued for Raft but not yet applied."""
 
+    def terminate(self, seq: int, reply: Callable[[str], None]) -> None:
+        self._terminated[seq] = reply
+
+    def is_terminated(self, seq: int) -> bool:
+        return seq in self._terminated
+
+    def forget(self, seq: int) -> None:
+        if seq in self._terminated:
+            self._terminated.pop(seq)("")
+
     def give_up_terminated(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
         """Give up the terminated messages among `due`, and return the others (B463)."""
-        slots = {seq: slot for seq, slot, _ in due if seq in self.terminated} if self.terminated else None
+        slots = {seq: slot for seq, slot, _ in due if seq in self._terminated} if self._terminated else None
         if not slots:
             return due
         for seq in self.give_up(list(slots), now_ns, now_ns):
-            self.terminated.pop(seq)(
+            self._terminated.pop(seq)(
                 f"message {seq} is a dead letter already, or its dead letter cannot be stored (see the server's log)"
             )
             holder = self.dispatcher.subscribers.get(slots[seq])
-            self.dispatcher.postpone([seq], now_ns + (GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns))
+            self.dispatcher.schedule.postpone(
+                [seq], now_ns + (GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns)
+            )
         return [deadline for deadline in due if deadline[0] not in slots]
 
     def give_up(self, seqs: list[int], due_ns: int, now_ns: int) -> list[int]:
         """Drop or dead-letter `seqs` (B276), and return the sequences that must be redelivered instead (B278).
 
-        `seqs` must be in ascending order and must not be scheduled for redelivery. `due_ns` is their earliest deadline.
+        `seqs` must be in ascending order. `due_ns` is their earliest deadline.
         Messages beyond GIVE_UP_MAX are rescheduled for `due_ns`, so that no later message overtakes them.
         """
         done, found, messages = self.dispatcher.read_pending(seqs[:GIVE_UP_MAX])
         moved: list[int] = []
         kept = [seq for seq, message in zip(found, messages, strict=True) if not self._give_up_one(seq, message, moved)]
         self._acknowledge(moved)
-        histories = self.attempts.histories
+        histories = self.pending.histories
         waiting = sorted(set(filter(histories.__contains__, seqs[:done])).difference(kept))
         # A subscriber can reject a message before its delivery is in the log, which takes only milliseconds.
-        is_early = bool(waiting) and waiting[-1] > self.dispatcher.replicated_last
+        is_early = bool(waiting) and waiting[-1] > self.dispatcher.log.last_sent
         if is_early:
             self.dispatcher.context.batches.want_progress(at_once=True)
-        self.dispatcher.postpone(waiting, now_ns + (BACKOFF_MIN_NS if is_early else GIVE_UP_RETRY_NS))
-        self.dispatcher.postpone(seqs[done:], due_ns)
+        self.dispatcher.schedule.postpone(waiting, now_ns + (BACKOFF_MIN_NS if is_early else GIVE_UP_RETRY_NS))
+        self.dispatcher.schedule.postpone(seqs[done:], due_ns)
         return kept
 
     def _give_up_one(self, seq: int, message: bytes, moved: list[int]) -> bool:
@@ -110,15 +96,16 @@ class DeadLettering:
         if DeadLetter.decode(stored.reply) is not None:  # already a dead letter: moving it again could loop
             return False
         has_limit = self.dispatcher.limits.max_deliveries
-        deliveries = self.attempts.histories[seq].attempts if has_limit else self.dispatcher.counts[seq] + 1
-        letter = DeadLetter(name, seq, *self.dispatcher.names, deliveries, stored.reply)
+        deliveries = self.pending.histories[seq].attempts if has_limit else self.dispatcher.window.counts[seq] + 1
+        consumer = Consumer.of(name, self.dispatcher.record)
+        letter = DeadLetter(name, seq, consumer.durable, consumer.queue_group, deliveries, stored.reply)
         if not target:
             context.dead_letter_channels.log_outcome(letter, "is dropped")
             self.dispatcher.drop(seq)
             context.dropped += 1
             self._counts().dropped.add(1, context.monotonic_ns())
             return True
-        if seq > self.dispatcher.replicated_last or not context.dead_letter_channels.has_capacity:
+        if seq > self.dispatcher.log.last_sent or not context.dead_letter_channels.has_capacity:
             return True  # the log is lagging, so retry at the next deadline
         is_accepted = context.dead_letter_channels.append(target, letter, stored.data)
         if is_accepted:
@@ -129,9 +116,8 @@ class DeadLettering:
         """Acknowledge the messages `moved` for their subscriber, in the log entry that stores their dead letters."""
         if moved:
             self._moving.update(moved)
-            self.dispatcher.context.batches.add(
-                self.dispatcher.acknowledgement(moved), partial(self._on_applied, moved)
-            )
+            operation = acknowledgement(self.dispatcher.record, moved)
+            self.dispatcher.context.batches.add(operation, partial(self._on_applied, moved))
 
     def _on_applied(self, seqs: list[int], result: Result) -> None:
         """Finish dead-lettering `seqs` once its log entry has a result: record the messages as acknowledged.
@@ -143,7 +129,7 @@ class DeadLettering:
             self.dispatcher.context.dead_letters += len(seqs)
             self._counts().dead_letters.add(len(seqs), self.dispatcher.context.monotonic_ns())
             for seq in seqs:
-                self.dispatcher.mark_acked(seq)
+                self.dispatcher.window.gone(seq)
 
     def _counts(self) -> GivenUp:
         origin = self.dispatcher

@@ -1,30 +1,31 @@
-"""Probes clients to find out whether their subscribers are reachable (B450 to B452).
+"""Probes clients to find out whether their subscribers are reachable (B450 to B452), and what has reached them (B465).
 
 A probe is an extra heartbeat that never closes a client. One is sent when a subscriber has pending messages and has
-shown no sign of life for QUIET_NS after a delivery, or when its dispatcher requests one. Probes are repeated until one
-is answered. Clients answer in order, so an answer that skips a probe shows that the connection was interrupted, whereas
-a client that was only busy answers all of them.
-
-Probes also pace delivery (B465). A probe travels behind the deliveries, so its answer confirms that they have arrived,
-even if the application acknowledges none. A client with too many unconfirmed bytes is *congested*, and is sent nothing.
+shown no sign of life for QUIET_NS after a delivery, when many bytes are in transit, or when a dispatcher requests one.
+A probe travels behind the deliveries and clients answer in order, so its answer confirms that they have arrived. An
+answer that skips a probe shows that the connection was interrupted, whereas a client that was only busy answers all.
 """
 
+import logging
 import secrets
 from collections import OrderedDict, deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Final, Protocol
+from typing import Final
 
+from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
-from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Subscriber
+from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Receipts, Subscriber, SubscriberDispatcher
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Shell
 from server.nats.lines import pub_head, pub_head_or_log
 from server.protocol.tokens import new_token
-from server.runtime.time_slices import clear_in_steps, run_slice
+from server.runtime.time_slices import run_slice
 from store.machine.state import Client, Subscription
+
+logger = logging.getLogger(__name__)
 
 QUIET_NS: Final = 500_000_000
 """The time after a delivery at which a subscriber that has sent no ack is probed, and the interval between probes."""
@@ -38,36 +39,20 @@ REPEATS_PER_TICK: Final = 200
 ANSWER_COST: Final = 2
 """The work budget that one reply to a probe uses. It is small, so that 10,000 replies do not delay publishes."""
 
-CHECKS_PER_STEP: Final = 128
-"""The most subscriptions that one step examines when checking that a client is idle before a trial."""
-
 PROBE, RECEIPT = b"p", b"d"
 """The letters in a reply subject that show whether the reply belongs to a probe or to a delivered message."""
 
 
-class Dispatchers(Protocol):
-    """Passes queries and notifications to a subscriber's dispatcher. `DeliveryRouter` implements it."""
-
-    def is_holding(self, subscriber: Subscriber) -> bool:
-        """Return whether the subscriber has pending messages."""
-
-    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        """Return the number of messages that the subscriber may still be processing."""
-
-    def reconsider(self, subscriber: Subscriber) -> None:
-        """Decide again whether to deliver to `subscriber`, for example because its client has become unreachable."""
-
-
 @dataclass(slots=True, kw_only=True)
 class Probes:
-    """Tracks whether the online subscribers are reachable, and probes their clients."""
+    """Owns the records of the online subscribers and their clients, and probes the clients."""
 
     shell: Shell
     parser: IngestParser
     alarms: Alarms
     heartbeats: Heartbeats
-    dispatchers: Dispatchers
     timeout_ns: int
+    pacing: str
     inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
     """The prefix of reply subjects. It is random, so that late replies to an earlier leadership are not received."""
     reconnected_ns: int = LONG_AGO_NS
@@ -80,8 +65,8 @@ class Probes:
     _contact_count: int = 0
     _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
     """The subscribers to probe unless they ack, grouped by delivery time as (end of time interval, subscribers)."""
-    _unanswered: OrderedDict[int, tuple[Contact, int]] = field(default_factory=OrderedDict)
-    """The clients with unanswered probes by `Contact.number`, each with the time of its next probe, earliest first."""
+    _unanswered: OrderedDict[int, Probe] = field(default_factory=OrderedDict)
+    """The outstanding probes by `Contact.number`, in the order in which they are repeated."""
     _notices: deque[Subscriber] = field(default_factory=deque)
     _alarm: Alarm = field(init=False)
     _is_stopped: bool = False
@@ -91,44 +76,47 @@ class Probes:
 
     # ---- subscriptions
 
-    def add(self, record: Subscription, client: Client) -> Subscriber:
-        contact = self._contacts.get(client.client_id)
+    def add(
+        self, record: Subscription, client: Client, dispatcher: SubscriberDispatcher, *, is_new: bool
+    ) -> Subscriber:
+        """Start tracking a subscription. Unless it `is_new`, an earlier leader may have just sent it messages."""
+        contact, now_ns = self._contacts.get(client.client_id), self.shell.monotonic_ns()
         if contact is None:
             self._contact_count += 1
-            contact = self._contacts[client.client_id] = Contact(
-                self._contact_count,
-                client.client_id,
-                client.heartbeat_inbox,
-                self.heartbeats.is_failing(client.client_id),
-            )
+            limit_bytes = pacing.LIMIT_MIN_BYTES if self.pacing == "always" else 0
+            contact = Contact(self._contact_count, client.client_id, client.heartbeat_inbox, limit_bytes)
+            contact.failed_ns = now_ns if self.heartbeats.is_failing(client.client_id) else None
+            self._contacts[client.client_id] = contact
+        subscribed_ns, sent_ns = (now_ns, LONG_AGO_NS) if is_new else (LONG_AGO_NS, now_ns)
         ack_wait_ns = record.ack_wait_s * 1_000_000_000
-        subscriber = Subscriber(record, contact, ack_wait_ns, self.shell.monotonic_ns())
+        subscriber = Subscriber(record, contact, dispatcher, ack_wait_ns, subscribed_ns, subscribed_ns, sent_ns)
         self.subscribers[record.subscription_id] = contact.subscribers[record.subscription_id] = subscriber
-        if not contact.is_reachable:
-            self._notify({record.subscription_id: subscriber})
+        if contact.failed_ns is not None:
+            self.notify([subscriber])
         return subscriber
 
-    def remove(self, subscription_id: int) -> Subscriber:
-        subscriber = self.subscribers.pop(subscription_id)
+    def remove(self, subscriber: Subscriber) -> None:
+        number, contact = subscriber.record.subscription_id, subscriber.contact
         subscriber.quiet_since_ns = None
-        contact = subscriber.contact
-        del contact.subscribers[subscription_id]
-        contact.waiting.pop(subscription_id, None)
-        contact.paced.pop(subscription_id, None)
-        self.release(subscriber)
+        del self.subscribers[number], contact.subscribers[number]
+        contact.waiting.pop(number, None)
         if not contact.subscribers:
             del self._contacts[contact.client_id]
             self._unanswered.pop(contact.number, None)
-        return subscriber
+            contact.probe = None
 
-    def frame_head(self, record: Subscription, *, has_receipt: bool) -> bytes:
-        """Return the start of the PUB frame for deliveries to a subscription.
+    def address(self, subscriber: Subscriber, *, needs_receipts: bool) -> None:
+        """Set the start of the subscriber's PUB frames. Those to a failing client always have a reply subject."""
+        needs_receipts |= subscriber.contact.failed_ns is not None
+        if not subscriber.frame_head or needs_receipts != (subscriber.receipts is not None):
+            inbox = subscriber.record.inbox
+            reply = self._reply(RECEIPT, subscriber.record.subscription_id) if needs_receipts else b""
+            # An imported inbox has not been validated. If it is invalid, the subscriber is treated as unreachable.
+            subscriber.frame_head = pub_head_or_log(inbox, reply) or pub_head(f"_INBOX.{new_token()}", reply)
+            subscriber.receipts = Receipts(subscriber.contact.answers) if needs_receipts else None
 
-        With `has_receipt`, the frame has a reply subject, so that NATS reports deliveries that have no responders.
-        """
-        reply = self._reply(RECEIPT, record.subscription_id) if has_receipt else b""
-        # An imported inbox has not been validated. If it is invalid, the subscriber is treated as unreachable.
-        return pub_head_or_log(record.inbox, reply) or pub_head(f"_INBOX.{new_token()}", reply)
+    def note_reconnected(self) -> None:
+        self.reconnected_ns = self.shell.monotonic_ns()
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -137,29 +125,34 @@ class Probes:
 
     def discard_state(self) -> Iterator[None]:
         """Free all subscriber records and break their reference cycles, in steps."""
-        for subscription_id in tuple(self.subscribers):
-            if subscription_id in self.subscribers:
-                self.remove(subscription_id)
+        for subscriber in tuple(self.subscribers.values()):
+            if subscriber.record.subscription_id in self.subscribers:
+                self.remove(subscriber)
             yield
         self._quiet.clear()
-        yield from clear_in_steps(self._unanswered)
 
-    # ---- calls from dispatchers
+    # ---- deliveries and acks
 
-    def note_sent(self, subscriber: Subscriber, next_seq: int, size: int, now_ns: int) -> None:
-        """Record a delivery of `size` bytes, so that the client gets a probe unless an ack follows.
+    def note_sent(self, subscriber: Subscriber, seqs: Sequence[int], size: int, now_ns: int, *, is_new: bool) -> None:
+        """Record the delivery of the ascending `seqs`, so that the client gets a probe unless an ack follows.
 
-        `next_seq` is the lowest sequence that the subscription or queue group had never been sent before this delivery.
+        For a subscriber without `receipts`, `seqs` may include messages that went to other queue members.
         """
         contact, subscriber.sent_ns = subscriber.contact, now_ns
+        if is_new:
+            subscriber.new_below = seqs[-1] + 1
+        if (receipts := subscriber.receipts) is not None:
+            if receipts.answers != contact.answers:
+                receipts = subscriber.receipts = Receipts(contact.answers)
+            receipts.seqs.update(seqs)
+            receipts.unbounced += len(seqs)
         contact.transit_bytes += size
-        if 2 * contact.transit_bytes >= contact.transit_limit:
-            self._probe(contact)
-            if contact.transit_bytes >= contact.transit_limit:
-                contact.is_congested, contact.last_receiver = True, subscriber.record.subscription_id
-                self.congestions += 1
+        if contact.limit_bytes or contact.transit_bytes >= pacing.EVIDENCE_BYTES:
+            self._check_transit(contact)
         if subscriber.quiet_since_ns is None:
-            subscriber.quiet_since_ns, subscriber.quiet_from_seq = now_ns, next_seq
+            subscriber.quiet_since_ns = now_ns
+            if subscriber.unacked_since_ns is None:
+                subscriber.unacked_since_ns = now_ns
             if now_ns < subscriber.quiet_tick_ns:
                 return
             if not self._quiet or self._quiet[-1][0] <= now_ns:
@@ -168,60 +161,65 @@ class Probes:
             subscriber.quiet_tick_ns, listed = self._quiet[-1]
             listed.append(subscriber)
 
+    def note_active(self, subscriber: Subscriber, now_ns: int) -> None:
+        """Record an ack or a message request, which is a sign of life of the subscriber and its client (B450)."""
+        contact, subscriber.active_ns = subscriber.contact, now_ns
+        subscriber.quiet_since_ns = subscriber.unacked_since_ns = None
+        if subscriber.receipts is not None:
+            subscriber.receipts = Receipts(contact.answers)
+        if contact.probe is not None:
+            contact.probe.waiting_since_ns = now_ns
+            if contact.is_congested and len(contact.subscribers) == 1 and not subscriber.dispatcher.held(subscriber):
+                self._confirm(contact, contact.transit_bytes, now_ns)
+        if contact.failed_ns is not None:
+            contact.returned_ns = now_ns
+            self._revive(contact)
+
+    def take_undelivered(self, subscriber: Subscriber) -> list[int]:
+        """Return the sequences that an absent subscriber is known to have missed, once and in order (B452)."""
+        receipts = subscriber.receipts
+        if receipts is None or receipts.unbounced or not subscriber.is_absent:
+            return []
+        subscriber.receipts = Receipts(receipts.answers, has_bounced=True)
+        return sorted(receipts.seqs)
+
+    def has_arrived(self, subscriber: Subscriber, sent_ns: int, precision_ns: int) -> bool:
+        """Return whether no outage or bounce is known since a delivery, whose time may be `precision_ns` too late."""
+        restored_ns = max(subscriber.contact.returned_ns, self.reconnected_ns)
+        return sent_ns >= restored_ns and sent_ns - precision_ns > subscriber.bounced_ns
+
+    # ---- probes
+
     def request_probe(self, subscriber: Subscriber) -> None:
         """Send the client a probe unless one is outstanding. The dispatcher is notified of the outcome."""
         subscriber.contact.waiting[subscriber.record.subscription_id] = subscriber
         self._probe(subscriber.contact)
 
-    def drained(self, contact: Contact) -> None:
-        """End a congestion, because the client has acknowledged the last message that was sent to it."""
-        contact.note_arrived(contact.transit_bytes, self.shell.monotonic_ns())
-        self._resume(contact)
-
-    def _resume(self, contact: Contact) -> None:
-        """Wake the subscribers that a congestion has held back, least recently served first, so that none starves."""
-        if contact.paced and not contact.is_congested:
-            paced, contact.paced = contact.paced, {}
-            self._notify(dict(enumerate(sorted(paced.values(), key=attrgetter("sent_ns")))))
-
     def _probe(self, contact: Contact) -> None:
-        if not contact.first_unanswered and not self._is_stopped:
-            contact.probed_bytes = contact.transit_bytes
-            contact.first_unanswered, contact.probed_ns = contact.probes + 1, self.shell.monotonic_ns()
-            self._send(contact)
+        if contact.probe is None and not self._is_stopped:
+            now_ns = self.shell.monotonic_ns()
+            contact.probe = Probe(contact, contact.probes + 1, now_ns, contact.transit_bytes, now_ns)
+            self._send(contact.probe)
 
-    def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:
-        """Pause the client's other subscriptions on channels with `max_deliveries`, for a trial on `subscriber`.
+    def _check_transit(self, contact: Contact) -> None:
+        if contact.transit_bytes >= (contact.limit_bytes // 2 or pacing.EVIDENCE_BYTES) and self.pacing != "never":
+            self._probe(contact)
+        if 0 < contact.limit_bytes <= contact.transit_bytes:
+            contact.is_congested = True
+            self.congestions += 1
 
-        Return whether the paused subscriptions are known to have no messages in flight.
-        """
-        contact = subscriber.contact
-        if contact.reserved_by is None:
-            contact.reserved_by = subscriber
-            if len(contact.subscribers) > 1:
-                contact.unchecked = list(contact.subscribers.values())
-                self._notify(contact.subscribers)
-        for _ in range(min(len(contact.unchecked), CHECKS_PER_STEP)):
-            other = contact.unchecked[-1]
-            if (
-                other is not subscriber
-                and other.has_limit
-                and self.subscribers.get(other.record.subscription_id) is other
-            ):
-                self.dispatchers.reconsider(other)  # its notification may still be queued
-                if self.dispatchers.in_flight(other, now_ns):
-                    return False
-            contact.unchecked.pop()
-        return not contact.unchecked
-
-    def release(self, subscriber: Subscriber) -> None:
-        """Resume the client's other subscriptions, if they were paused for a trial on `subscriber`."""
-        contact = subscriber.contact
-        if contact.reserved_by is subscriber:
-            contact.reserved_by, contact.unchecked = None, []
-            self._notify(contact.subscribers)
-
-    # ---- answers
+    def _confirm(self, contact: Contact, size: int, now_ns: int) -> None:
+        """Record that `size` bytes are no longer in transit, and wake the waiting subscribers unless too many are."""
+        if contact.limit_bytes:
+            contact.limit_bytes = pacing.next_limit(contact.limit_bytes, size, now_ns - contact.confirmed_ns)
+        contact.transit_bytes -= size
+        contact.is_congested, contact.confirmed_ns = False, now_ns
+        if contact.probe is not None:
+            contact.probe.confirms_bytes = 0
+        self._check_transit(contact)
+        if not contact.is_congested:
+            waiting, contact.waiting = contact.waiting, {}
+            self.notify(sorted(waiting.values(), key=attrgetter("sent_ns")))  # so that none starves
 
     def handle(self, token: bytes, *, is_no_responders: bool) -> None:
         """Process a probe's reply or a "no responders" status, given its subject's last token. Ignore other tokens."""
@@ -231,58 +229,79 @@ class Probes:
             return
         if token.startswith(RECEIPT):
             if is_no_responders and (subscriber := self.subscribers.get(int(first))) is not None:
-                subscriber.bounced_ns = self.shell.monotonic_ns()
-                subscriber.unbounced -= 1
-                self.request_probe(subscriber)
-                if subscriber.contact.is_absent and not subscriber.unbounced:
-                    self._notify({int(first): subscriber})
-        elif token.startswith(PROBE) and second.isdigit() and int(first) in self._unanswered:
-            contact, _ = self._unanswered[int(first)]
-            if int(second) < contact.first_unanswered:
+                self._bounced(subscriber)
+        elif token.startswith(PROBE) and second.isdigit():
+            probe = self._unanswered.get(int(first))
+            if probe is None or int(second) < probe.serial:
                 return
-            if not is_no_responders:
-                self._answered(contact, has_skipped=int(second) > contact.first_unanswered)
-            elif not contact.is_absent:
-                contact.is_absent = True
-                self._notify(contact.subscribers)
+            if is_no_responders:
+                probe.is_bounced = True
+                self._fail(probe.contact)
+            else:
+                self._answered(probe, was_interrupted=probe.is_bounced or int(second) > probe.serial)
 
-    def _answered(self, contact: Contact, *, has_skipped: bool) -> None:
-        has_changed = has_skipped or not contact.is_reachable
-        contact.last_seen_ns = self.shell.monotonic_ns()
-        if has_skipped:
-            contact.returned_ns = contact.last_seen_ns
-        contact.is_silent = contact.is_absent = False
-        contact.first_unanswered = 0
+    def _bounced(self, subscriber: Subscriber) -> None:
+        subscriber.bounced_ns = self.shell.monotonic_ns()
+        self.request_probe(subscriber)
+        if (receipts := subscriber.receipts) is not None and receipts.unbounced:
+            is_first, receipts.has_bounced = not receipts.has_bounced, True
+            receipts.unbounced -= 1
+            if subscriber.is_absent and (is_first or not receipts.unbounced):
+                self.notify([subscriber])
+
+    def _answered(self, probe: Probe, *, was_interrupted: bool) -> None:
+        contact, now_ns = probe.contact, self.shell.monotonic_ns()
+        contact.probe, contact.answered_ns = None, now_ns
+        contact.answers += 1
         del self._unanswered[contact.number]
-        self.heartbeats.probe_answered(contact.client_id)
-        waiting, contact.waiting = contact.waiting, {}
-        contact.note_arrived(contact.probed_bytes, contact.last_seen_ns)
-        if 2 * contact.transit_bytes >= contact.transit_limit:
-            self._probe(contact)
-        self._resume(contact)
-        self._notify(contact.subscribers if has_changed else waiting)
+        if was_interrupted:
+            contact.returned_ns = now_ns
+            is_dropped = contact.transit_bytes >= pacing.EVIDENCE_BYTES and probe.sent_ns >= self.reconnected_ns
+            if is_dropped and self.pacing == "auto" and not contact.limit_bytes:
+                logger.info(
+                    "[Client:%s] Pacing deliveries, because the connection was interrupted with %d bytes in transit",
+                    contact.client_id, contact.transit_bytes,
+                )  # fmt: skip
+                contact.limit_bytes = pacing.LIMIT_MIN_BYTES
+            contact.confirmed_ns = LONG_AGO_NS  # the bytes may be lost, so they say nothing about the rate
+        if was_interrupted or contact.failed_ns is not None:
+            self._revive(contact)
+        self.heartbeats.note_alive(contact.client_id)
+        self._confirm(contact, contact.transit_bytes if was_interrupted else probe.confirms_bytes, now_ns)
+
+    def _fail(self, contact: Contact) -> None:
+        if contact.failed_ns is None:
+            contact.failed_ns = self.shell.monotonic_ns()
+            self.notify(contact.subscribers.values())
+
+    def _revive(self, contact: Contact) -> None:
+        contact.failed_ns = None
+        self.heartbeats.note_alive(contact.client_id)
+        self.notify(contact.subscribers.values())
 
     def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None:
         """Update the client's reachability according to whether it answered a regular heartbeat.
 
-        If a probe is outstanding, an answered heartbeat only causes a new probe. Unlike heartbeats, probes are
-        numbered, so the answer shows whether the client missed one, and may have missed deliveries too.
+        If a probe is outstanding, an answered heartbeat only repeats the probe. Unlike heartbeats, probes are numbered,
+        so the answer shows whether the client missed one, and may have missed deliveries too.
         """
         contact = self._contacts.get(client_id)
         if contact is None or self._is_stopped:
             return
-        if is_answered and contact.first_unanswered:
-            self._send(contact)
-        elif contact.is_silent is is_answered:
-            contact.is_silent = not is_answered
-            self._notify(contact.subscribers)
+        if not is_answered:
+            self._fail(contact)
+        elif contact.probe is not None:
+            self._send(contact.probe)
+        elif contact.failed_ns is not None:
+            self._revive(contact)
 
-    def _notify(self, subscribers: dict[int, Subscriber]) -> None:
-        if self._is_stopped:
-            return
-        if not self._notices and subscribers:
-            self.shell.call_soon(self._deliver_notices)
-        self._notices += subscribers.values()
+    def notify(self, subscribers: Iterable[Subscriber]) -> None:
+        """Have the dispatchers reconsider these subscribers, in time slices."""
+        if not self._is_stopped:
+            was_empty = not self._notices
+            self._notices += subscribers
+            if was_empty and self._notices:
+                self.shell.call_soon(self._deliver_notices)
 
     def _deliver_notices(self) -> None:
         if not run_slice(self._notice_steps(), self.shell.monotonic_ns) and self._notices:
@@ -293,11 +312,9 @@ class Probes:
             subscriber = self._notices.popleft()
             contact = subscriber.contact
             if self.subscribers.get(subscriber.record.subscription_id) is subscriber:
-                self.dispatchers.reconsider(subscriber)
-                if not contact.is_reachable and self.dispatchers.is_holding(subscriber):
-                    self.request_probe(subscriber)  # redelivery resumes with the first answer
-                elif subscriber.quiet_since_ns is not None and subscriber.quiet_since_ns <= contact.last_seen_ns:
-                    subscriber.quiet_since_ns = None
+                if contact.failed_ns is not None and subscriber.dispatcher.held(subscriber):
+                    self._probe(contact)  # redelivery resumes with the first answer
+                subscriber.dispatcher.reconsider(subscriber)
             yield
 
     # ---- timer
@@ -308,8 +325,7 @@ class Probes:
         if self._quiet:
             self._alarm.set(self._quiet[0][0] + QUIET_NS)
         if self._unanswered:
-            _, again_ns = next(iter(self._unanswered.values()))
-            self._alarm.set(max(again_ns, self.shell.monotonic_ns() + TICK_NS))
+            self._alarm.set(max(next(iter(self._unanswered.values())).repeat_ns, self.shell.monotonic_ns() + TICK_NS))
 
     def _tick_steps(self) -> Iterator[None]:
         now_ns = self.shell.monotonic_ns()
@@ -319,34 +335,31 @@ class Probes:
             while subscribers:
                 subscriber = subscribers.pop()
                 if subscriber.quiet_since_ns is not None and subscriber.quiet_since_ns <= quiet_ns:
-                    if self.dispatchers.is_holding(subscriber):
-                        self.request_probe(subscriber)
-                    else:
-                        subscriber.quiet_since_ns = None
+                    subscriber.quiet_since_ns = None
+                    if subscriber.dispatcher.held(subscriber):
+                        self._probe(subscriber.contact)
                 yield
             self._quiet.popleft()
         for _ in range(min(len(self._unanswered), REPEATS_PER_TICK)):
-            contact, again_ns = next(iter(self._unanswered.values()))
-            if again_ns > now_ns:
+            probe = next(iter(self._unanswered.values()))
+            if probe.repeat_ns > now_ns:
                 return
-            self._send(contact)
-            if contact.is_reachable and now_ns >= max(contact.probed_ns, self.shell.resumed_ns) + self.timeout_ns:
-                contact.is_silent = True
-                self._notify(contact.subscribers)
+            self._send(probe)
+            if now_ns >= max(probe.waiting_since_ns, self.shell.resumed_ns) + self.timeout_ns:
+                self._fail(probe.contact)
             yield
 
-    def _send(self, contact: Contact) -> None:
-        now_ns = self.shell.monotonic_ns()
+    def _send(self, probe: Probe) -> None:
+        contact, probe.repeat_ns = probe.contact, self.shell.monotonic_ns() + QUIET_NS
         if self.shell.is_connected():
             contact.probes += 1
-            self.shell.output.send(
-                contact.heartbeat_inbox, b"", self._reply(PROBE, contact.number) + b"-%d" % contact.probes
-            )
+            reply = self._reply(PROBE, contact.number) + b"-%d" % contact.probes
+            self.shell.output.send(contact.heartbeat_inbox, b"", reply)
         else:
-            contact.probed_ns = now_ns + QUIET_NS  # the client cannot answer before the next attempt
-        self._unanswered[contact.number] = (contact, now_ns + QUIET_NS)
+            probe.waiting_since_ns = probe.repeat_ns  # the client cannot answer before the next attempt
+        self._unanswered[contact.number] = probe
         self._unanswered.move_to_end(contact.number)
-        self._alarm.set(now_ns + QUIET_NS)
+        self._alarm.set(probe.repeat_ns)
 
     def _reply(self, kind: bytes, number: int) -> bytes:
         return b"%b.%b%d" % (self.inbox_prefix.encode(), kind, number)

@@ -8,24 +8,18 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from server.broker.delivery.context import DeliveryContext
-from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
 from server.broker.delivery.plain import PlainDispatcher
-from server.broker.delivery.probes import Probes
+from server.broker.delivery.progress import AnyProgress, acknowledgement
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
-from server.broker.delivery.scheduler import Scheduler
-from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
-from server.broker.heartbeats import Heartbeats
+from server.broker.delivery.redelivery import Start
+from server.broker.delivery.schedule import RANGE_MAX
+from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.retention.sweeper import Sweeper
-from server.config.model import Options
 from server.runtime.time_slices import clear_in_steps
-from store.entries.operations import GroupProgress, Progress, Subscribe
-from store.errors import CorruptionError
+from store.entries.operations import GroupProgress, Subscribe
 from store.machine.state import Channel, GroupKey, Subscription, group_key
-
-AnyProgress = Progress | GroupProgress
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,58 +38,22 @@ class DeliveryStatistics:
 class DeliveryRouter:
     """Creates and removes the dispatchers of all online subscriptions, and routes events to them."""
 
-    def __init__(
-        self,
-        *,
-        options: Options,
-        sweeper: Sweeper,
-        heartbeats: Heartbeats,
-        dead_letter_channels: DeadLetterChannels,
-        max_payload: int,
-        on_unreadable: Callable[[CorruptionError], None],
-    ) -> None:
-        shell, batches = sweeper.shell, sweeper.batches
-        self.parser = batches.parser
-        self.sweeper = sweeper
-        self.offline_counts = sweeper.channels.offline_counts
-        scheduler: Scheduler[Dispatcher] = Scheduler(shell)
-        probes = Probes(
-            shell=shell,
-            parser=self.parser,
-            alarms=scheduler.alarms,
-            heartbeats=heartbeats,
-            dispatchers=self,
-            timeout_ns=options.hb_timeout_ns,
-        )
-        self.context = DeliveryContext(
-            store=sweeper.store,
-            output=shell.output,
-            batches=batches,
-            scheduler=scheduler,
-            probes=probes,
-            monotonic_ns=shell.monotonic_ns,
-            wall_ns=shell.wall_ns,
-            max_payload=max_payload,
-            on_unreadable=on_unreadable,
-            read_max_bytes=options.file.read_buffer_size,
-            channels=sweeper.channels,
-            dead_letter_channels=dead_letter_channels,
-        )
+    def __init__(self, context: DeliveryContext, note_activity: Callable[[int], None]) -> None:
+        """`note_activity` is called with the ID of a channel when one of its subscriptions ends."""
+        self.context = context
+        self._note_activity = note_activity
+        self._parser = context.batches.parser
         self.dispatchers: dict[int, Dispatcher] = {}
         """The dispatchers by subscription ID or queue group ID."""
-        self._by_subscription: dict[int, tuple[Subscription, Dispatcher]] = {}
+        self._by_subscription: dict[int, tuple[Subscriber, Dispatcher]] = {}
         """The online subscriptions by ID. Each has one ack window in the parser, and one dispatcher."""
         self._groups: dict[GroupKey, QueueGroupDispatcher] = {}
         self._by_channel: dict[int, dict[int, Dispatcher]] = {}
-        self._reporting: list[Dispatcher] = []
-        """The dispatchers whose progress is next to be replicated. They are taken from the end of the list."""
-        self._losing_members: dict[int, Dispatcher] = {}
-        """The queue groups that are losing a member. Their progress goes into the next entry, before the removal."""
-        shell.at_end(self.stop_all)
+        context.batches.shell.at_end(self.stop_all)
 
     # ---- subscription life cycle
 
-    def start(self, record: Subscription, channel: LiveChannel, *, is_resumed: bool) -> None:
+    def start(self, record: Subscription, channel: LiveChannel) -> None:
         """Start delivering to a subscription whose request was accepted and answered.
 
         A resumed durable receives its pending messages first (B284, B316). Nothing happens if the leadership ended
@@ -105,12 +63,7 @@ class DeliveryRouter:
             return
         joined = self._groups.get(group_key(record))
         is_busy = joined is not None and self.context.scheduler.is_waiting(joined)
-        dispatcher, is_new = self._add(record, channel)
-        subscriber = self.context.probes.subscribers[record.subscription_id]
-        subscriber.active_ns = subscriber.subscribed_ns = self.context.monotonic_ns()
-        subscriber.sent_ns = LONG_AGO_NS
-        if is_new and (is_resumed or record.queue_group):
-            dispatcher.resend_pending()
+        dispatcher = self._add(record, channel, Start.SUBSCRIBED)
         if not is_busy:  # a queue group that is already queued gets no additional step
             self.context.scheduler.serve_now(dispatcher)  # the first messages leave with the response (B80)
 
@@ -127,9 +80,7 @@ class DeliveryRouter:
             channel = self.context.channels.get(state.channels_by_id[record.channel_id].name)
             if channel is None:
                 continue
-            dispatcher, is_new = self._add(record, channel)
-            if is_new:
-                dispatcher.recover()
+            self._add(record, channel, Start.RECOVERED)
             yield
 
     def attach_channel(
@@ -144,64 +95,67 @@ class DeliveryRouter:
         for record in [state.subscriptions[number] for number in channel.subscription_ids]:
             exists = record.is_online and record.subscription_id in state.subscriptions
             if exists and not is_ending(record) and not self.context.scheduler.is_stopped:
-                dispatcher, is_new = self._add(record, live)
-                if is_new:
-                    dispatcher.adopt_pending()
+                self._add(record, live, Start.MOVED)
             yield
 
-    def detach_channel(self, channel: Channel) -> list[AnyProgress]:
-        """Stop delivering a channel that is moving to another cluster group, and return its final progress.
+    def detach_channel(self, channel: Channel) -> None:
+        """Stop delivering a channel that is moving to another cluster group, and log its final progress.
 
         The subscriptions stay online, and the recipient continues them.
         """
         dispatchers = tuple(self._by_channel.get(channel.channel_id, {}).values())
-        progress: list[AnyProgress] = []
         for dispatcher in dispatchers:
             while (operation := dispatcher.progress()) is not None:  # each holds a limited number of delivery counts
-                progress.append(operation)
+                self.context.batches.add(operation)
         for number in channel.subscription_ids:
-            known = self._by_subscription.pop(number, None)
-            if known is not None:
-                self.parser.remove_window(known[0].ack_inbox.encode())
-                self.context.probes.remove(number)
+            if number in self._by_subscription:
+                self._remove(number)
         for dispatcher in dispatchers:
             self._drop(dispatcher, keep_counts=True)
-        return progress
 
     def resume_all(self) -> None:
         self.context.scheduler.resume()
 
     def begin_ending(self, subscription: Subscription | Subscribe) -> int:
-        """Stop delivery to a subscription whose end is about to be proposed, and queue its final progress for the log.
+        """Stop delivery to a subscription whose end is about to be proposed (B239), and log its final progress first.
 
         Return the cost (see `Batches.add`) of reassigning its pending messages to other queue members.
         """
-        self.sweeper.note_activity(subscription.channel_id)
-        record, dispatcher = self._by_subscription.get(subscription.subscription_id, (None, None))
-        cost = 0
-        if record is not None and type(dispatcher) is QueueGroupDispatcher:
-            cost = dispatcher.cost_of_leaving(record.slot)
-        if (progress := self.stop(subscription.subscription_id)) is not None:
+        self._note_activity(subscription.channel_id)
+        if subscription.subscription_id not in self._by_subscription:
+            return 0
+        subscriber, dispatcher = self._remove(subscription.subscription_id)
+        if dispatcher.redelivery.retries is not None:
+            dispatcher.redelivery.retries.left(subscriber)
+        if type(dispatcher) is QueueGroupDispatcher:  # `isinstance` is slow with an ABC, and closes come in bulk
+            cost = dispatcher.cost_of_leaving(subscriber.record.slot)
+            dispatcher.remove(subscriber.record.slot)
+            self.context.progress.hurry(dispatcher)
+            self.context.scheduler.wake(dispatcher)  # only failing members may have capacity now (B306)
+            return cost
+        is_durable = bool(subscription.durable_name)  # only a durable's progress outlives it
+        if is_durable and (progress := dispatcher.progress()) is not None:
             self.context.batches.add(progress)
-        return cost
+        self._drop(dispatcher, keep_counts=is_durable)
+        return 0
 
     def overloaded_by(self, subscription_ids: Iterable[int]) -> list[QueueGroupDispatcher]:
         """Return the queue groups for which removing all these subscriptions in one log entry would be too much work.
 
         Removing a queue member reassigns its pending messages to the other members. If the queue groups that
         lose several members would reassign more than REASSIGNED_MAX messages in total, they are returned, so that the
-        caller can reassign in advance. Call this before `stop`.
+        caller can reassign in advance. Call this before `begin_ending`.
         """
         leaving: dict[QueueGroupDispatcher, list[int]] = {}
-        for record, dispatcher in filter(None, map(self._by_subscription.get, subscription_ids)):
+        for subscriber, dispatcher in filter(None, map(self._by_subscription.get, subscription_ids)):
             if type(dispatcher) is QueueGroupDispatcher:
-                leaving.setdefault(dispatcher, []).append(record.slot)
+                leaving.setdefault(dispatcher, []).append(subscriber.record.slot)
         left = {dispatcher: dispatcher.orphaned_count(slots) for dispatcher, slots in leaving.items() if len(slots) > 1}
         return [dispatcher for dispatcher in left if left[dispatcher]] if sum(left.values()) > REASSIGNED_MAX else []
 
     def reassign_early(
         self, dispatchers: list[QueueGroupDispatcher], closing: Collection[str]
-    ) -> Iterator[GroupProgress]:
+    ) -> Iterator[AnyProgress]:
         """Reassign departing queue members' pending messages in steps, before the members are removed (B445).
 
         This keeps the log entry that removes them cheap to apply. `closing` contains the clients whose close is not
@@ -213,32 +167,8 @@ class DeliveryRouter:
             while self.dispatchers.get(dispatcher.key) is dispatcher and not self.context.scheduler.is_stopped:
                 if next(steps, True):
                     break
-                self._losing_members[dispatcher.key] = dispatcher
-                self.context.batches.want_progress(at_once=True)
-                yield dispatcher.acknowledgement([])
-
-    def stop(self, subscription_id: int) -> AnyProgress | None:
-        """Stop delivering to a subscription (B239). If it is a plain durable, return its final progress.
-
-        A queue group's progress goes into the same log entry as the member's removal, ahead of it.
-        """
-        known = self._by_subscription.pop(subscription_id, None)
-        if known is None:
-            return None
-        record, dispatcher = known
-        self.parser.remove_window(record.ack_inbox.encode())
-        subscriber = self.context.probes.remove(subscription_id)
-        if dispatcher.triage is not None:
-            dispatcher.triage.left(subscriber)
-        if type(dispatcher) is QueueGroupDispatcher:  # `isinstance` is slow with an ABC, and closes come in bulk
-            dispatcher.remove(record.slot)
-            self._losing_members[dispatcher.key] = dispatcher
-            self.context.batches.want_progress(at_once=True)
-            self.context.scheduler.wake(dispatcher)  # only failing members may have capacity now (B306)
-            return None
-        progress = dispatcher.progress() if record.durable_name else None  # only a durable's progress outlives it
-        self._drop(dispatcher, keep_counts=bool(record.durable_name))
-        return progress
+                self.context.progress.hurry(dispatcher)
+                yield acknowledgement(dispatcher.record, [])
 
     def ended(self, subscription: Subscription | Subscribe, *, is_removed: bool) -> None:
         """Update the delivery state after a subscription's close or unsubscribe has been applied to the store.
@@ -264,11 +194,17 @@ class DeliveryRouter:
                 self._drop(dispatcher, keep_counts=dispatcher.key in self.context.store.state.groups)
             else:
                 dispatcher.members_ended()
-                self.context.scheduler.wake(dispatcher)
 
     def forget(self, key: int) -> None:
         """Discard the saved redelivery counts of a subscription or queue group that was removed permanently."""
-        self.offline_counts.pop(key, None)
+        self.context.channels.offline_counts.pop(key, None)
+
+    def acknowledge(self, key: int, seq: int) -> None:
+        """Record an ack for a subscription or queue group that did not arrive on one of its ack inboxes."""
+        self.context.channels.offline_counts.get(key, {}).pop(seq, None)
+        if (dispatcher := self.dispatchers.get(key)) is not None:
+            dispatcher.drop(seq)
+            self.context.scheduler.wake(dispatcher)
 
     def stop_all(self) -> None:
         """Stop all deliveries and timers as the leadership ends (B395, B396). `take_progress` still works."""
@@ -284,33 +220,18 @@ class DeliveryRouter:
                         break
             yield
 
-    def is_holding(self, subscriber: Subscriber) -> bool:
-        return self._by_subscription[subscriber.record.subscription_id][1].held(subscriber.record.slot) > 0
-
-    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        return self._by_subscription[subscriber.record.subscription_id][1].in_flight(subscriber, now_ns)
-
-    def reconsider(self, subscriber: Subscriber) -> None:
-        self._by_subscription[subscriber.record.subscription_id][1].reconsider(subscriber)
-
     def discard_state(self) -> Iterator[None]:
         """Free the state of an ended leadership, one dispatcher per step, so that the event loop does not stall."""
         for dispatcher in self.dispatchers.values():
             dispatcher.close()
             yield
         yield from self.context.probes.discard_state()
-        for kept in (
-            self._by_subscription,
-            self._groups,
-            self._by_channel,
-            self.context.scheduler.changed,
-            self.context.ages,
-            self.dispatchers,
-        ):
+        for kept in (self._by_subscription, self._groups, self._by_channel, self.context.ages, self.dispatchers):
             yield from clear_in_steps(kept)
-        self.offline_counts.clear()
-        self._reporting.clear()
-        self._losing_members.clear()
+        while self.context.progress:
+            self.context.progress.take(RANGE_MAX)
+            yield
+        self.context.channels.offline_counts.clear()
 
     # ---- events and reports
 
@@ -330,48 +251,39 @@ class DeliveryRouter:
                         break
                 is_first = False
                 size = dispatcher.deliver()
-                if not size or dispatcher.next_seq > dispatcher.channel.deliverable_seq:
+                if not size or dispatcher.window.next_seq > dispatcher.channel.deliverable_seq:
                     break
                 budget -= size
 
     def take_acks(self, touched: dict[AckWindow, list[int]]) -> None:
         """Schedule progress and further deliveries, given the newly acked sequences of each ack window (B232, B249)."""
-        scheduler, subscribers = self.context.scheduler, self.context.probes.subscribers
-        now_ns = self.context.monotonic_ns()
+        context, now_ns = self.context, self.context.monotonic_ns()
         acked: dict[int, Dispatcher] = {}
         for window, seqs in touched.items():
             if (known := self._by_subscription.get(window.subscription_id)) is not None:
-                dispatcher = known[1]
-                dispatcher.acked(subscribers[window.subscription_id], seqs, now_ns)
+                subscriber, dispatcher = known
+                context.probes.note_active(subscriber, now_ns)
+                retries = dispatcher.redelivery.retries
+                if retries is not None and retries.acked(subscriber, seqs, now_ns):
+                    dispatcher.reconsider(subscriber)
+                    context.scheduler.wake(dispatcher)
                 acked[dispatcher.key] = dispatcher
-        scheduler.changed.update(acked)
+        context.progress.changed.update(acked)
         for dispatcher in acked.values():
-            if dispatcher.next_seq <= dispatcher.channel.deliverable_seq:
-                scheduler.wake_acked(dispatcher)
+            if dispatcher.window.next_seq <= dispatcher.channel.deliverable_seq:
+                context.scheduler.wake_acked(dispatcher)
 
     def take_progress(self, max_count: int) -> list[AnyProgress]:
-        """Return the progress of the `max_count` dispatchers that have waited longest, for the next log entry.
-
-        Queue groups that are losing a member are always included, in addition to that count.
-        """
-        if not self.has_progress:
+        """Return the progress of the urgent dispatchers and of `max_count` others, for the next log entry."""
+        if not self.context.progress:
             return []
-        scheduler = self.context.scheduler
-        if not self._reporting:
-            self._reporting = list(scheduler.changed.values())[::-1]
-            scheduler.changed = {}
-        taken = self._reporting[-max_count:] + list(self._losing_members.values())
-        del self._reporting[-max_count:]
-        self._losing_members.clear()
-        if self._reporting:
-            self.context.batches.want_progress(at_once=True)
-        operations = [dispatcher.progress() for dispatcher in reversed(taken) if self._is_current(dispatcher)]
-        return [operation for operation in operations if operation is not None]
+        taken = filter(self._is_current, self.context.progress.take(max_count))
+        return [operation for dispatcher in taken if (operation := dispatcher.progress()) is not None]
 
     @property
     def has_progress(self) -> bool:
         """Whether any dispatcher has progress that is not in a log entry yet."""
-        return bool(self._reporting or self._losing_members or self.context.scheduler.changed)
+        return bool(self.context.progress)
 
     def progress_applied(self, operations: Iterable[AnyProgress]) -> None:
         """Notify dispatchers that their progress is applied, which lifts their limit on unreplicated sends (B394)."""
@@ -387,59 +299,51 @@ class DeliveryRouter:
 
     # ---- dispatchers
 
-    def _add(self, record: Subscription, channel: LiveChannel) -> tuple[PlainDispatcher | QueueGroupDispatcher, bool]:
-        """Start delivery and ack handling for a subscription. Return its dispatcher, and whether that is new."""
-        dispatcher: PlainDispatcher | QueueGroupDispatcher
-        window: AckWindow
+    def _add(self, record: Subscription, live: LiveChannel, start: Start) -> Dispatcher:
+        """Start delivery and ack handling for a subscription, and return its dispatcher."""
         assert record.subscription_id not in self._by_subscription
-        is_new = not record.queue_group or group_key(record) not in self._groups
-        subscriber = self.context.probes.add(record, self.context.store.state.clients[record.client_id])
-        if record.queue_group:
-            dispatcher = self._add_group(record, channel) if is_new else self._groups[group_key(record)]
-            window = dispatcher.join(subscriber)
-        else:
-            dispatcher = self._add_plain(subscriber, channel)
-            window = dispatcher.window
-        self._by_subscription[record.subscription_id] = (record, dispatcher)
-        self.parser.add_window(record.ack_inbox.encode(), window)
-        self.context.scheduler.wake(dispatcher)
-        return dispatcher, is_new
-
-    def _add_plain(self, subscriber: Subscriber, channel: LiveChannel) -> PlainDispatcher:
-        record = subscriber.record
-        window = AckWindow(channel, record.subscription_id, record.max_in_flight, record.floor + 1)
-        dispatcher = PlainDispatcher(
-            subscriber, self.context.store.state.channels_by_id[record.channel_id], window, self.context
+        context, state = self.context, self.context.store.state
+        channel, key = state.channels_by_id[record.channel_id], group_key(record)
+        dispatcher: Dispatcher | None = self._groups.get(key)
+        is_first = dispatcher is None
+        if dispatcher is None:
+            if record.queue_group:
+                group = state.groups[record.group_id]
+                dispatcher = self._groups[key] = QueueGroupDispatcher(group, channel, live, context)
+            else:
+                dispatcher = PlainDispatcher(record, channel, live, context)
+            assert dispatcher.key not in self.dispatchers
+            self.dispatchers[dispatcher.key] = dispatcher
+            self._by_channel.setdefault(channel.channel_id, {})[dispatcher.key] = dispatcher
+        subscriber = context.probes.add(
+            record, state.clients[record.client_id], dispatcher, is_new=start is Start.SUBSCRIBED
         )
-        window.counts = self.offline_counts.pop(record.subscription_id, {})
-        self._register(dispatcher)
+        self._by_subscription[record.subscription_id] = (subscriber, dispatcher)
+        self._parser.add_window(record.ack_inbox.encode(), dispatcher.join(subscriber, start if is_first else None))
+        context.scheduler.wake(dispatcher)
         return dispatcher
 
-    def _add_group(self, member: Subscription, channel: LiveChannel) -> QueueGroupDispatcher:
-        state = self.context.store.state
-        dispatcher = QueueGroupDispatcher(
-            state.groups[member.group_id], state.channels_by_id[member.channel_id], channel, self.context
-        )
-        dispatcher.window.counts = self.offline_counts.pop(member.group_id, {})
-        self._groups[group_key(member)] = dispatcher
-        self._register(dispatcher)
-        return dispatcher
+    def _remove(self, subscription_id: int) -> tuple[Subscriber, Dispatcher]:
+        """Stop the ack handling and the probes of a subscription."""
+        subscriber, dispatcher = self._by_subscription.pop(subscription_id)
+        self._parser.remove_window(subscriber.record.ack_inbox.encode())
+        self.context.probes.remove(subscriber)
+        self.context.reservations.release(subscriber)
+        return subscriber, dispatcher
 
     def _is_current(self, dispatcher: Dispatcher) -> bool:
         """Return whether `dispatcher` is still in use, rather than removed or replaced by a newer one with its key."""
         return self.dispatchers.get(dispatcher.key) is dispatcher
 
-    def _register(self, dispatcher: Dispatcher) -> None:
-        assert dispatcher.key not in self.dispatchers
-        self.dispatchers[dispatcher.key] = dispatcher
-        self._by_channel.setdefault(dispatcher.channel.channel_id, {})[dispatcher.key] = dispatcher
-
     def _drop(self, dispatcher: Dispatcher, *, keep_counts: bool) -> None:
-        """Remove a dispatcher that has no subscriptions left. With `keep_counts`, save its redelivery counts."""
+        """Remove a dispatcher that has no subscriptions left. With `keep_counts`, its messages stay pending."""
         if lost := dispatcher.lost_total():  # monitoring may not have seen these losses yet
             self.context.given_up.of(dispatcher.key, dispatcher.channel.name, dispatcher.record).lost = lost
+        if keep_counts and dispatcher.redelivery.retries is not None:
+            dispatcher.redelivery.retries.promises.hand_over()
         dispatcher.close()
         self.context.scheduler.forget(dispatcher)
+        self.context.progress.changed.pop(dispatcher.key, None)
         del self.dispatchers[dispatcher.key]
         others = self._by_channel[dispatcher.channel.channel_id]
         del others[dispatcher.key]
@@ -447,5 +351,5 @@ class DeliveryRouter:
             del self._by_channel[dispatcher.channel.channel_id]
         if type(dispatcher) is QueueGroupDispatcher:
             del self._groups[dispatcher.channel.channel_id, dispatcher.record.durable_name, dispatcher.record.name]
-        if keep_counts and dispatcher.counts:
-            self.offline_counts[dispatcher.key] = dispatcher.counts
+        if keep_counts and dispatcher.window.counts:
+            self.context.channels.offline_counts[dispatcher.key] = dispatcher.window.counts

@@ -1,18 +1,19 @@
-"""Tracks the redelivery deadlines of a plain subscription's pending messages. Pure.
+"""Tracks the redelivery deadlines of the pending messages of one subscription or queue group. Pure.
 
 An unacknowledged message is due one ack wait after it was sent, and then one ack wait after each previous deadline
 (B260). Deadlines that were missed do not cause a burst of redeliveries (B264). Messages that are due within the next 15
-ms are sent together (B261), ordered by deadline and then by sequence (B262).
-
-An entry covers a range of sequences that were sent together. Acks do not modify entries (B251), because the
-subscription's `AckWindow` records which sequences of a range are still unacknowledged.
+ms are sent together (B261). A queue group has one schedule, however many members share its messages (B441).
 """
 
-from bisect import insort
-from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
-from heapq import heapify, heappop, heappush
-from typing import Final, NamedTuple
+from array import array
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from server.broker.deadlines import PrunedHeap
+from server.broker.delivery.alarms import NEVER_NS
+from server.broker.ingest.ack_windows import Window
 
 SLACK_NS: Final = 15_000_000
 """Messages that are due within this many nanoseconds are redelivered together, slightly early (B261)."""
@@ -23,44 +24,17 @@ MERGE_NS: Final = 5_000_000
 RANGE_MAX: Final = 256
 """The maximum number of messages redelivered to one subscription before other work may run. They take about 2 ms."""
 
-PRUNE_MIN_ENTRIES: Final = 4096
-"""The schedule size at which fully acknowledged entries are searched for and removed. Without that, one unacknowledged
-message would keep all later entries in memory."""
-
-
-class Due(NamedTuple):
-    """A schedule entry: the sequences `first..last` are due at `due_ns` (monotonic clock, nanoseconds)."""
-
-    due_ns: int
-    first: int
-    last: int
-    epoch: int = 0
-    """`Cancellations.epoch` when the entry was created, or 0 for the first deadline of its messages."""
-
-
-class Cancellations:
-    """Invalidates the deadlines of single messages, without a search for their entries in the schedule."""
-
-    __slots__ = ("epoch", "valid_from")
-
-    def __init__(self) -> None:
-        self.epoch = 0
-        """A counter that rises with each cancellation, and whose current value each new schedule entry stores."""
-        self.valid_from: OrderedDict[int, int] = OrderedDict()
-        """For each sequence whose deadline was cancelled, the lowest epoch that a valid entry for it can have."""
-
-    def cancel(self, seqs: Sequence[int], is_any_pending: Callable[[int, int], bool]) -> None:
-        """Cancel the current deadlines of `seqs`, and forget some earlier messages that are no longer pending."""
-        for _ in range(min(2 * len(seqs), len(self.valid_from))):
-            seq, epoch = self.valid_from.popitem(last=False)
-            if is_any_pending(seq, seq):
-                self.valid_from[seq] = epoch
-        self.epoch += 1
-        self.valid_from.update(dict.fromkeys(seqs, self.epoch))
-
-
 BACKOFF_MIN_NS: Final = 2 * SLACK_NS
 """The minimum backoff. Redeliveries may be SLACK_NS early, so a shorter one could make a message due again at once."""
+
+FIRST_EPOCH: Final = 0
+"""The epoch of a message's first deadline, which every cancellation invalidates."""
+
+Deadline = tuple[int, int, int]
+"""A message's sequence, the slot that holds it, and its redelivery time in monotonic nanoseconds."""
+
+Entry = tuple[int, int, int, int, Sequence[int], Sequence[int]]
+"""A heap entry: the deadline, first sequence, tie-breaking number, epoch, ascending sequences, and their slots."""
 
 
 def backoff_ns(backoff: Sequence[int], count: int) -> int:
@@ -77,102 +51,124 @@ def next_periodic_deadline(due_ns: int, ack_wait_ns: int, now_ns: int) -> int:
     return due_ns if due_ns > now_ns + SLACK_NS else now_ns + ack_wait_ns
 
 
-class Schedule(Cancellations):
-    """The redelivery deadlines of one plain subscription.
+class Schedule:
+    """A heap of deadlines. Invariant: a pending message has at most one valid deadline.
 
-    Invariant: `_entries` is sorted. All messages of a subscription have the same ack wait, so new entries are appended.
-    Entries with any other delay, such as a backoff, are in the heap `_others`, because at the end of `_entries` they
-    would prevent the deadlines of consecutive messages from being merged into one range.
+    Acks, departures and cancellations do not modify entries (B251). Instead, a deadline is skipped if its slot no
+    longer holds the message, or if it was cancelled after the entry was created, which a counter, the *epoch*, detects.
     """
 
-    __slots__ = ("_entries", "_merge_end_ns", "_others", "_prune_at", "ack_wait_ns")
+    __slots__ = ("_entries", "_epoch", "_newest", "_number", "_slot_valid_from", "_valid_from", "_window")
 
-    def __init__(self, ack_wait_ns: int) -> None:
-        super().__init__()
-        self.ack_wait_ns = ack_wait_ns
-        self._entries: list[Due] = []
-        self._others: list[Due] = []
-        self._prune_at = PRUNE_MIN_ENTRIES
-        # Deadlines before this time are merged into the newest entry. It is fixed when that entry is created,
-        # because steady traffic would otherwise postpone the entry forever.
-        self._merge_end_ns = 0
+    def __init__(self, window: Window) -> None:
+        self._window = window
+        self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, window))
+        self._newest: tuple[int, int, int, int] | None = None
+        """The range that `extend` is still merging into: first and last sequence, deadline, and latest deadline. It is
+        kept out of the heap, so that a subscriber that acknowledges promptly costs no heap operation."""
+        self._number = self._epoch = 0
+        self._valid_from: OrderedDict[int, int] = OrderedDict()
+        """For each sequence whose deadline was replaced, the first epoch whose deadlines are valid."""
+        self._slot_valid_from: dict[int, int] = {}
+        """For each slot whose member has left, the first epoch whose deadlines are valid."""
 
     def __len__(self) -> int:
-        return len(self._entries) + len(self._others)
+        return len(self._entries) + (self._newest is not None)
 
-    def sent(self, first: int, last: int, now_ns: int) -> None:
-        self.extend(first, last, now_ns + self.ack_wait_ns)
-
-    def extend(self, first: int, last: int, due_ns: int) -> None:
-        """Schedule `first..last` for `due_ns`, merging it into the last entry if possible. Call in sequence order."""
-        if self._entries:
-            newest = self._entries[-1]
-            if newest.due_ns <= due_ns < self._merge_end_ns and newest.last + 1 == first and not newest.epoch:
-                self._entries[-1] = Due(due_ns, newest.first, last)
+    def extend(self, first: int, last: int, due_ns: int, oldest: int) -> None:
+        """Schedule a plain subscription's new messages `first..last`. `oldest` is its oldest pending sequence."""
+        newest = self._newest
+        if newest is not None and newest[1] >= oldest:
+            if newest[1] + 1 == first and due_ns < newest[3]:
+                self._newest = newest[0], last, due_ns, newest[3]
                 return
-        self._merge_end_ns = due_ns + MERGE_NS
-        self.add(due_ns, first, last, 0)
+            self._close_newest()
+            self.forget_below(oldest)
+        self._newest = first, last, due_ns, due_ns + MERGE_NS
 
-    def add(self, due_ns: int, first: int, last: int, epoch: int | None = None) -> None:
-        entry = Due(due_ns, first, last, self.epoch if epoch is None else epoch)
-        if not self._entries or self._entries[-1] <= entry:
-            self._entries.append(entry)
-        else:
-            insort(self._entries, entry)
+    def _close_newest(self) -> None:
+        if self._newest is not None:
+            (first, last, due_ns, _), self._newest = self._newest, None
+            self.add(due_ns, range(first, last + 1), bytes(last + 1 - first), FIRST_EPOCH)
 
-    def wait(self, first: int, last: int, due_ns: int) -> None:
-        """Schedule the sequences `first..last` for a deadline that is not one ack wait away, such as a backoff."""
-        heappush(self._others, Due(due_ns, first, last, self.epoch))
+    def add(self, due_ns: int, seqs: Sequence[int], slots: Sequence[int], epoch: int | None = None) -> None:
+        """Schedule the ascending `seqs`, which have no deadline, for `due_ns`. `slots` gives the holder of each."""
+        self._number += 1
+        self._entries.push((due_ns, seqs[0], self._number, self._epoch if epoch is None else epoch, seqs, slots))
 
-    def cap(self, due_ns: int) -> Iterator[None]:
-        """Shorten the backoffs that end after `due_ns` so that they end then, in steps."""
-        waiting, self._others = self._others, []
-        while waiting:
-            for _ in range(min(len(waiting), RANGE_MAX)):
-                entry = heappop(waiting)
-                heappush(self._others, entry._replace(due_ns=min(entry.due_ns, due_ns)))
-            yield
+    def add_each(self, deadlines: Iterable[Deadline], epoch: int | None = None) -> None:
+        """Schedule messages that may have different deadlines. They must be in ascending sequence order."""
+        by_deadline: defaultdict[int, list[Deadline]] = defaultdict(list)
+        for deadline in deadlines:
+            by_deadline[deadline[2]].append(deadline)
+        for due_ns, together in by_deadline.items():
+            seqs, slots, _ = zip(*together, strict=True)
+            self.add(due_ns, array("Q", seqs), array("H", slots), epoch)
 
-    def pop_due(self, now_ns: int) -> Due | None:
-        """Remove and return the next due range, or None. Any part beyond RANGE_MAX sequences stays scheduled."""
-        earliest = self._earliest()
-        if not earliest or earliest[0].due_ns > now_ns + SLACK_NS:
-            return None
-        entry = heappop(self._others) if earliest is self._others else earliest.pop(0)
-        end = entry.first + RANGE_MAX
-        if entry.last < end:
-            return entry
-        self.add(entry.due_ns, end, entry.last, entry.epoch)
-        return Due(entry.due_ns, entry.first, end - 1, entry.epoch)
+    def postpone(self, seqs: Sequence[int], due_ns: int) -> None:
+        """Schedule those of the ascending `seqs` that are pending, and replace the deadlines that they may have."""
+        if not seqs:
+            return
+        holder_of, valid_from = self._window.holder_of, self._valid_from
+        for _ in range(min(2 * len(seqs), len(valid_from))):  # forget some messages that are no longer pending
+            seq, epoch = valid_from.popitem(last=False)
+            if holder_of(seq) is not None:
+                valid_from[seq] = epoch
+        self._epoch += 1
+        valid_from.update(dict.fromkeys(seqs, self._epoch))
+        self.add_each((seq, slot, due_ns) for seq in seqs if (slot := holder_of(seq)) is not None)
 
-    def _earliest(self) -> list[Due]:
-        """Return whichever of the two lists of entries has the next deadline. The lower sequence wins a tie (B262)."""
-        entries, others = self._entries, self._others
-        return others if others and not (entries and entries[0] < others[0]) else entries
+    def suspend(self, slot: int) -> None:
+        """Ignore all deadlines of a slot whose member is leaving, until `reset` discards them."""
+        self._slot_valid_from[slot] = NEVER_NS
 
-    def forget_below(self, floor: int) -> None:
-        """Drop the earliest entries while their messages are all below `floor`, and so acknowledged."""
-        count = 0
-        for entry in self._entries:
-            if entry.last >= floor:
-                break
-            count += 1
-        if count:
-            del self._entries[:count]
+    def reset(self, slots: Iterable[int]) -> None:
+        """Discard the deadlines of slots whose members have left, so that the slots can be reused."""
+        self._epoch += 1
+        self._slot_valid_from.update(dict.fromkeys(slots, self._epoch))
+
+    def take_due(self, now_ns: int, *, by_deadline: bool) -> list[Deadline]:
+        """Remove up to RANGE_MAX messages that are due (B261), and return the pending ones in sequence order.
+
+        With `by_deadline`, the result ends before a message that would overtake one with an earlier deadline (B262).
+        """
+        self._close_newest()
+        self.forget_below(self._window.oldest)
+        holder_of, valid_from, slot_valid_from = self._window.holder_of, self._valid_from, self._slot_valid_from.get
+        due: list[Deadline] = []
         left = RANGE_MAX
-        while self._others and self._others[0].last < floor and left:
-            heappop(self._others)
-            left -= 1
+        while left and (entry := self._entries.peek()) is not None and entry[0] <= now_ns + SLACK_NS:
+            if by_deadline and due and entry[1] < due[-1][0]:
+                break
+            due_ns, _, _, epoch, seqs, slots = self._entries.pop()
+            if len(seqs) > left:
+                self.add(due_ns, seqs[left:], slots[left:], epoch)
+                seqs = seqs[:left]
+            left -= len(seqs)
+            due += [
+                (seq, slot, due_ns)
+                for seq, slot in zip(seqs, slots, strict=False)
+                if holder_of(seq) == slot
+                and slot_valid_from(slot, FIRST_EPOCH) <= epoch
+                and not (valid_from and valid_from.get(seq, FIRST_EPOCH) > epoch)
+            ]
+        due.sort()
+        return due
 
-    def prune(self, is_pending: Callable[[int, int], bool]) -> None:
-        """Drop the fully acknowledged entries, if the schedule has doubled in size since this was last done."""
-        if len(self._entries) + len(self._others) >= self._prune_at:
-            self._entries = [entry for entry in self._entries if is_pending(entry.first, entry.last)]
-            self._others = [entry for entry in self._others if is_pending(entry.first, entry.last)]
-            heapify(self._others)
-            self._prune_at = max(2 * len(self), PRUNE_MIN_ENTRIES)
+    def forget_below(self, oldest: int) -> None:
+        """Drop up to RANGE_MAX of the earliest entries whose messages are all below `oldest`, and so acknowledged."""
+        for _ in range(RANGE_MAX):
+            entry = self._entries.peek()
+            if entry is None or entry[4][-1] >= oldest:
+                return
+            self._entries.pop()
 
     @property
-    def next_due_ns(self) -> int | None:
-        earliest = self._earliest()
-        return earliest[0].due_ns if earliest else None
+    def next_due_ns(self) -> int:
+        """The earliest deadline, or NEVER_NS. It can be too early, because the deadline may be invalid."""
+        entry = self._entries.peek()
+        return min(NEVER_NS if entry is None else entry[0], NEVER_NS if self._newest is None else self._newest[2])
+
+
+def _is_pending(window: Window, entry: Entry) -> bool:
+    return window.is_any_pending(entry[1], entry[4][-1])

@@ -43,8 +43,6 @@ class Scheduler(Generic[S]):
 
     shell: Shell
     alarms: Alarms = field(init=False)
-    changed: dict[int, S] = field(default_factory=dict)
-    """The dispatchers with progress that is not in a log entry yet, by subscription or queue group ID."""
     is_stopped: bool = False
     _is_started: bool = False
     _jobs: deque[Iterator[None]] = field(default_factory=deque)
@@ -98,11 +96,8 @@ class Scheduler(Generic[S]):
             self._backlog.pop(dispatcher.key, None)
             after_load(self.shell, load, wake)
 
-    def note_change(self, dispatcher: S) -> None:
-        self.changed[dispatcher.key] = dispatcher
-
     def forget(self, dispatcher: S) -> None:
-        for waiting in (self.changed, self._acked, self._backlog, self._loading):
+        for waiting in (self._acked, self._backlog, self._loading):
             waiting.pop(dispatcher.key, None)
 
     @property

@@ -12,7 +12,6 @@ from typing import Final
 from server.broker.delivery.ages import Ages
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.router import DeliveryRouter
-from server.broker.ingest.ack_windows import GroupWindow
 from server.broker.shell import Shell
 
 logger = logging.getLogger(__name__)
@@ -69,12 +68,12 @@ class Watchdog:
             dispatcher = dispatchers.get(key)
             if dispatcher is None or not dispatcher.is_stuck():
                 continue
-            position = (dispatcher.next_seq, dispatcher.resent)
+            position = (dispatcher.window.next_seq, dispatcher.redelivery.resent)
             if suspects.get(key) == position:
                 self.found += 1
                 logger.error(
                     "%s: channel=%s id=%d seq=%d last=%d", STUCK_TEXT,
-                    dispatcher.channel.name, key, dispatcher.next_seq, dispatcher.channel.last_seq,
+                    dispatcher.channel.name, key, position[0], dispatcher.channel.last_seq,
                 )  # fmt: skip
                 self.delivery.context.scheduler.wake(dispatcher)
             else:
@@ -84,16 +83,14 @@ class Watchdog:
         context = self.delivery.context
         for dispatcher in dispatchers:
             if self.delivery.dispatchers.get(dispatcher.key) is dispatcher and dispatcher.subscribers:
-                window = dispatcher.window
-                oldest = window.holders.floor + 1 if isinstance(window, GroupWindow) else window.floor
                 context.ages.setdefault(dispatcher.key, Ages()).sample(
-                    range(oldest, dispatcher.next_seq),
+                    range(dispatcher.window.oldest, dispatcher.window.next_seq),
                     dispatcher.statistics()[0],
                     dispatcher.extensions,
                     next(iter(dispatcher.subscribers.values())).subscribed_ns,
                     context.monotonic_ns(),
                 )
-                yield from _end_delays_of_removed(dispatcher)
+                dispatcher.redelivery.review_promises()
             yield
 
     def _forget_removed(self) -> None:
@@ -112,7 +109,7 @@ class Watchdog:
             held, full = dispatcher.statistics()
             if held:
                 holding.append(dispatcher)
-            elif dispatcher.subscribers and not dispatcher.in_first_pass:
+            elif dispatcher.subscribers and not dispatcher.redelivery.in_first_pass:
                 ages.pop(dispatcher.key, None)
             pending += held
             stalled += full
@@ -123,14 +120,3 @@ class Watchdog:
         if not self._keys:  # the pass is complete
             self.pending, self.stalled, self.waiting = self._sums
             self._sums = (0, 0, 0)
-
-
-def _end_delays_of_removed(dispatcher: Dispatcher) -> Iterator[None]:
-    """Make delayed messages due if a limit or a purge has removed them, which frees their MaxInflight slots (B462)."""
-    while dispatcher.delayed and (entry := dispatcher.delayed.peek()) and entry[0] < dispatcher.channel.first_seq:
-        seq, due_ns = dispatcher.delayed.pop()
-        now_ns = dispatcher.context.monotonic_ns()
-        if due_ns > now_ns and dispatcher.holder_of(seq) in dispatcher.subscribers:
-            dispatcher.reschedule([seq], now_ns)
-            dispatcher.alarm.set(now_ns)
-        yield

@@ -48,6 +48,20 @@ class AckWindow:
     def pending_count(self) -> int:
         return self.next_seq - self.floor - self.ahead
 
+    @property
+    def oldest(self) -> int:
+        return self.floor
+
+    def held_by(self, _slot: int) -> int:
+        return self.pending_count()
+
+    def holder_of(self, seq: int) -> int | None:
+        """Return the slot of a plain subscription, 0, or None if the message is not pending."""
+        return 0 if self.floor <= seq < self.next_seq and not self.is_acked[seq - self.base] else None
+
+    def gone(self, seq: int) -> bool:
+        return self.ack(seq)
+
     def sent_to(self, next_seq: int) -> None:
         """Record that all sequences below `next_seq` have been sent."""
         self.is_acked.extend(bytes(next_seq - self.next_seq))
@@ -202,6 +216,27 @@ class GroupWindow:
         self.moved: set[int] = set()
         """The sequences that were reassigned to another queue member after their holder was proposed to the log."""
 
+    @property
+    def next_seq(self) -> int:
+        return self.holders.last + 1
+
+    @property
+    def oldest(self) -> int:
+        """The oldest pending sequence, or `next_seq` if none is pending, as of the last report of progress."""
+        return self.holders.floor + 1
+
+    def held_by(self, slot: int) -> int:
+        return self.held[slot]
+
+    def holder_of(self, seq: int) -> int | None:
+        return self.holders.at(seq) or None
+
+    def is_any_pending(self, first: int, last: int) -> bool:
+        return self.holders.is_any_held(first, last)
+
+    def skip_to(self, next_seq: int) -> None:
+        self.holders.skip(next_seq - 1)
+
     def gone(self, seq: int) -> bool:
         """Treat `seq` as acked, because a limit (B267) or `max_deliveries` ended it. Return whether it was pending."""
         if slot := self.holders.take(seq):
@@ -215,5 +250,8 @@ class GroupWindow:
         self.held[slot] += difference
         self.changed.add(slot)
 
+
+Window = AckWindow | GroupWindow
+"""The pending messages of a plain subscription or a queue group. The methods that both have mean the same."""
 
 NO_WINDOW: Final = AckWindow(NO_CHANNEL, 0, 0, 1)

@@ -10,6 +10,7 @@ entry connects and closes a temporary client with its ID, so that client is neve
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from server.broker.delivery.progress import acknowledgement
 from server.broker.ingest.batches import Done
 from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
@@ -24,9 +25,7 @@ from store.entries.operations import (
     CloseSubscription,
     ConnectClient,
     Expire,
-    GroupProgress,
     Operation,
-    Progress,
     Subscribe,
     Unsubscribe,
 )
@@ -48,7 +47,7 @@ class Administration:
         self._channels = subscriptions.channels
         self._delivery = subscriptions.delivery
         self._unapplied = subscriptions.unapplied
-        self._sweeper = self._delivery.sweeper
+        self._sweeper = subscriptions.sweeper
         self._shell = self._batches.shell
         self._unproposed: dict[str, Done] = {}
         """The result callbacks of the channel deletions that still wait for a mirror, or are stopping subscriptions."""
@@ -195,23 +194,15 @@ class Administration:
 
     def skip(self, record: Subscription | Group, seq: int, done: Done) -> None:
         """Acknowledge the pending message `seq` on behalf of `record`, which may be online (O856)."""
-        operation: Operation
-        if isinstance(record, Group):
-            key = record.group_id
-            operation = GroupProgress(group_id=key, last_sent=0, floor=0, acked=(seq,), moved=(), first=0, sent=b"")
-        else:
-            key = record.subscription_id
-            operation = Progress(subscription_id=key, last_sent=0, floor=0, acked=((seq, seq),))
 
         def applied(result: Result) -> None:
             if not isinstance(result, Refusal):
-                self._delivery.offline_counts.get(key, {}).pop(seq, None)
-                if (dispatcher := self._delivery.dispatchers.get(key)) is not None:
-                    dispatcher.drop(seq)
-                    dispatcher.context.scheduler.wake(dispatcher)
+                self._delivery.acknowledge(
+                    record.group_id if isinstance(record, Group) else record.subscription_id, seq
+                )
             done(result)
 
-        self._batches.add(operation, applied)
+        self._batches.add(acknowledgement(record, [seq]), applied)
 
     # ---- durables
 

@@ -13,6 +13,7 @@ from server.broker.loading import after_load
 from server.broker.requests import subscription_log
 from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, AbandonedInboxes, ChannelRequest, Partition
 from server.broker.requests.start_position import last_sent_for
+from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.errors import RequestError
@@ -40,13 +41,20 @@ class Subscriptions:
     """Handles subscription requests. The store and `DeliveryRouter` hold the subscriptions themselves."""
 
     def __init__(
-        self, delivery: DeliveryRouter, unapplied: Unapplied, partition: Partition | None, *, replace_durable: bool
+        self,
+        delivery: DeliveryRouter,
+        sweeper: Sweeper,
+        unapplied: Unapplied,
+        partition: Partition | None,
+        *,
+        replace_durable: bool,
     ) -> None:
         self.delivery = delivery
+        self.sweeper = sweeper
         self.unapplied = unapplied
         self.partition = partition
         self.replace_durable = replace_durable
-        self.parser = delivery.parser
+        self.parser = delivery.context.batches.parser
         self.store = delivery.context.store
         self.channels = delivery.context.channels
         self.batches = delivery.context.batches
@@ -219,7 +227,7 @@ class Subscriptions:
                 self.store.state, record, channel.name, request, is_resumed=is_resumed, now_ns=self.wall_ns()
             )
             if not self.unapplied.is_ending(operation) and self.channels.get(channel.name) is not None:
-                self.delivery.start(record, channel, is_resumed=is_resumed)
+                self.delivery.start(record, channel)
 
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
 
@@ -234,7 +242,7 @@ class Subscriptions:
         def first_at_or_after(time_ns: int) -> int:
             applied = 0
             if record is not None:
-                found = self.delivery.sweeper.arrivals.first_at_or_after(record, time_ns)
+                found = self.sweeper.arrivals.first_at_or_after(record, time_ns)
                 if found <= record.last_seq:
                     return found
                 applied = record.last_seq

@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
+from server.broker.delivery.progress import acknowledgement
 from server.broker.ingest.batches import Done
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
@@ -30,7 +31,7 @@ from server.errors import RequestError
 from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
-from store.entries.operations import AdoptChannel, GroupProgress, ReleaseChannel
+from store.entries.operations import AdoptChannel, ReleaseChannel
 from store.machine import channel_moves
 from store.machine.state import Channel, Client, Group, Refusal, Result
 
@@ -198,10 +199,8 @@ class ChannelTransfer:
         if not group.holders.at(seq):
             return
         # The dispatcher's own report would be lost if the removal of the last member is already proposed.
-        self._batches.add(GroupProgress(group.group_id, 0, 0, acked=(seq,), moved=(), first=0, sent=b""))
-        dispatcher = self._delivery.dispatchers.get(group.group_id)
-        if dispatcher is not None and dispatcher.mark_acked(seq):
-            self._delivery.context.scheduler.wake(dispatcher)
+        self._batches.add(acknowledgement(group, [seq]))
+        self._delivery.acknowledge(group.group_id, seq)
 
     # ---- giving a channel up
 
@@ -213,8 +212,7 @@ class ChannelTransfer:
             done(result)
 
         self._channels.close(channel.name)
-        for progress in self._delivery.detach_channel(channel):
-            self._batches.add(progress)
+        self._delivery.detach_channel(channel)
         self._divert_acks(channel)
         self._batches.add(ReleaseChannel(channel.channel_id, home, epoch), released)
         self._partition.early_requests.retry_channel(channel.name)  # they must precede their clients' later requests
@@ -224,15 +222,14 @@ class ChannelTransfer:
 
         The redelivery counts are included once the channel is released.
         """
-        return channel_moves.encode(self._state, channel, self._delivery.offline_counts)
+        return channel_moves.encode(self._state, channel, self._channels.offline_counts)
 
     def disown(self, name: str) -> None:
         """Freeze the channel, if it exists, and stop its deliveries, because it turned out to have another owner."""
         if self.exists(name):
             self._channels.close(name)
         if name in self._state.channels:
-            for progress in self._delivery.detach_channel(self._state.channels[name]):
-                self._batches.add(progress)
+            self._delivery.detach_channel(self._state.channels[name])
 
     def discard(self, channel: Channel, done: Done) -> None:
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
@@ -263,11 +260,11 @@ class ChannelTransfer:
     def adopt(self, channel: Channel, epoch: int, ids: int, subscriptions: bytes, done: Done) -> None:
         """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs."""
         first_id = self._subscriptions.unapplied.new_subscription_id(ids)
-        self._delivery.sweeper.limit_warnings.note_first_seq(channel)  # the limits here removed nothing
+        self._subscriptions.sweeper.limit_warnings.note_first_seq(channel)  # the limits here removed nothing
 
         def adopted(result: Result) -> None:
             if not isinstance(result, Refusal):
-                self._delivery.offline_counts.update(channel_moves.redelivery_counts_of(subscriptions, first_id))
+                self._channels.offline_counts.update(channel_moves.redelivery_counts_of(subscriptions, first_id))
             done(result)
 
         operation = AdoptChannel(channel.channel_id, self._channels.group, first_id, subscriptions, epoch)
@@ -279,7 +276,7 @@ class ChannelTransfer:
         self._ack_sids.pop(channel.name, None)
         yield from self._delivery.attach_channel(channel, live, self._subscriptions.unapplied.is_ending)
         yield from self._subscriptions.close_abandoned(channel.channel_id, self._partition.abandoned)
-        self._delivery.sweeper.note_messages(channel.channel_id)
+        self._subscriptions.sweeper.note_messages(channel.channel_id)
         if channel.channel_id in self._state.channels_by_id and channel.name not in self._state.arriving:
             for observer in self._channels.observers:
                 observer(channel.channel_id)

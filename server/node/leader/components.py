@@ -7,8 +7,14 @@ from dataclasses import dataclass, field
 from raft.node import RaftNode
 from raft.node.follow_ups import FollowUps
 from server.broker.channels import Channels
+from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
+from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.probes import Probes
+from server.broker.delivery.progress import ProgressQueue
+from server.broker.delivery.reservations import Reservations
 from server.broker.delivery.router import DeliveryRouter
+from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.watchdog import Watchdog
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.batches import Batches
@@ -141,18 +147,37 @@ class Components:
             channels=self.channels,
             unapplied=self.unapplied,
         )
-        self.delivery = DeliveryRouter(
-            options=services.options,
-            sweeper=self.sweeper,
+        options, shell = services.options, self.shell
+        scheduler: Scheduler[Dispatcher] = Scheduler(shell)
+        self.probes = Probes(
+            shell=shell,
+            parser=self.parser,
+            alarms=scheduler.alarms,
             heartbeats=self.heartbeats,
-            dead_letter_channels=DeadLetterChannels(self.batches, self.publish_gate, self.destinations),
+            timeout_ns=options.hb_timeout_ns,
+            pacing=options.pacing,
+        )
+        context = DeliveryContext(
+            store=services.store,
+            output=shell.output,
+            batches=self.batches,
+            scheduler=scheduler,
+            progress=ProgressQueue(self.batches),
+            probes=self.probes,
+            reservations=Reservations(self.probes),
+            monotonic_ns=shell.monotonic_ns,
+            wall_ns=shell.wall_ns,
             max_payload=services.connection.max_payload,
             on_unreadable=services.on_unreadable,
+            read_max_bytes=options.file.read_buffer_size,
+            channels=self.channels,
+            dead_letter_channels=DeadLetterChannels(self.batches, self.publish_gate, self.destinations),
         )
+        self.delivery = DeliveryRouter(context, self.sweeper.note_activity)
         self.watchdog = Watchdog(self.delivery, self.shell)
 
     def _build_request_handlers(self, services: NodeServices) -> None:
-        options, probes = services.options, self.delivery.context.probes
+        options, probes = services.options, self.probes
         self.flow_control = FlowControl(self.shell, self.batches, self.publish_gate)
         self.requests = OutgoingRequests(self.shell, probes.inbox_prefix, unmatched=probes)
         self.disconnects = Disconnects(
@@ -177,7 +202,7 @@ class Components:
             check = RegistrationCheck(self.clients, f"{PREFIX}.{options.cluster_id}.clients.", options.cluster_group)
             self.partition = Partition(self.destinations.own_channels, self.publish_gate, check)
         self.subscriptions = Subscriptions(
-            self.delivery, self.unapplied, self.partition, replace_durable=options.replace_durable
+            self.delivery, self.sweeper, self.unapplied, self.partition, replace_durable=options.replace_durable
         )
 
     def _port(self, services: NodeServices, listener: SubjectListener) -> BrokerPort:

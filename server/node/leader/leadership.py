@@ -215,7 +215,7 @@ class Leadership:
 
     def on_connected(self) -> None:
         self._connected.set()
-        self.components.delivery.context.probes.reconnected_ns = self._services.monotonic_ns()
+        self.components.probes.note_reconnected()
         self._adopt_max_payload()
         self.on_writable()
         self._connect_missed_soon()

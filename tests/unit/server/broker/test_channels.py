@@ -104,7 +104,7 @@ def test_counts_of_durables_go_with_their_channel():
         group_id = member.group_id
         me.end("subclose", "foo", "in")
         me.end("subclose", "foo", "in2")
-        counts = leader.leadership.components.delivery.offline_counts
+        counts = leader.leadership.components.channels.offline_counts
         counts.update({key: {1: 1} for key in (sub.subscription_id, group_id, 99)})
         leader.loop.move(1.3)
         assert list(counts) == [99]

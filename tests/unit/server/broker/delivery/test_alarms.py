@@ -49,7 +49,6 @@ def test_earlier_time_counts_and_a_later_one_does_not() -> None:
     alarm = bell.alarm(1, 5)
     alarm.set(bell.loop.now_ns + 9 * NS)
     alarm.set(bell.loop.now_ns + 2 * NS)
-    alarm.set(None)
     bell.loop.move(20)
     assert bell.rung == [1]
 

@@ -16,8 +16,8 @@ NEVER_NS = 10**18
 
 @pytest.fixture(autouse=True)
 def _every_delivery_is_an_attempt(monkeypatch):
-    """The subscribers here acknowledge nothing. test_triage.py covers how long their buffered messages are excused."""
-    monkeypatch.setattr("server.broker.delivery.triage.UNPROVEN_ROUNDS", 1)
+    """The subscribers here acknowledge nothing, and lose many messages at once. test_retries.py covers the rule."""
+    monkeypatch.setattr("server.broker.delivery.attempts.Buffer.is_attempt", lambda *_: True)
 
 
 def limits(max_deliveries=3, dead_letters="dead.{channel}", **others):
@@ -316,5 +316,7 @@ def test_detached_channel_reports_all_attempts(group, monkeypatch):
         delivery = leader.leadership.components.delivery
         delivery.take_progress = lambda _max_count: []
         leader.loop.move(1.0)
-        reported = [pair for one in delivery.detach_channel(leader.channel("foo")) for pair in one.tallies]
-        assert sorted(reported) == [(seq, 4) for seq in range(1, 6)]
+        (dispatcher,) = delivery.dispatchers.values()
+        delivery.detach_channel(leader.channel("foo"))
+        leader.loop.run()
+        assert [dispatcher.record.tallies.at(seq) for seq in range(1, 6)] == [4] * 5

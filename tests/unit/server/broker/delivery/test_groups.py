@@ -534,7 +534,7 @@ def test_member_that_ends_behind_the_stop_makes_nobody_go_on(leader):
     me.publish("foo", 3)
     leader.leadership.components.delivery.stop_all()
     leader.nats.is_writable = True
-    leader.leadership.components.delivery.stop(leaving.subscription_id)
+    leader.leadership.components.delivery.begin_ending(leaving)
     leader.loop.run()
     assert got(leader, "a b") == [[], []]
 

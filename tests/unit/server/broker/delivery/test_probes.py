@@ -42,23 +42,73 @@ def test_slow_subscriber_is_probed_once_and_keeps_its_messages(leader, group):
 
 
 def test_dead_member_gets_nothing_and_stays_registered(leader):
-    """B451, B452: not even while the live member is full."""
+    """B451, B452: while the live member is full, one delivery shows that the other is dead, and is recalled."""
     live, dead = leader.client("live"), leader.client("dead")
     sub = live.subscribe("foo", "a", group="g", max_in_flight=2)
     dead.subscribe("foo", "b", group="g")
-    leader.absent.add("hb.dead")
+    leader.absent |= {"hb.dead", "b"}
     live.publish("foo", 2)
     leader.loop.move(0.6)
     assert (leader.seqs("a"), leader.seqs("b")) == ([1], [2])
     live.publish("foo", 2)
-    live.ack(sub, 1)
-    leader.loop.move(25)
-    assert (leader.seqs("a"), leader.seqs("b")) == ([3, 4], [])
+    assert (leader.seqs("a"), leader.seqs("b")) == ([3, "4r1"], [4])
+    live.publish("foo")
+    leader.loop.move(5)
+    live.ack(sub, 1, 3)
+    leader.loop.move(20)
+    assert (leader.seqs("a"), leader.seqs("b")) == ([5], [])
     assert "dead" in leader.store.state.clients
     leader.absent.clear()
     leader.loop.move(0.5)
     live.publish("foo")
-    assert leader.seqs("b") == [5]
+    assert leader.seqs("b") == [6]
+
+
+@KINDS
+def test_reconnecting_client_gets_what_bounced_as_soon_as_it_returns(leader, group):
+    """B451, B452."""
+    leader.client().subscribe("foo", "in", group=group)
+    app = leader.client("app")
+    leader.absent |= {"hb.me", "in"}
+    for _ in range(3):
+        app.publish("foo")
+        leader.loop.move(1)
+    assert leader.seqs("in") == [1, 2]
+    leader.absent.clear()
+    leader.loop.move(0.5)
+    assert leader.seqs("in") == ["2r1", 3]
+
+
+@KINDS
+@pytest.mark.parametrize("max_deliveries", [0, 3])
+@pytest.mark.parametrize("is_acking", [False, True])
+def test_client_that_ignores_heartbeats_gets_new_messages(group, max_deliveries, is_acking):
+    """B451: NATS reports no responders for the probes, but not for the deliveries."""
+    with leading(limits=StoreLimits(max_deliveries=max_deliveries), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", group=group, max_in_flight=1 if is_acking else 5)
+        leader.absent.add("hb.me")
+        for seq in range(1, 6):
+            me.publish("foo")
+            assert leader.seqs("in") == [seq]
+            leader.loop.move(2)
+            me.ack(sub, *[seq] * is_acking)
+
+
+def test_ack_is_a_sign_of_life():
+    """B450: it resumes redelivery, and keeps a client open whose heartbeats wait behind a long backlog."""
+    with leading(hb_interval_ns=10**9, hb_timeout_ns=10**9, hb_fail_count=2) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", ack_wait_s=25)
+        leader.silent.add("hb.me")
+        me.publish("foo", 10)
+        for seq in range(2, 11):
+            leader.loop.move(3)
+            me.ack(sub, seq)
+        assert "1r1" in leader.seqs("in")
+        assert "me" in leader.store.state.clients
+        leader.loop.move(10)
+        assert "me" not in leader.store.state.clients
 
 
 @pytest.mark.parametrize("max_deliveries", [0, 3])
@@ -99,17 +149,18 @@ def test_overdue_window_is_served_as_soon_as_the_client_answers(leader, group):
     """B268: once, and from then on with a whole ack wait."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, max_in_flight=2)
-    leader.absent.add("hb.me")
+    leader.absent |= {"hb.me", "in"}
     me.publish("foo", 3)
     leader.loop.move(35)
-    assert leader.seqs("in") == [1, 2]
+    assert leader.seqs("in") == [1, 2, *["1r1", "2r1"] * bool(group)]  # a queue group pauses once these bounce
+    count = 1 + bool(group)
     leader.absent.clear()
     leader.loop.move(0.5)
-    assert leader.seqs("in") == ["1r1", "2r1"]
+    assert leader.seqs("in") == [f"1r{count}", f"2r{count}"]
     leader.loop.move(29)
     assert leader.seqs("in") == []
     leader.loop.move(1)
-    assert leader.seqs("in") == ["1r2", "2r2"]
+    assert leader.seqs("in") == [f"1r{count + 1}", f"2r{count + 1}"]
 
 
 @KINDS
@@ -149,11 +200,11 @@ def test_suspension_does_not_count_towards_the_heartbeat_timeout(leader):
     leader.leadership.suspend()
     leader.loop.move(15)
     leader.leadership.resume()
-    contact = leader.leadership.components.delivery.context.probes.subscribers[sub.subscription_id].contact
+    contact = leader.leadership.components.probes.subscribers[sub.subscription_id].contact
     leader.loop.move(9)
-    assert contact.is_reachable
+    assert contact.failed_ns is None
     leader.loop.move(2)
-    assert not contact.is_reachable
+    assert contact.failed_ns is not None
 
 
 def test_timeout_starts_with_the_first_probe_that_is_sent():
@@ -167,11 +218,11 @@ def test_timeout_starts_with_the_first_probe_that_is_sent():
         leader.loop.move(2)
         leader.nats.is_connected = True
         leader.leadership.on_connected()
-        contact = leader.leadership.components.delivery.context.probes.subscribers[sub.subscription_id].contact
+        contact = leader.leadership.components.probes.subscribers[sub.subscription_id].contact
         leader.loop.move(0.5)
-        assert (contact.probes, contact.is_reachable) == (1, True)
+        assert (contact.probes, contact.failed_ns) == (1, None)
         leader.loop.move(0.5)
-        assert not contact.is_reachable
+        assert contact.failed_ns is not None
 
 
 @pytest.mark.slow

@@ -171,7 +171,7 @@ def test_backoff_counts_from_the_second_redelivery_on():
 
 
 def test_each_message_has_its_own_backoff():
-    """B275, B271: a resumed durable keeps the separate delivery count and backoff of each message."""
+    """B275, B271, B464: a resume neither ends a backoff, nor starts one for a message that has not failed."""
     with leading(limits=StoreLimits(redelivery_backoff_ns=(3 * NS, 5 * NS)), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "old", durable="d", ack_wait_s=1)
@@ -183,7 +183,7 @@ def test_each_message_has_its_own_backoff():
         me.subscribe("foo", "in", durable="d", ack_wait_s=1)
         timeline.move(8500)
         assert timeline.sent("in") == [
-            (0, "1r2", "2r2", "3r1", "4r1"), (3000, "3r2", "4r2"), (5000, "1r3", "2r3"), (8000, "3r3", "4r3")
+            (0, "3r1", "4r1"), (1000, "3r2", "4r2"), (2500, "1r2", "2r2"), (6000, "3r3", "4r3"), (7500, "1r3", "2r3")
         ]  # fmt: skip
 
 

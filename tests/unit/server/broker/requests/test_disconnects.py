@@ -192,14 +192,14 @@ def test_fault_in_one_departure(busy, monkeypatch, caplog):
     """A bug during one close is logged; that client is still closed, and so are those queued after it."""
     leader, me, you = busy
     (broken, *_) = leader.store.state.subscriptions
-    stop = DeliveryRouter.stop
+    begin_ending = DeliveryRouter.begin_ending
 
-    def failing(delivery, subscription_id):
-        if subscription_id == broken:
-            raise KeyError(subscription_id)
-        return stop(delivery, subscription_id)
+    def failing(delivery, subscription):
+        if subscription.subscription_id == broken:
+            raise KeyError(broken)
+        return begin_ending(delivery, subscription)
 
-    monkeypatch.setattr(DeliveryRouter, "stop", failing)
+    monkeypatch.setattr(DeliveryRouter, "begin_ending", failing)
     leader.feed(me.close_bytes() + you.close_bytes())
     assert (closed(leader), closed(leader, "you")) == ("", "")
     assert leader.store.state.clients == {}

@@ -4,7 +4,6 @@ from collections import Counter
 
 import pytest
 
-from server.broker.delivery.triage import UNPROVEN_ROUNDS
 from server.config.model import StoreLimits
 from tests.support.leader_harness import leading
 from tests.support.tiers import slow
@@ -43,10 +42,11 @@ def test_nothing_is_given_up_while_nobody_listens(leader, group, state):
     getattr(leader, state).add("hb.me")
     me.publish("foo")
     leader.loop.move(100)
-    assert (leader.seqs("in"), given_up(leader)) == ([1], [])
+    assert given_up(leader) == []
+    leader.take()
     getattr(leader, state).clear()
     leader.loop.move(10)
-    assert leader.seqs("in") == ["1r1", "1r2", "1r3"]
+    assert len(leader.seqs("in")) == 3
     assert given_up(leader) == [1]
 
 
@@ -103,20 +103,41 @@ def test_exactly_the_poison_is_given_up(leader, group, is_new_id, poison, is_res
 
 
 @KINDS
-@pytest.mark.parametrize(("seconds", "window"), [(0, 50), (20, 50), (5, 1)])
-def test_messages_in_the_buffer_have_not_been_attempted(leader, group, seconds, window):
-    """B458: the worker needs five ack waits for 50 messages. It fails on message 30, at once or after some seconds."""
+@pytest.mark.parametrize("window", [1, 50])
+def test_messages_in_the_buffer_have_not_been_attempted(leader, group, window):
+    """B458: the worker needs five ack waits for 50 messages, and fails on message 30."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group, ack_wait_s=1, max_in_flight=window)
     me.publish("foo", 120)
-    buffer = [one.sequence for one in leader.received("in")]
-    for seq in buffer:
-        leader.loop.move(seconds if seq == 30 else 0.1 * (buffer.count(seq) == 1))
-        me.ack(sub, *{seq} - {30})
+    buffer, done = [], 0
+    while leader.delivery().pending:
         buffer += [one.sequence for one in leader.received("in")]
-    leader.loop.move(5)
-    assert (given_up(leader), leader.delivery().pending) == ([30], 0)
-    assert seconds or {seq for seq in buffer if buffer.count(seq) > 1} == {30}
+        leader.loop.move(0.1)
+        if done < len(buffer):
+            me.ack(sub, *{buffer[done]} - {30})
+            done += 1
+    assert given_up(leader) == [30]
+    assert Counter(buffer) == dict.fromkeys(range(1, 121), 1) | {30: 3}
+
+
+@KINDS
+@pytest.mark.parametrize("window", [1, 1024])
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_neighbouring_poison_messages_are_delivered_as_often_as_allowed(leader, group, window, is_resumed):
+    """B458."""
+    me, seen = leader.client(), Counter()
+    me.publish("foo", 5)
+    if is_resumed:
+        me.subscribe("foo", "old", group=group, durable="d", max_in_flight=window)
+        me.end("subclose", "foo", "old")
+    sub = me.subscribe("foo", "in", group=group, durable="d", ack_wait_s=1, max_in_flight=window)
+    for _ in range(150):
+        seqs = [one.sequence for one in leader.received("in")]
+        seen.update(seqs)
+        me.ack(sub, *{1, 5}.intersection(seqs))
+        leader.loop.move(0.1)
+    assert seen == {1: 1, 2: 3, 3: 3, 4: 3, 5: 1}
+    assert [(letter.sequence, letter.deliveries) for letter, _ in letters(leader)] == [(2, 3), (3, 3), (4, 3)]
 
 
 @KINDS
@@ -133,28 +154,55 @@ def test_slow_lane_of_a_worker_is_not_given_up(leader, group):
 
 
 @KINDS
-@pytest.mark.parametrize(("acked", "rounds"), [((1,), 49), ((), UNPROVEN_ROUNDS)])
-def test_stalled_subscriber_has_one_ack_wait_for_each_message(leader, group, acked, rounds):
-    """B458: it may be stuck on the first message, or be failing on all of them."""
+@pytest.mark.parametrize("acked", [(), (1,)])
+def test_hung_handler_costs_one_dead_letter_per_max_deliveries_ack_waits(leader, group, acked):
+    """B458."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
-    me.publish("foo", 50 + len(acked))
+    me.publish("foo", 600)
     me.ack(sub, *acked)
-    leader.loop.move(rounds + 1.5)
-    assert given_up(leader) == [1 + len(acked)]
-    leader.loop.move(1)
-    assert len(given_up(leader)) == 50
+    leader.loop.move(9.5)
+    assert given_up(leader) == [seq + len(acked) for seq in (1, 2, 3)]
 
 
-def test_new_member_has_the_grace_period_of_its_queue_group(leader):
-    """B458: the poison message blocks it before it can acknowledge anything."""
+@KINDS
+def test_only_the_oldest_message_counts_if_the_deadlines_differ(leader, group):
+    """B458: message 3 expires between messages 1 and 2."""
     me = leader.client()
-    sub = me.subscribe("foo", "a", group="g", ack_wait_s=1)
-    me.publish("foo", 5)
-    me.ack(sub, 1)
-    leader.client("new").subscribe("foo", "b", group="g", ack_wait_s=1)
-    leader.loop.move(14)
-    assert given_up(leader) == [2]
+    me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    for pause_s in (0.5, 0.7, 6):
+        me.publish("foo")
+        leader.loop.move(pause_s)
+    assert given_up(leader) == [1, 2]
+
+
+def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
+    """B458: both members hang, one after it has acknowledged higher sequences than the other holds."""
+    me = leader.client()
+    me.subscribe("foo", "a", group="g", ack_wait_s=1, max_in_flight=20)
+    me.publish("foo", 20)
+    sub = me.subscribe("foo", "b", group="g", ack_wait_s=1)
+    me.publish("foo")
+    me.ack(sub, 21)
+    leader.loop.move(6.5)
+    assert 0 < len(given_up(leader)) <= 4
+
+
+@KINDS
+def test_backoff_does_not_postpone_the_count_of_an_attempt(group):
+    """B275, B279: a restart during the backoff neither repeats the message nor forgets its second attempt."""
+    with leading(limits=limits(3, redelivery_backoff_ns=(100 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", group=group, ack_wait_s=1)
+        me.publish("foo")
+        leader.loop.move(50)
+        assert leader.seqs("in") == [1, "1r1"]
+        leader.crash()
+        leader.restart()
+        leader.loop.move(50)
+        assert leader.seqs("in") == []
+        leader.loop.move(300)
+        assert (leader.seqs("in"), given_up(leader)) == (["1r3"], [1])
 
 
 def test_channel_without_the_limit_neither_waits_nor_is_waited_for(leader):
@@ -187,8 +235,8 @@ def test_live_subscriber_that_acknowledges_nothing_gets_all_suspects(leader, gro
     """B456: only the first one costs an ack wait of its own."""
     me = interrupt_twice(leader, 600, group=group)
     me.subscribe("foo", "in", group=group, durable="d", ack_wait_s=1)
-    leader.loop.move(4 + UNPROVEN_ROUNDS)
-    assert sorted(given_up(leader)) == list(range(1, 601))
+    leader.loop.move(2)
+    assert {one.sequence for one in leader.received("in")} == set(range(1, 601))
 
 
 @KINDS
@@ -259,7 +307,7 @@ def test_lost_count_survives_a_departure_and_a_restart(group):
         leader.crash()
         leader.restart()
         me.subscribe("foo", "in", group=group, durable="d")
-        assert [stream.lost for stream in leader.leadership.components.delivery.dispatchers.values()] == [7]
+        assert [one.lost_total() for one in leader.leadership.components.delivery.dispatchers.values()] == [7]
 
 
 @pytest.mark.parametrize(
@@ -316,12 +364,10 @@ def test_message_that_reached_two_dead_members_is_no_suspect(leader):
     assert leader.seqs("live") == [1, "2r2", 3]
 
 
-def test_idle_client_that_missed_a_heartbeat_is_probed():
-    """B450, B451: it would get nothing until the next heartbeat."""
+def test_idle_client_that_missed_a_heartbeat_gets_new_messages():
+    """B242, B451."""
     with leading(limits=limits(3)) as leader:
         leader.client().subscribe("foo", "in")
         leader.loop.move(41)
         leader.client("app").publish("foo")
-        assert leader.seqs("in") == []
-        leader.answer_request(leader.probes[-1])
         assert leader.seqs("in") == [1]

@@ -1,0 +1,186 @@
+"""Keeps the state of each pending message that was not acknowledged in time, and its counts (B453, B454). Pure.
+
+A message gets a `History` when it is first due, interrupted or named in a request, so messages that are acknowledged in
+time cost nothing. An ack ends any state. The attempts and interruptions are replicated as one integer, the *tally*.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import IntEnum
+from itertools import islice
+from typing import Final
+
+from store.machine.state import Group, Subscription
+
+SUSPECT_AT: Final = 2
+"""The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
+
+TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
+"""The most attempts that a 16-bit tally can hold. Larger counts are replicated as this value."""
+
+
+class State(IntEnum):
+    """What a pending message is waiting for. From DUE on, it is *idle*: no subscriber is expected to work on it."""
+
+    IN_FLIGHT = 0
+    """An ack. Its deadline is the end of the ack wait."""
+    UNCONFIRMED = 1
+    """A sign of life, which shows whether the expired ack wait was an attempt. It has no deadline."""
+    DUE = 2
+    """Its turn to be redelivered or given up. It has a deadline."""
+    DELAYED = 3
+    """The end of a NAK delay or a backoff, which is its deadline."""
+    PARKED = 4
+    """A trial, the end of other messages' trials, or an available subscriber. It has no deadline."""
+
+
+TRANSITIONS: Final = {
+    State.IN_FLIGHT: {State.UNCONFIRMED, State.DUE},
+    State.UNCONFIRMED: {State.IN_FLIGHT, State.DUE},
+    State.DUE: {State.IN_FLIGHT, State.DELAYED, State.PARKED},
+    State.DELAYED: {State.IN_FLIGHT, State.DUE},
+    State.PARKED: {State.IN_FLIGHT, State.DUE},
+}
+"""The states that can follow each state. Only a DUE message is redelivered. From every state, an in-progress request
+leads to IN_FLIGHT, and a NAK or the departure of the holder leads to DUE."""
+
+
+@dataclass(slots=True)
+class History:
+    """The state and the deliveries of one pending message. Only `PendingMessages` changes it."""
+
+    slot: int
+    attempts: int
+    interruptions: int
+    """The message's interruptions, up to SUSPECT_AT. Reset if a subscriber holds it for an ack wait and survives."""
+    sent_ns: int
+    """The time of the latest delivery or in-progress request."""
+    followed_by: int
+    """The holder received the sequences from this one on after the message's latest delivery."""
+    passed_from: int
+    """The holder received the sequences from this one on after its first copy of the message. 0 if it may have none."""
+    has_failed: bool
+    """Whether an ack wait has expired or a NAK has arrived, so that a redelivery starts a backoff (B275)."""
+    state: State = State.IN_FLIGHT
+    is_counted: bool = False
+    """Whether the latest delivery has counted as an attempt."""
+
+    @property
+    def is_suspect(self) -> bool:
+        return self.interruptions >= SUSPECT_AT
+
+
+class PendingMessages:
+    """The histories of one dispatcher's pending messages. Invariant: the totals agree with the histories."""
+
+    __slots__ = ("_changed", "_counts", "_record", "histories", "idle", "waiting_suspects")
+
+    def __init__(self, record: Subscription | Group, counts: dict[int, int]) -> None:
+        """Each history adds an entry to the window's `counts`, because it reports acks only while it has some."""
+        self.histories: dict[int, History] = {}
+        self.idle: Counter[int] = Counter()
+        """The number of idle messages that each slot holds."""
+        self.waiting_suspects = 0
+        """The number of suspects that are DUE or PARKED."""
+        self._record = record
+        self._counts = counts
+        self._changed: dict[int, None] = {}
+        """The sequences whose tally has yet to be replicated."""
+
+    def history_of(self, seq: int, slot: int, sent_ns: int) -> History:
+        """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
+        history = self.histories.get(seq)
+        if history is None:
+            attempts, interruptions = divmod(self._record.tallies.at(seq), 4)
+            has_failed = bool(attempts or self._record.delays.at(seq))
+            history = History(slot, attempts, interruptions, sent_ns, seq + 1, seq + 1, has_failed)
+            self.histories[seq] = history
+            self._counts.setdefault(seq, attempts)
+        return history
+
+    def enter(self, history: History, state: State) -> None:
+        assert state is history.state or state in TRANSITIONS[history.state]
+        self._add_to_totals(history, -1)
+        history.state = state
+        self._add_to_totals(history, 1)
+
+    def leave(self, seqs: Iterable[int], state: State, following: State) -> list[int]:
+        """Move those of `seqs` that are in `state` to `following`, and return them."""
+        found = []
+        for seq in seqs:
+            if (history := self.histories.get(seq)) is not None and history.state is state:
+                self.enter(history, following)
+                found.append(seq)
+        return found
+
+    def expired(self, history: History) -> None:
+        history.has_failed = True
+
+    def failed(self, seq: int, *, is_attempt: bool) -> None:
+        """Make a message DUE after a live subscriber has left it unacknowledged. It is then no longer a suspect."""
+        self.histories[seq].has_failed = True
+        self.count(seq, is_attempt=is_attempt, interruptions=-SUSPECT_AT)
+
+    def lost(self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int = 0) -> None:
+        """Make a message DUE in `slot`, after its delivery or its subscriber was lost."""
+        history = self.histories[seq]
+        self._add_to_totals(history, -1)
+        history.slot, history.passed_from = slot, 0
+        self._add_to_totals(history, 1)
+        self.count(seq, is_attempt=is_attempt, interruptions=interruptions)
+
+    def count(self, seq: int, *, is_attempt: bool = False, interruptions: int) -> None:
+        """Make a message DUE, and add to its counts. One delivery is at most one attempt."""
+        history = self.histories[seq]
+        self._add_to_totals(history, -1)
+        before = (history.attempts, history.interruptions)
+        history.attempts += is_attempt and not history.is_counted
+        history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
+        history.state, history.is_counted = State.DUE, history.is_counted or is_attempt
+        self._add_to_totals(history, 1)
+        if (history.attempts, history.interruptions) != before:
+            self._changed[seq] = None
+
+    def sent(self, seq: int, slot: int, followed_by: int, now_ns: int) -> History:
+        """Record the redelivery of a DUE message to the subscriber in `slot`."""
+        history = self.histories[seq]
+        assert history.state is State.DUE
+        self.extended(history, now_ns)
+        if slot != history.slot or not history.passed_from:
+            history.passed_from = followed_by
+        history.slot, history.followed_by, history.is_counted = slot, followed_by, False
+        return history
+
+    def extended(self, history: History, now_ns: int) -> None:
+        """Start a new ack wait of the message's latest delivery."""
+        self.enter(history, State.IN_FLIGHT)
+        history.sent_ns = now_ns
+
+    def forget(self, seq: int) -> None:
+        if (history := self.histories.pop(seq, None)) is not None:
+            self._add_to_totals(history, -1)
+            self._changed.pop(seq, None)
+
+    def _add_to_totals(self, history: History, sign: int) -> None:
+        if history.state >= State.DUE:
+            self.idle[history.slot] += sign
+            if history.interruptions >= SUSPECT_AT and history.state is not State.DELAYED:
+                self.waiting_suspects += sign
+
+    @property
+    def has_unreported(self) -> bool:
+        return bool(self._changed)
+
+    def take_tallies(self, limit: int) -> tuple[tuple[int, int], ...]:
+        """Return up to `limit` changed `(sequence, tally)` pairs for replication, and mark them as unchanged.
+
+        The most recent changes come first, because a subscription that is closing gets only one more update in the log.
+        """
+        seqs = list(islice(reversed(self._changed), limit))
+        for seq in seqs:
+            del self._changed[seq]
+        found = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
+        return tuple(
+            (seq, min(history.attempts, TALLY_ATTEMPTS_MAX) * 4 + history.interruptions) for seq, history in found
+        )

@@ -1,0 +1,75 @@
+"""Tracks how far the Raft log lags behind the dispatchers, and whose progress goes into the next entry (B253)."""
+
+from dataclasses import dataclass, field
+from typing import Final, Generic, Protocol, TypeVar
+
+from server.broker.ingest.batches import Batches
+from store.entries.operations import GroupProgress, Progress
+from store.machine.state import Group, Subscription
+
+UNREPORTED_MAX: Final = 4096
+"""The number of dropped or reassigned messages awaiting replication at which a dispatcher pauses redelivery. It bounds
+the size of one progress operation, which is encoded and applied without yielding (B442)."""
+
+AnyProgress = Progress | GroupProgress
+
+
+def acknowledgement(record: Subscription | Group, seqs: list[int]) -> AnyProgress:
+    """Return a log operation that only acknowledges `seqs`. They must ascend and be in the Raft log as sent."""
+    if isinstance(record, Group):
+        return GroupProgress(record.group_id, last_sent=0, floor=0, acked=tuple(seqs), moved=(), first=0, sent=b"")
+    return Progress(record.subscription_id, last_sent=0, floor=0, acked=tuple(zip(seqs, seqs, strict=True)))
+
+
+@dataclass(slots=True)
+class LogPosition:
+    """What the Raft log has yet to record of one dispatcher, apart from its window. Only that dispatcher changes it."""
+
+    last_sent: int
+    """The last sent sequence that is committed, which limits how far delivery may run ahead. It is not read from the
+    store, because an SQL store shows an entry's effects before the database has committed them (O522)."""
+    lost: int
+    """The number of messages that channel limits removed before they were acknowledged."""
+    is_lost_reported: bool = True
+    unreported: int = 0
+    """The number of pending messages that were dropped or reassigned since progress was last applied."""
+
+
+class Reporter(Protocol):
+    """A dispatcher, as the queue of progress reports sees it."""
+
+    key: int
+
+
+R = TypeVar("R", bound=Reporter)
+
+
+@dataclass(slots=True)
+class ProgressQueue(Generic[R]):
+    """The dispatchers with progress that is not in a log entry yet, by subscription or queue group ID."""
+
+    batches: Batches
+    changed: dict[int, R] = field(default_factory=dict)
+    """Those that wait for their turn. A dispatcher adds itself directly, which saves a call per delivery."""
+    _next: list[R] = field(default_factory=list)
+    """Those whose turn it is. They are taken from the end of the list."""
+    _urgent: dict[int, R] = field(default_factory=dict)
+
+    def __bool__(self) -> bool:
+        return bool(self.changed or self._next or self._urgent)
+
+    def hurry(self, dispatcher: R) -> None:
+        """Put the dispatcher's progress into the next entry, ahead of every operation that is not proposed yet."""
+        self._urgent[dispatcher.key] = dispatcher
+        self.batches.want_progress(at_once=True)
+
+    def take(self, max_count: int) -> list[R]:
+        """Remove and return the urgent dispatchers, and the `max_count` others that have waited longest."""
+        if not self._next:
+            self._next, self.changed = list(self.changed.values())[::-1], {}
+        taken = self._next[-max_count:] + list(self._urgent.values())
+        del self._next[-max_count:]
+        self._urgent.clear()
+        if self._next:
+            self.batches.want_progress(at_once=True)
+        return taken[::-1]

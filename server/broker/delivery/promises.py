@@ -1,0 +1,130 @@
+"""Keeps the times before which pending messages are not redelivered, and replicates them (B464).
+
+The store holds each promise as one integer: the Unix time in nanoseconds, whose two lowest bits are the reason.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from enum import IntEnum
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
+
+from server.broker.delivery.port import DispatcherPort
+from server.broker.delivery.schedule import RANGE_MAX
+from store.entries.operations import SetDelays
+from store.machine.state import Refusal, Result
+
+REASON_MASK: Final = 3
+
+
+class Reason(IntEnum):
+    """Why a message is not redelivered yet. The values are stored."""
+
+    NAK = 1
+    BACKOFF = 2
+    IN_PROGRESS = 3
+
+
+class Promise(NamedTuple):
+    """The time of a message's next retry or, for IN_PROGRESS, the end of its extended ack wait."""
+
+    reason: Reason
+    until_ns: int
+
+    def encode(self) -> int:
+        return self.until_ns & ~REASON_MASK | self.reason
+
+    @classmethod
+    def decode(cls, value: int) -> "Promise | None":
+        return cls(Reason(value & REASON_MASK), value & ~REASON_MASK) if value & REASON_MASK else None
+
+    def shifted(self, difference_ns: int) -> "Promise":
+        return Promise(self.reason, self.until_ns + difference_ns)
+
+
+class Promises:
+    """The promises of one dispatcher, on the monotonic clock.
+
+    Invariant: a promise that differs from the replicated one is in `_changed` or `_proposed`. Only the time of
+    IN_PROGRESS may differ, because a new leader replaces that anyway, and requests to extend it are frequent.
+    """
+
+    __slots__ = ("_changed", "_dispatcher", "_known", "_proposed", "_reconnected_by_ns")
+
+    def __init__(self, dispatcher: DispatcherPort, reconnected_by_ns: int) -> None:
+        """A job that is already in progress gets a new ack wait, which begins at `reconnected_by_ns`."""
+        self._dispatcher = dispatcher
+        self._reconnected_by_ns = reconnected_by_ns
+        self._known: dict[int, Promise | None] = {}
+        """The promises that this dispatcher has made, ended or read from the store."""
+        self._changed: dict[int, None] = {}
+        self._proposed: deque[SetDelays] = deque()
+
+    @property
+    def wall_offset_ns(self) -> int:
+        return self._dispatcher.context.wall_ns() - self._dispatcher.context.monotonic_ns()
+
+    def get(self, seq: int) -> Promise | None:
+        if seq in self._known:
+            return self._known[seq]
+        if (stored := Promise.decode(self._dispatcher.record.delays.at(seq))) is None:
+            return None
+        if stored.reason is not Reason.IN_PROGRESS:
+            return stored.shifted(-self.wall_offset_ns)
+        holder = self._dispatcher.subscribers.get(self._dispatcher.window.holder_of(seq) or 0)
+        return Promise(stored.reason, self._reconnected_by_ns + (0 if holder is None else holder.ack_wait_ns))
+
+    def set(self, seq: int, promise: Promise | None) -> None:
+        """Replace or end the promise for a message that has a history. `flush` replicates the change."""
+        before = self.get(seq)
+        if before is not None or promise is not None:
+            self._known[seq] = promise
+            if not (before and promise and before.reason is promise.reason is Reason.IN_PROGRESS):
+                self._changed.pop(seq, None)
+                self._changed[seq] = None
+
+    def end(self, seqs: Iterable[int], reason: Reason) -> None:
+        for seq in seqs:
+            if (promise := self.get(seq)) is not None and promise.reason is reason:
+                self.set(seq, None)
+
+    def forget(self, seq: int) -> None:
+        self._known.pop(seq, None)
+        self._changed.pop(seq, None)
+
+    def flush(self, reply: Callable[[str], None] | None = None) -> None:
+        """Propose the latest changes, and call `reply` with an error or "" once they are committed.
+
+        Without a `reply`, changes wait for the operation before them, so that a slow log does not accumulate
+        operations. While a node is too old for them, they stay with the leader, and the watchdog tries again.
+        """
+        context = self._dispatcher.context
+        if (reply or not self._proposed) and (operation := self._take()) is not None:
+            self._proposed.append(operation)
+            context.progress.hurry(self._dispatcher)  # the store ignores messages that it does not know as sent
+            context.batches.add(operation, partial(self._applied, reply))
+        elif reply:
+            reply("")
+
+    def _applied(self, reply: Callable[[str], None] | None, result: Result) -> None:
+        self._proposed.popleft()
+        if reply:
+            reply(result.text if isinstance(result, Refusal) else "")
+        if not isinstance(result, Refusal):
+            self.flush()
+
+    def hand_over(self) -> None:
+        """Propose all that is not committed, after the final progress of a dispatcher whose messages stay pending."""
+        for operation in (*self._proposed, *iter(self._take, None)):
+            self._dispatcher.context.batches.add(operation)
+
+    def _take(self) -> SetDelays | None:
+        if not self._changed or self._dispatcher.context.batches.feature_level.claim(SetDelays.level):
+            return None
+        seqs, offset_ns = list(islice(reversed(self._changed), RANGE_MAX)), self.wall_offset_ns
+        for seq in seqs:
+            del self._changed[seq]
+        promises = map(self._known.__getitem__, seqs)
+        values = (0 if promise is None else promise.shifted(offset_ns).encode() for promise in promises)
+        return SetDelays(self._dispatcher.key, tuple(zip(seqs, values, strict=True)))

@@ -1,0 +1,209 @@
+"""Redelivers the pending messages of one dispatcher when they are due, and sets their next deadlines (B260 to B273)."""
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import Final
+
+from server.broker.delivery.alarms import NEVER_NS
+from server.broker.delivery.pending import SUSPECT_AT
+from server.broker.delivery.port import DispatcherPort
+from server.broker.delivery.retries import Inheritance, Retries
+from server.broker.delivery.schedule import FIRST_EPOCH, RANGE_MAX, SLACK_NS, Deadline, next_periodic_deadline
+from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
+from store.entries.message import redelivered, timestamp_ns
+from store.machine.state import Group
+
+TRANSFER_NS: Final = 100_000_000
+"""The delay before the pending messages of a departed queue member are redelivered (B312, B425)."""
+
+COUNT_MAX: Final = 2**32 - 1
+"""The largest redeliveryCount, which is a uint32. The count wraps to 1, never to 0 (B271)."""
+
+Page = tuple[list[int], list[int]]
+"""Up to RANGE_MAX ascending pending sequences, and the slots that hold them."""
+
+
+class Start(Enum):
+    """Why a dispatcher was created, which determines when the messages that are already pending are due."""
+
+    SUBSCRIBED = auto()
+    """A durable or a queue group has resumed. They are due at once (B284, B316)."""
+    RECOVERED = auto()
+    """This node has become the leader. They are due one ack wait after they were published (B363)."""
+    MOVED = auto()
+    """The channel has moved to this cluster group. They are due in one ack wait."""
+
+
+class Redelivery:
+    """The redeliveries of one dispatcher.
+
+    Invariant: a pending message has a deadline in the schedule, or `retries` or an unfinished task will give it one.
+    """
+
+    __slots__ = ("_dispatcher", "_first_pass_ns", "_paused_until_ns", "_tasks", "in_first_pass", "resent", "retries")
+
+    def __init__(self, dispatcher: DispatcherPort) -> None:
+        self._dispatcher = dispatcher
+        self.retries: Retries | None = None
+        self.resent = 0
+        self.in_first_pass = False
+        """Whether new messages wait for the redeliveries that follow a durable's resume (B284) or a restart (B363)."""
+        self._first_pass_ns = NEVER_NS
+        """The first pass consists of the redeliveries that are due by this time."""
+        self._paused_until_ns = LONG_AGO_NS
+        """The time when redelivery last resumed after an outage or a congestion. NEVER_NS during such a pause."""
+        self._tasks: deque[Iterator[None]] | None = None
+        """The unfinished tasks that set deadlines, oldest first. Redelivery waits until they are complete."""
+
+    def start(self, start: Start, pages: Iterable[Page], ack_waits_ns: dict[int, int]) -> None:
+        """Schedule the messages that are already pending, given the ack wait of each slot."""
+        dispatcher, window = self._dispatcher, self._dispatcher.window
+        now_ns = dispatcher.context.monotonic_ns()
+        if start is not Start.SUBSCRIBED:
+            inherited = Inheritance(window.next_seq - 1, 0, now_ns + dispatcher.context.probes.timeout_ns)
+        elif isinstance(dispatcher.record, Group) or window.held_by(0) > 1:
+            inherited = Inheritance(window.next_seq - 1, interruptions=1)
+        else:  # the trial of a single pending message delays no other
+            inherited = Inheritance(window.next_seq - 1, interruptions=SUSPECT_AT)
+        if dispatcher.limits.max_deliveries or dispatcher.limits.redelivery_backoff_ns or dispatcher.record.delays:
+            self.ensure_retries(inherited)
+        if window.oldest < window.next_seq:
+            self.in_first_pass = True
+            self.add_task(self._schedule_inherited(start, pages, ack_waits_ns, now_ns))
+
+    def _schedule_inherited(
+        self, start: Start, pages: Iterable[Page], waits_ns: dict[int, int], now_ns: int
+    ) -> Iterator[None]:
+        dispatcher = self._dispatcher
+        offset_ns = dispatcher.context.monotonic_ns() - dispatcher.context.wall_ns()
+        long_past_ns = now_ns - max(waits_ns.values())  # earlier deadlines make no difference (B264)
+        for seqs, slots in pages:
+            sent_ns = dict.fromkeys(seqs, now_ns if start is Start.MOVED else LONG_AGO_NS)
+            unread = seqs if start is Start.RECOVERED else []
+            while unread:
+                done, found, messages = dispatcher.read_pending(unread)
+                # Timestamps never decrease (B203), so a clock that was set back must not extend the wait.
+                published_ns = (min(timestamp_ns(message) + offset_ns, now_ns) for message in messages)
+                sent_ns.update(zip(found, published_ns, strict=True))
+                if unread := unread[done:]:
+                    yield
+            due_ns = (max(sent_ns[seq] + waits_ns[slot], long_past_ns) for seq, slot in zip(seqs, slots, strict=True))
+            dispatcher.schedule.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
+            yield
+
+    def ensure_retries(self, inherited: Inheritance = Inheritance(0)) -> Retries:  # noqa: B008  it is immutable
+        if self.retries is None:
+            self.retries = Retries(self._dispatcher, inherited)
+            self._dispatcher.window.forget = self.retries.forget
+        return self.retries
+
+    def add_task(self, steps: Iterator[None]) -> None:
+        if self._tasks is None:
+            self._tasks = deque()
+        self._tasks.append(steps)
+        self._dispatcher.context.scheduler.wake(self._dispatcher)
+
+    def reconsider(self, subscriber: Subscriber) -> None:
+        """Act on a subscriber's sign of life or failure: recall what it has missed (B452), and judge what it holds."""
+        if undelivered := self._dispatcher.context.probes.take_undelivered(subscriber):
+            self.add_task(self._recall(subscriber, undelivered))
+        if self.retries is not None and (steps := self.retries.reconsider(subscriber)) is not None:
+            self.add_task(steps)
+
+    def _recall(self, subscriber: Subscriber, undelivered: list[int]) -> Iterator[None]:
+        dispatcher, slot = self._dispatcher, subscriber.record.slot
+        for start in range(0, len(undelivered), RANGE_MAX):
+            if dispatcher.subscribers.get(slot) is not subscriber:
+                return
+            seqs = [seq for seq in undelivered[start : start + RANGE_MAX] if dispatcher.window.holder_of(seq) == slot]
+            if self.retries is not None:
+                seqs = self.retries.undelivered(seqs, slot)
+            dispatcher.schedule.postpone(seqs, dispatcher.context.monotonic_ns())
+            yield
+
+    def review_promises(self) -> None:
+        """Replicate the promises that had to wait for a feature level, and end those of removed messages (B462)."""
+        if self.retries is not None:
+            self.retries.promises.flush()
+            if removed := self.retries.take_removed():
+                self.add_task(self.retries.review_delays(removed))
+
+    def close(self) -> None:
+        """Break the reference cycles."""
+        del self._dispatcher
+        self._tasks = self.retries = None
+
+    def step(self, now_ns: int) -> int:
+        """Advance a task, or redeliver up to RANGE_MAX messages, even beyond MaxInflight (B265).
+
+        Return the time of the next step, or NEVER_NS if that waits for an event.
+        """
+        dispatcher, retries = self._dispatcher, self.retries
+        while self._tasks:
+            if not next(self._tasks[0], True):
+                return now_ns
+            self._tasks.popleft()
+        if dispatcher.is_congested():
+            self._paused_until_ns = NEVER_NS
+            return NEVER_NS
+        if retries is not None and (trial := retries.trials.step(now_ns)) is not None:
+            subscriber, seqs = trial
+            self._send([(seq, 0, now_ns) for seq in seqs], now_ns, subscriber)
+            retries.trials.begin(subscriber, seqs)
+            return now_ns
+        if dispatcher.is_paused():
+            self._paused_until_ns = due_ns = NEVER_NS
+        else:
+            self._paused_until_ns = min(self._paused_until_ns, now_ns)
+            due = dispatcher.schedule.take_due(now_ns, by_deadline=not isinstance(dispatcher.record, Group))
+            if retries is not None:
+                due = retries.classify(due, now_ns, is_first_pass=self.in_first_pass)
+            if due:
+                self._send(due, now_ns)
+            due_ns = dispatcher.schedule.next_due_ns
+        if retries is not None:
+            due_ns = min(due_ns, retries.trials.next_step_ns(now_ns))
+        if self.in_first_pass:
+            self._first_pass_ns = min(self._first_pass_ns, now_ns + SLACK_NS)
+            self.in_first_pass = due_ns <= self._first_pass_ns
+        return due_ns
+
+    def _send(self, due: list[Deadline], now_ns: int, subscriber: Subscriber | None = None) -> None:
+        """Redeliver as many `due` messages as one step can read (B271), and give all of them a new deadline."""
+        dispatcher, counts, waits_ns = self._dispatcher, self._dispatcher.window.counts, {}
+        done, seqs, messages = dispatcher.read_pending([seq for seq, _, _ in due])
+        frames: list[bytes] = []
+        for seq, message in zip(seqs, messages, strict=True):
+            count = counts[seq] = counts.get(seq, 0) % COUNT_MAX + 1
+            frames.append(redelivered(message, count))
+        receivers = dispatcher.resend(seqs, frames, subscriber) if frames else []
+        self.resent += len(frames)
+        dispatcher.context.redelivered += len(frames)
+        dispatcher.context.sent(sum(map(len, frames)))
+        if self.retries is not None:
+            waits_ns = {seq: self.retries.sent(seq, one, now_ns) for seq, one in zip(seqs, receivers, strict=True)}
+            self.retries.acquit(seq for seq, _, _ in due[:done] if seq not in waits_ns)
+        dispatcher.schedule.add_each(self._next_deadlines(due, done, waits_ns, now_ns))
+
+    def _next_deadlines(
+        self, due: list[Deadline], done: int, waits_ns: dict[int, int], now_ns: int
+    ) -> Iterator[Deadline]:
+        """Yield the next deadline of each message. Those from index `done` on were not read, and keep theirs.
+
+        A message resent to the same subscriber stays on its periodic schedule (B260), which a pause restarts. One sent
+        to another queue member is due after that member's ack wait (B310). `waits_ns` overrides both rules.
+        """
+        holder_of, subscribers = self._dispatcher.window.holder_of, self._dispatcher.subscribers
+        resumed_ns = min(self._paused_until_ns, now_ns)
+        for index, (seq, former, due_ns) in enumerate(due):
+            if (slot := holder_of(seq)) is None:
+                continue
+            if index >= done:
+                yield seq, slot, due_ns
+            elif slot not in subscribers:  # it is unreadable, and its holder is joining or leaving
+                yield seq, slot, now_ns + TRANSFER_NS
+            elif waits_ns.get(seq) or slot != former:
+                yield seq, slot, now_ns + (waits_ns.get(seq) or subscribers[slot].ack_wait_ns)
+            else:
+                yield seq, slot, next_periodic_deadline(max(due_ns, resumed_ns), subscribers[slot].ack_wait_ns, now_ns)

@@ -1,0 +1,269 @@
+"""Moves pending messages through their states, for `max_deliveries`, backoffs and subscribers' requests.
+
+A message that is due passes these stages, and is redelivered only if none keeps it:
+
+1. Its delivery is judged as an attempt, an interruption or neither (B453, B454).
+2. It waits for a NAK delay or a backoff (B464).
+3. It is given up if it has had its attempts (B276).
+4. It waits for the trials of suspects (B455).
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from server.broker.delivery.attempts import Buffer
+from server.broker.delivery.dead_lettering import DeadLettering
+from server.broker.delivery.pending import SUSPECT_AT, History, PendingMessages, State
+from server.broker.delivery.port import DispatcherPort
+from server.broker.delivery.promises import Promise, Promises, Reason
+from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS, Deadline, backoff_ns
+from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
+from server.broker.delivery.trials import Trials
+
+
+class Inheritance(NamedTuple):
+    """The messages that were pending before their deliveries were tracked. Those are not attempts (B279)."""
+
+    last_seq: int
+    interruptions: int = 0
+    """The interruptions to add to each message. It is nonzero if the subscription that received them has ended."""
+    reconnected_by_ns: int = LONG_AGO_NS
+    """The time by which the holder of a job in progress should have reconnected (B464)."""
+
+
+class Retries:
+    """The retry rules of one dispatcher, created when they are first needed. Each call does bounded work."""
+
+    def __init__(self, dispatcher: DispatcherPort, inherited: Inheritance) -> None:
+        self._dispatcher = dispatcher
+        self._inherited = inherited
+        self.pending = PendingMessages(dispatcher.record, dispatcher.window.counts)
+        self.promises = Promises(dispatcher, inherited.reconnected_by_ns)
+        self.trials = Trials(dispatcher, self.pending)
+        self._dead_lettering = DeadLettering(dispatcher, self.pending)
+        self._buffers: dict[Subscriber, Buffer] = {}
+        self._unconfirmed: dict[Subscriber, list[Deadline]] = {}
+        """The expired deadlines of each subscriber's UNCONFIRMED messages. It may have stale entries."""
+        self._stored_from = 0
+        """The channel's first sequence when the delays of removed messages were last ended."""
+
+    def _buffer_of(self, subscriber: Subscriber) -> Buffer:
+        if subscriber not in self._buffers:
+            self._buffers[subscriber] = Buffer(subscriber.ack_wait_ns)
+        return self._buffers[subscriber]
+
+    # ---- due messages
+
+    def classify(self, due: list[Deadline], now_ns: int, *, is_first_pass: bool) -> list[Deadline]:
+        """Return the due messages to redeliver now. The others are rescheduled, parked or given up."""
+        later: list[Deadline] = []
+        due = [
+            deadline
+            for deadline in self._dead_lettering.give_up_terminated(due, now_ns)
+            if self._judge(deadline, now_ns, later, is_first_pass=is_first_pass)
+            and self._is_due(deadline, now_ns, later)
+        ]
+        self._dispatcher.schedule.add_each(later)
+        limit, histories = self._dispatcher.limits.max_deliveries, self.pending.histories
+        if exhausted := {seq: due_ns for seq, _, due_ns in due if 0 < limit <= histories[seq].attempts}:
+            self.acquit(exhausted)
+            kept = set(self._dead_lettering.give_up(list(exhausted), min(exhausted.values()), now_ns))
+            due = [deadline for deadline in due if deadline[0] in kept or deadline[0] not in exhausted]
+        return self.trials.park(due)
+
+    def _judge(self, deadline: Deadline, now_ns: int, later: list[Deadline], *, is_first_pass: bool) -> bool:
+        """Make a message DUE, and count the outcome of its delivery. Return False if that is not known yet."""
+        (seq, slot, due_ns), dispatcher, pending = deadline, self._dispatcher, self.pending
+        subscriber, is_tracked = dispatcher.subscribers.get(slot), seq in pending.histories
+        history = pending.history_of(seq, slot, due_ns - (0 if subscriber is None else subscriber.ack_wait_ns))
+        if history.state is State.IN_FLIGHT and not is_first_pass:
+            pending.expired(history)
+        if history.state is not State.IN_FLIGHT:
+            pending.enter(history, State.DUE)
+        elif seq <= self._inherited.last_seq and not is_tracked:
+            self._inherit(seq, slot)
+        elif subscriber is None or not dispatcher.limits.max_deliveries:
+            pending.failed(seq, is_attempt=False)
+        elif (restarted_ns := self._buffer_of(subscriber).restarted_until_ns(history)) > now_ns + SLACK_NS:
+            later.append((seq, slot, restarted_ns))
+        else:
+            self._expire(deadline, history, subscriber, now_ns)
+        if history.state is State.DUE:
+            self.trials.end(seq, slot)
+        return history.state is State.DUE
+
+    def _inherit(self, seq: int, slot: int) -> None:
+        promise = self.promises.get(seq)
+        if promise is not None and promise.reason is Reason.NAK:  # its subscriber had finished with it
+            self.pending.failed(seq, is_attempt=False)
+        else:
+            interruptions = self._inherited.interruptions if self._dispatcher.limits.max_deliveries else 0
+            self._interrupt(seq, slot, interruptions=interruptions)
+
+    def _expire(self, deadline: Deadline, history: History, subscriber: Subscriber, now_ns: int) -> None:
+        (seq, slot, due_ns), probes, buffer = deadline, self._dispatcher.context.probes, self._buffer_of(subscriber)
+        has_arrived = probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
+        if (failed_ns := subscriber.contact.failed_ns) is not None:
+            is_attempt = has_arrived and self.trials.suspect_of(subscriber) == seq
+            self._interrupt(seq, slot, is_attempt=is_attempt, interruptions=history.sent_ns - MERGE_NS < failed_ns)
+        elif not has_arrived:
+            self.pending.lost(seq, slot)
+        elif subscriber.last_seen_ns < due_ns - SLACK_NS or subscriber in self._unconfirmed:  # to keep their order
+            self.pending.enter(history, State.UNCONFIRMED)
+            self._unconfirmed.setdefault(subscriber, []).append(deadline)
+            probes.request_probe(subscriber)
+            return
+        else:
+            if history.is_suspect:
+                self.trials.lift_width()
+            self.pending.failed(seq, is_attempt=buffer.is_attempt(seq, history, now_ns))
+        buffer.note_expired(seq, now_ns)
+
+    def _interrupt(self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int) -> None:
+        self.pending.lost(seq, slot, is_attempt=is_attempt, interruptions=interruptions)
+        if self.pending.histories[seq].is_suspect:
+            self.trials.narrow()
+
+    def _is_due(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:
+        """Return whether no promise covers a DUE message. Otherwise delay it."""
+        (seq, slot, _), dispatcher = deadline, self._dispatcher
+        promise = self.promises.get(seq)
+        if promise is None or promise.until_ns <= now_ns + SLACK_NS or seq < dispatcher.channel.first_seq:
+            return True
+        if promise.reason is Reason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
+            latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
+            if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
+                self.promises.set(seq, promise := Promise(Reason.BACKOFF, latest_ns))
+        self.pending.enter(self.pending.histories[seq], State.DELAYED)
+        later.append((seq, slot, promise.until_ns))
+        return False
+
+    def sent(self, seq: int, subscriber: Subscriber, now_ns: int) -> int:
+        """Record a redelivery, and return its ack wait, or 0 if the message stays on its periodic schedule (B260)."""
+        limits, ack_wait_ns = self._dispatcher.limits, subscriber.ack_wait_ns
+        followed_by = self._buffer_of(subscriber).note_redelivered(seq, subscriber.new_below, now_ns)
+        history = self.pending.sent(seq, subscriber.record.slot, followed_by, now_ns)
+        wait_ns = backoff_ns(limits.redelivery_backoff_ns, self._dispatcher.window.counts[seq] * history.has_failed)
+        self.promises.set(seq, Promise(Reason.BACKOFF, now_ns + wait_ns) if wait_ns else None)
+        is_last = history.attempts + 1 == limits.max_deliveries
+        if limits.max_deliveries and (is_last or history.is_suspect or not wait_ns):
+            return ack_wait_ns
+        return min(wait_ns, ack_wait_ns)
+
+    def acquit(self, seqs: Iterable[int]) -> None:
+        """Clear the suspicion of DUE messages that will not be sent, so that they do not block the others."""
+        for seq in seqs:
+            if seq in self.pending.histories:
+                self.pending.count(seq, interruptions=-SUSPECT_AT)
+
+    # ---- subscribers
+
+    def acked(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> bool:
+        """Note a subscriber's acks, even of messages that are not pending. Return whether there is more to do now."""
+        if self._dispatcher.limits.max_deliveries:
+            next_seq = self._dispatcher.window.next_seq
+            if seqs := [seq for seq in seqs if 0 < seq < next_seq]:
+                self._buffer_of(subscriber).note_acked(seqs, now_ns)
+        return self.trials.acked(subscriber, now_ns) or subscriber in self._unconfirmed
+
+    def reconsider(self, subscriber: Subscriber) -> Iterator[None] | None:
+        """Return the steps that restore the deadlines of the subscriber's UNCONFIRMED messages, to judge them again."""
+        self.trials.consider(subscriber)
+        return self._restore(subscriber) if subscriber in self._unconfirmed else None
+
+    def _restore(self, subscriber: Subscriber) -> Iterator[None]:
+        deadlines = self._unconfirmed.pop(subscriber, [])
+        for start in range(0, len(deadlines), RANGE_MAX):
+            step = sorted(deadlines[start : start + RANGE_MAX])
+            self._dispatcher.schedule.add_each(
+                one for one in step if self.pending.leave(one[:1], State.UNCONFIRMED, State.IN_FLIGHT)
+            )
+            yield
+
+    def left(self, subscriber: Subscriber) -> None:
+        """Handle the end of a subscription. If it was in a trial, count that against the suspect now.
+
+        Its other messages count as interrupted when they are reassigned, or when the subscription resumes.
+        """
+        self._unconfirmed.pop(subscriber, None)
+        self._buffers.pop(subscriber, None)
+        history = self.pending.histories.get(seq := self.trials.left(subscriber))
+        if history is not None and history.state < State.DUE:
+            has_arrived = self._dispatcher.context.probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
+            self._interrupt(seq, history.slot, is_attempt=has_arrived, interruptions=1)
+
+    def reassigned(self, seqs: Sequence[int], slots: Iterable[int]) -> None:
+        """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
+        has_limit = self._dispatcher.limits.max_deliveries > 0
+        for seq, slot in zip(seqs, slots, strict=True):
+            history = self.pending.history_of(seq, slot, LONG_AGO_NS)
+            self._interrupt(seq, slot, interruptions=has_limit and history.state < State.DUE)
+        self.promises.end(seqs, Reason.IN_PROGRESS)
+
+    def undelivered(self, seqs: list[int], slot: int) -> list[int]:
+        """Record that the latest deliveries of `seqs` reached nobody. Return those that are DUE as a result."""
+        seqs = [seq for seq in seqs if self.pending.history_of(seq, slot, LONG_AGO_NS).state < State.DUE]
+        for seq in seqs:
+            self.pending.lost(seq, slot)
+            self.trials.end(seq, slot)
+        self.promises.end(seqs, Reason.BACKOFF)
+        return seqs
+
+    def forget(self, seq: int) -> None:
+        """Discard what is known about a message that is no longer pending."""
+        if (history := self.pending.histories.get(seq)) is not None:
+            self.trials.end(seq, history.slot)
+            self.pending.forget(seq)
+            self.promises.forget(seq)
+            self._dead_lettering.forget(seq)
+
+    # ---- requests of the holder
+
+    def extend(self, holder: Subscriber, seqs: list[int], now_ns: int) -> None:
+        """Restart the ack wait of the ascending `seqs` (B461)."""
+        seqs = [seq for seq in seqs if not self._dead_lettering.is_terminated(seq)]
+        for seq in seqs:
+            self.pending.extended(self.pending.history_of(seq, holder.record.slot, now_ns), now_ns)
+            self.promises.set(seq, Promise(Reason.IN_PROGRESS, now_ns + holder.ack_wait_ns))
+        if seqs:
+            self._buffer_of(holder).note_working(seqs[0], now_ns)
+            self._dispatcher.schedule.postpone(seqs, now_ns + holder.ack_wait_ns)
+
+    def reject(self, holder: Subscriber, seq: int, delay_ns: int, now_ns: int) -> None:
+        """Count a NAK as an attempt, and make the message due after `delay_ns` unless that was its last (B462)."""
+        if self._dead_lettering.is_terminated(seq):
+            return
+        history, limit = (
+            self.pending.history_of(seq, holder.record.slot, now_ns),
+            self._dispatcher.limits.max_deliveries,
+        )
+        is_repeated = (promise := self.promises.get(seq)) is not None and promise.reason is Reason.NAK
+        self.pending.failed(seq, is_attempt=limit > 0 and not is_repeated)
+        self.trials.end(seq, holder.record.slot)
+        is_delayed = delay_ns and not 0 < limit == history.attempts
+        self.promises.set(seq, Promise(Reason.NAK, now_ns + delay_ns) if is_delayed else None)
+        self._dispatcher.schedule.postpone([seq], now_ns)
+
+    def terminate(self, seq: int, reply: Callable[[str], None]) -> None:
+        """Give a rejected message up, and call `reply` with an error or "" when that is done (B463)."""
+        self._dead_lettering.terminate(seq, reply)
+
+    # ---- limits
+
+    def count_from(self, seq: int) -> None:
+        """Count only deliveries of `seq` and later messages, and redeliveries, because `max_deliveries` is new."""
+        self._inherited = Inheritance(seq - 1)
+
+    def take_removed(self) -> range:
+        """Return the sequences in the window that a limit or a purge has removed since the last call."""
+        window, first_seq = self._dispatcher.window, self._dispatcher.channel.first_seq
+        seqs = range(max(window.oldest, self._stored_from), min(first_seq, window.next_seq))
+        self._stored_from = first_seq
+        return seqs
+
+    def review_delays(self, seqs: Sequence[int]) -> Iterator[None]:
+        """Check again whether the DELAYED messages among `seqs` have to wait, in steps."""
+        for start in range(0, len(seqs), RANGE_MAX):
+            delayed = self.pending.leave(seqs[start : start + RANGE_MAX], State.DELAYED, State.DUE)
+            self._dispatcher.schedule.postpone(sorted(delayed), self._dispatcher.context.monotonic_ns())
+            yield

@@ -1,0 +1,152 @@
+"""Limiting the bytes in transit to a client."""
+
+import asyncio
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from tests.conformance.virtual_time import in_virtual_time
+
+PACED = ("--pacing", "always")
+either_kind = pytest.mark.parametrize("group", ["", "g"])
+
+
+async def unconfirmed_window(client, group):
+    for _ in range(6):
+        await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, auto_ack=False)
+    await asyncio.sleep(2)
+    return jobs
+
+
+async def sent_after_an_interruption(client, group):
+    """Return how many messages a client gets without confirming any, after it has missed probes and has returned."""
+    jobs = await unconfirmed_window(client, group)
+    client.answers_heartbeats = True
+    await asyncio.sleep(1)
+    client.answers_heartbeats = False
+    for _ in range(6):
+        await client.publish("jobs", bytes(600_000))
+    await asyncio.sleep(2)
+    return len(jobs.sequences) - 6
+
+
+@either_kind
+@in_virtual_time()
+async def test_a_whole_window_is_sent_at_once(client, group):
+    """B465: a single-threaded client answers no probe until it has handled the messages ahead of it."""
+    assert (await unconfirmed_window(client, group)).sequences == [1, 2, 3, 4, 5, 6]
+
+
+@either_kind
+@in_virtual_time()
+async def test_a_client_that_was_dropped_is_paced(client, group):
+    """B465."""
+    assert await sent_after_an_interruption(client, group) == 1
+
+
+@in_virtual_time("--pacing", "never")
+async def test_pacing_can_be_turned_off(client):
+    """B465."""
+    assert await sent_after_an_interruption(client, "") == 6
+
+
+@in_virtual_time()
+async def test_a_client_that_answers_every_probe_late_is_not_paced(client):
+    """B465."""
+    client.answers_heartbeats = False
+
+    def answer_slowly(probe):
+        asyncio.get_running_loop().call_later(15, client.nats.publish, probe.reply, b"")
+
+    client.nats.subscribe(client.identity.heartbeat_inbox, answer_slowly)
+    jobs = await client.subscribe("jobs", ack_wait_s=600, auto_ack=False)
+    for count in (6, 12):
+        for _ in range(6):
+            await client.publish("jobs", bytes(600_000))
+        await asyncio.sleep(1)
+        assert len(jobs.sequences) == count
+        await asyncio.sleep(40)
+
+
+@either_kind
+@in_virtual_time(*PACED)
+async def test_bytes_in_transit_are_bounded_and_shared(client, group):
+    """B465: a client that acknowledges nothing still gets its whole windows."""
+    for _ in range(6):
+        await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+    readers = [
+        await client.subscribe("jobs", start=pb.First, queue_group=group * number, auto_ack=False)
+        for number in (1, 2, 3)
+    ]
+    await asyncio.sleep(2)
+    assert [reader.sequences for reader in readers] == [[1], [], []]
+    client.answers_heartbeats = True
+    await readers[0].wait_count(6)
+    assert all(reader.sequences for reader in readers)
+    await asyncio.sleep(1)
+    assert [reader.sequences for reader in readers] == [[1, 2, 3, 4, 5, 6]] * 3
+
+
+@either_kind
+@in_virtual_time(*PACED)
+async def test_paced_redeliveries_precede_new_messages(client, group):
+    """B465, B284."""
+    first = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
+    for _ in range(7):
+        await client.publish("jobs", bytes(600_000))
+    await first.wait_count(7)
+    await client.close_subscription(first)
+    await client.publish("jobs", b"new")
+    resumed = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
+    await resumed.wait_count(8)
+    assert resumed.sequences == list(range(1, 9))
+
+
+@either_kind
+@in_virtual_time(*PACED)
+async def test_redeliveries_on_a_slow_link_leave_room_for_the_window(client, group):
+    """B466: the link carries fewer messages per ack wait than the window holds."""
+    for _ in range(8):
+        await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+
+    def answer_slowly(probe):
+        asyncio.get_running_loop().call_later(1.2, client.nats.publish, probe.reply, b"")
+
+    client.nats.subscribe(client.identity.heartbeat_inbox, answer_slowly)
+    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=1, auto_ack=False)
+    await asyncio.sleep(20)
+    assert set(jobs.sequences) == set(range(1, 9))
+    assert jobs.sequences.index(1, 1) < jobs.sequences.index(8)
+
+
+@either_kind
+@in_virtual_time(*PACED)
+async def test_a_paced_redelivery_gets_a_full_ack_wait(client, group):
+    """B466."""
+    await client.publish("jobs", bytes(600_000))
+    client.answers_heartbeats = False
+    jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=4, auto_ack=False)
+    await asyncio.sleep(7)
+    client.answers_heartbeats = True
+    await asyncio.sleep(3.5)
+    assert jobs.sequences == [1, 1]
+
+
+@in_virtual_time(*PACED)
+async def test_a_restart_returns_large_messages_to_their_holder(server, clients):
+    """B466, B363: another queue member would run the jobs a second time."""
+    holder, other = await clients.connect(), await clients.connect()
+    for _ in range(6):
+        await holder.publish("jobs", bytes(600_000))
+    await asyncio.sleep(10)
+    jobs = await holder.subscribe("jobs", start=pb.First, queue_group="g", ack_wait_s=5, auto_ack=False)
+    await jobs.wait_count(6)
+    idle = await other.subscribe("jobs", queue_group="g")
+    await asyncio.sleep(0.1)
+    await server.restart("kill")
+    await asyncio.sleep(2)
+    assert (jobs.sequences, idle.sequences) == ([1, 2, 3, 4, 5, 6] * 2, [])
