@@ -30,6 +30,7 @@ from server.admin.monitoring_client import (
 )
 from server.admin.output import AsJson, fail, show
 from server.admin.status import role_name
+from server.config.units import SECOND_NS, format_duration
 from server.runtime.background import start_in_thread
 
 Result = TypeVar("Result")
@@ -229,14 +230,14 @@ def _read_serverz(monitor: Monitor) -> Entry:
 
 
 def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
-    channels = monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit)
+    channels = monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit, progress=1)
     return map(original.convert_channel, channels) if original.is_original(_listable_server(monitor)) else channels
 
 
 def read_channel(monitor: Monitor, name: str) -> Entry:
     """Return the named channel with its subscriptions. Raises NotFoundError if it does not exist."""
     is_original = original.is_original(_listable_server(monitor))
-    channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1)
+    channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1, progress=1)
     return original.convert_channel(channel) if is_original else channel
 
 
@@ -342,6 +343,8 @@ def durables_table(durables: Sequence[Entry]) -> Columns:
 def state(subscription: Entry) -> str:
     if subscription["is_offline"]:
         return "offline"
+    if seconds := subscription.get("retry_in_s"):
+        return f"retry in {format_duration(seconds * SECOND_NS)}"
     return "stalled" if subscription["is_stalled"] else ""
 
 

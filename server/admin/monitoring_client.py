@@ -111,7 +111,7 @@ class Monitor:
         return "degraded" if error else "ready", error
 
     def entries(
-        self, path: str, field: str, *, has_subs: bool = True, offset: int = 0, limit: int = 0
+        self, path: str, field: str, *, has_subs: bool = True, offset: int = 0, limit: int = 0, **parameters: int
     ) -> Iterator[Entry]:
         """Yield the objects in the list `field` of a paginated endpoint. A `limit` of 0 means all.
 
@@ -121,7 +121,7 @@ class Monitor:
         total = offset + 1
         while offset < (total if end is None else min(end, total)):
             size = PAGE_ENTRIES if end is None else min(PAGE_ENTRIES, end - offset)
-            page = self.get_json(path, subs=int(has_subs), offset=offset, limit=size)
+            page = self.get_json(path, subs=int(has_subs), offset=offset, limit=size, **parameters)
             total = page["total"]
             yield from page.get(field) or ()
             offset += size

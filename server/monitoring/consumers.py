@@ -1,16 +1,16 @@
-"""Reads the position of a *consumer*, a plain subscription or a queue group, and decides whether it is stuck. Pure."""
+"""Reads the position and the pending messages of a *consumer*, a plain subscription or a queue group. Pure."""
 
+from collections.abc import Iterator
+from itertools import compress, count
 from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.promises import Promise, Reason
 from server.broker.recent_counts import Consumer
 from server.config.units import SECOND_NS
 from store.machine.state import Channel, Group, Subscription
 
 Record = Subscription | Group
-
-GRACE_S: Final = 10
-"""The time beyond its ack wait in which a consumer may acknowledge a redelivery before it counts as stuck."""
 
 NAME_MAX: Final = 256
 """The length at which a client ID, durable name or queue group name is truncated in the text of a problem."""
@@ -25,6 +25,18 @@ def unsettled(record: Record) -> range:
     if isinstance(record, Group):
         return range(record.holders.floor + 1, record.holders.last + 1)
     return range(record.floor + 1, record.last_sent + 1)
+
+
+def pending(record: Record) -> Iterator[int]:
+    """Yield the sequences that are replicated as pending, oldest first. The record may change between two of them."""
+    if isinstance(record, Group):
+        for base, page in record.holders.pages():
+            yield from compress(count(base), page)
+        return
+    seq = 0
+    while gap := next(record.acked.gaps(max(seq, record.floor) + 1, record.last_sent), None):
+        seq = gap[0]
+        yield seq
 
 
 def lag(record: Record, channel: Channel) -> int:
@@ -46,21 +58,30 @@ def age_s(dispatcher: Dispatcher, seq: int) -> int:
     return 0 if ages is None else ages.age_ns(seq, dispatcher.context.monotonic_ns()) // SECOND_NS
 
 
-def is_stuck(dispatcher: Dispatcher) -> bool:
-    """Return whether an online consumer is overdue (O850). Postponing a message that blocks nothing does not count."""
-    if (overdue_s := no_progress_s(dispatcher) - GRACE_S) <= 0:
-        return False
-    oldest = unsettled(dispatcher.record).start
-    slot = dispatcher.window.holder_of(oldest)
-    holder = None if slot is None else dispatcher.subscribers.get(slot)
-    if holder is None or overdue_s < holder.record.ack_wait_s:
-        return False
-    is_blocking = dispatcher.window.next_seq <= dispatcher.channel.last_seq
-    return is_blocking or bool(dispatcher.counts.get(oldest)) or holder.contact.failed_ns is not None
+def promise_in_force(record: Record, dispatcher: Dispatcher | None, seq: int, now_ns: int) -> Promise | None:
+    """Return a message's scheduled retry or extended ack wait. Only a dispatcher knows whether a job still runs."""
+    promise = Promise.decode(record.delays.at(seq)) if dispatcher is None else dispatcher.promise(seq)
+    if promise is None or promise.until_ns <= now_ns or (dispatcher is None and promise.reason is Reason.IN_PROGRESS):
+        return None
+    return promise
+
+
+def remaining_s(promise: Promise | None, now_ns: int) -> int:
+    """Return the seconds for which a promise remains in force, rounded up, or 0 without one."""
+    return 0 if promise is None else -((now_ns - promise.until_ns) // SECOND_NS)
+
+
+def retry_in_s(promise: Promise | None, now_ns: int) -> int:
+    """Return the seconds until a scheduled retry, or 0 if the promise is not one."""
+    return 0 if promise is None or promise.reason is Reason.IN_PROGRESS else remaining_s(promise, now_ns)
+
+
+def shortened(name: str) -> str:
+    return name if len(name) <= NAME_MAX else f"{name[:NAME_MAX]}..."
 
 
 def describe(consumer: Consumer) -> str:
-    _, client_id, durable, group = (name if len(name) <= NAME_MAX else f"{name[:NAME_MAX]}..." for name in consumer)
+    _, client_id, durable, group = map(shortened, consumer)
     if group:
         return f'queue group "{durable}:{group}"' if durable else f'queue group "{group}"'
     return f'durable "{durable}" of client "{client_id}"' if durable else f'subscription of client "{client_id}"'

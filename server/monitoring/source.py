@@ -142,6 +142,9 @@ class MonitoringSource(Protocol):
 
     def dispatchers(self) -> Dispatchers: ...
 
+    def offline_counts(self) -> Mapping[int, Mapping[int, int]]:
+        """Return the redelivery counts of offline durables, by subscription ID or queue group ID, and by sequence."""
+
     def given_up(self) -> Mapping[int, GivenUp]:
         """Return the counts of dead-lettered and dropped messages, by subscription ID or queue group ID."""
 

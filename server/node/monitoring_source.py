@@ -94,6 +94,9 @@ class NodeMonitoringSource:
     def dispatchers(self) -> Dispatchers:
         return NO_DISPATCHERS if self._leadership is None else self._leadership.components.delivery.dispatchers
 
+    def offline_counts(self) -> Mapping[int, Mapping[int, int]]:
+        return {} if self._leadership is None else self._leadership.components.delivery.context.channels.offline_counts
+
     def given_up(self) -> Mapping[int, GivenUp]:
         return {} if self._leadership is None else self._leadership.components.delivery.context.given_up
 

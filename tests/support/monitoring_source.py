@@ -1,11 +1,12 @@
 """A fake node for the monitoring code, with statistics that the test chooses."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
 
 from server.broker.delivery.ages import Ages
+from server.broker.delivery.promises import Promise, Reason
 from server.broker.recent_counts import GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
@@ -73,9 +74,10 @@ NO_INTERNALS = Internals(
 
 
 def stalled_dispatcher(key: int) -> Any:
-    """Return a fake dispatcher that has made no progress for a second."""
+    """Return a fake dispatcher that has made no progress for a second, and will retry in a minute."""
     context = SimpleNamespace(ages={key: Ages(10**9)}, monotonic_ns=lambda: 0)
-    return SimpleNamespace(key=key, context=context, counts={}, lost_total=lambda: 0)
+    retry = Promise(Reason.NAK, NOW_NS + 60 * 10**9)
+    return SimpleNamespace(key=key, context=context, counts={}, lost_total=lambda: 0, promise=lambda _seq: retry)
 
 
 @dataclass(slots=True)
@@ -93,6 +95,8 @@ class MonitoringSource:
     links: Sequence[object] = ()
     running_moves: Sequence[object] = ()
     opened: Store | None = None
+    saved_counts: Mapping[int, Mapping[int, int]] = field(default_factory=dict)
+    clock: Callable[[], int] = lambda: NOW_NS
 
     def store(self) -> Store | None:
         return self.opened
@@ -113,6 +117,9 @@ class MonitoringSource:
         """The dispatchers that deliver messages."""
         return self.served
 
+    def offline_counts(self) -> Mapping[int, Mapping[int, int]]:
+        return self.saved_counts
+
     def given_up(self) -> GivenUpCounts:
         """The dead-lettered and dropped messages of each consumer."""
         return self.abandoned
@@ -126,7 +133,7 @@ class MonitoringSource:
         return self.rest
 
     def now_ns(self) -> int:
-        return NOW_NS
+        return self.clock()
 
     def cluster_tag(self) -> str:
         return "5ca1ab1e"

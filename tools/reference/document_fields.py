@@ -385,6 +385,8 @@ DOCUMENTS: Final = (
             "dropped_count": "the same for messages that were dropped after `max_deliveries`",
             "no_progress_s": "seconds for which the subscription or its queue group has held messages without an ack "
             "or in-progress request; only with `progress=1`, and absent if 0, and on followers",
+            "retry_in_s": "seconds until the retry that a NAK or a backoff has scheduled for the oldest pending "
+            "message; only with `progress=1`, and absent if there is none",
         },
     ),
     Described(

@@ -13,6 +13,7 @@ from http import HTTPStatus
 from itertools import chain, islice
 from typing import Final
 
+from server.broker.delivery.promises import Reason
 from server.broker.recent_counts import Consumer
 from server.monitoring import consumers, routes
 from server.monitoring.commands import command, connection_options, skip_command
@@ -117,11 +118,13 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Bui
     key, connection = consumers.id_of(record), connection_options(source.options(), source.cluster_tag())
     dispatcher = source.dispatchers().get(key)
     members = record.members if isinstance(record, Group) else {0: record} if record.is_online else {}
+    counts, now_ns = source.offline_counts().get(key) if dispatcher is None else dispatcher.counts, source.now_ns()
+    promises = {seq: consumers.promise_in_force(record, dispatcher, seq, now_ns) for seq, _ in oldest}
     return {
         "id": key,
         "title": consumers.describe(Consumer.of(channel.name, record)),
         "lag": consumers.lag(record, channel),
-        "oldest": consumers.unsettled(record).start,
+        "oldest": next((seq for seq, promise in promises.items() if not promise), consumers.unsettled(record).start),
         "no_progress_s": None if dispatcher is None else consumers.no_progress_s(dispatcher),
         "member_count": len(members),
         "members": [
@@ -140,7 +143,9 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Bui
                 "key": seq,
                 "client": members[slot].client_id if slot in members else "",
                 "age_s": None if dispatcher is None else consumers.age_s(dispatcher, seq),
-                "deliveries": None if dispatcher is None else dispatcher.counts.get(seq, 0) + 1,
+                "deliveries": None if counts is None else counts.get(seq, 0) + 1,
+                "retry_in_s": consumers.retry_in_s(promises[seq], now_ns) or None,
+                "is_in_progress": (promise := promises[seq]) is not None and promise.reason is Reason.IN_PROGRESS,
                 "skip": skip_command(channel.name, seq, key, connection),
             }
             for seq, slot in oldest

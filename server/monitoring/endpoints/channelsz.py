@@ -54,9 +54,8 @@ def channel_fragments(
         number = len(channel.subscription_ids) + channel.offline_groups
         yield Fragment(closed_object(_fields(channel, number), pad), CHANNEL_US)
         return
-    writer = SubscriptionWriter(
-        pad + INDENT * 2, source.dispatchers(), source.given_up(), has_progress=query.has_progress
-    )
+    now_ns = source.now_ns() if query.has_progress else None
+    writer = SubscriptionWriter(pad + INDENT * 2, source.dispatchers(), source.given_up(), progress_at_ns=now_ns)
     entries = yield from writer.look_up(state, channel.subscription_ids, channel.group_ids)
     yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
     if entries:

@@ -51,7 +51,7 @@ class Query:
     channel: str
     callback: str
     has_progress: bool = False
-    """Whether to add `no_progress_s`. It is optional because it differs between nodes, and changes every second."""
+    """Whether to add `no_progress_s` and `retry_in_s`. They are optional because they change every second."""
 
 
 def read_query(raw: str) -> Query:

@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import Final
 
 from server.broker.recent_counts import GivenUp
-from server.monitoring.consumers import id_of, no_progress_s
+from server.monitoring.consumers import id_of, no_progress_s, promise_in_force, retry_in_s, unsettled
 from server.monitoring.counts import lost_count
 from server.monitoring.json_text import INDENT, boolean, string
 from server.monitoring.response import Fragment
@@ -52,9 +52,10 @@ class SubscriptionWriter:
         dispatchers: Dispatchers = NO_DISPATCHERS,
         given_up: Mapping[int, GivenUp] = MappingProxyType({}),
         *,
-        has_progress: bool = False,
+        progress_at_ns: int | None = None,
     ) -> None:
-        self._has_progress = has_progress
+        """`progress_at_ns` is the current Unix time if the fields of `progress=1` are wanted."""
+        self._progress_at_ns = progress_at_ns
         self._next = f",\n{pad}{INDENT}"
         self._open = f"{{\n{pad}{INDENT}"
         self._close = f"\n{pad}}}"
@@ -130,8 +131,11 @@ class SubscriptionWriter:
         if counts := self._given_up.get(id_of(owner)):
             totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
             text += "".join(f'{self._next}"{key}": {total}' for key, total in totals if total)
-        if self._has_progress and (seconds := no_progress_s(self._dispatchers.get(id_of(owner)))):
-            text += f'{self._next}"no_progress_s": {seconds}'
+        if (now_ns := self._progress_at_ns) is not None:
+            dispatcher = self._dispatchers.get(id_of(owner))
+            retry_s = retry_in_s(promise_in_force(owner, dispatcher, unsettled(owner).start, now_ns), now_ns)
+            times = (("no_progress_s", no_progress_s(dispatcher)), ("retry_in_s", retry_s))
+            text += "".join(f'{self._next}"{key}": {seconds}' for key, seconds in times if seconds)
         return text
 
     def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:

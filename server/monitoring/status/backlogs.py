@@ -6,13 +6,14 @@ from typing import Final
 
 from server.broker.recent_counts import Consumer
 from server.config.channel_limits import CHANNEL_MARK
-from server.monitoring.consumers import Record, describe, id_of, is_online, is_stuck, lag, no_progress_s, unsettled
+from server.monitoring.consumers import Record, describe, id_of, is_online, unsettled
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, State, Subscription
 
 from .facts import Backlog
+from .stuck_search import StuckSearch
 
 KINDS: Final = ("stuck", "near_limit", "dead_letters_waiting")
 
@@ -31,9 +32,14 @@ class BacklogSearch:
     """One pass over all consumers and channels. It reuses the message timestamps that the `previous` pass has read."""
 
     def __init__(
-        self, source: MonitoringSource, found: Callable[[Backlog], None], previous: "BacklogSearch | None"
+        self,
+        source: MonitoringSource,
+        found: Callable[[Backlog], None],
+        previous: "BacklogSearch | None",
+        stuck: StuckSearch,
     ) -> None:
         self._source = source
+        self._stuck = stuck
         self._found = found
         self.timestamps: dict[tuple[int, int], int] = {}
         """The publish times of offline durables' oldest messages, by channel ID and sequence."""
@@ -44,20 +50,23 @@ class BacklogSearch:
         self._cost_us = 0.0
 
     def run(self, state: State) -> Fragments:
-        for _ in self._steps(state):
-            self._cost_us += STEP_US
+        for cost_us in self._steps(state):
+            self._cost_us += cost_us
             if self._cost_us >= CHUNK_US / 2:
                 yield Fragment("", min(self._cost_us, CHUNK_US))
                 self._cost_us = 0.0
 
-    def _steps(self, state: State) -> Iterator[None]:
+    def _steps(self, state: State) -> Iterator[float]:
+        yield from self._stuck.forget_removed(state)
         for records in (state.subscriptions, state.groups):
             consumers: list[Record] = list(records.values())
             for record in consumers:
                 channel = state.channels_by_id.get(record.channel_id)
                 if channel is not None and not (isinstance(record, Subscription) and record.group_id):
                     self._examine(record, channel)
-                yield
+                    if self._stuck.concerns(record) and (stuck := (yield from self._stuck.examine(record, channel))):
+                        self._found(stuck)
+                yield STEP_US
         yield from self._dead_letters(state)
 
     def _examine(self, record: Record, channel: Channel) -> None:
@@ -67,12 +76,7 @@ class BacklogSearch:
         if oldest > channel.last_seq:
             return
         self._cost_us += FINDING_US
-        if is_online(record):
-            dispatcher = self._source.dispatchers().get(key)
-            if dispatcher is not None and is_stuck(dispatcher):
-                name, seconds = describe(Consumer.of(channel.name, record)), no_progress_s(dispatcher)
-                self._found(Backlog("stuck", channel.name, lag(record, channel), oldest, name, key, seconds))
-        elif channel.count:
+        if not is_online(record) and channel.count:
             oldest = max(oldest, channel.first_seq)
             if limit := self._near_limit(channel, oldest):
                 name, count = describe(Consumer.of(channel.name, record)), channel.last_seq + 1 - oldest
@@ -102,7 +106,7 @@ class BacklogSearch:
                 self._loads += 1
         return self.timestamps.get(key, channel.last_timestamp_ns)
 
-    def _dead_letters(self, state: State) -> Iterator[None]:
+    def _dead_letters(self, state: State) -> Iterator[float]:
         """Recognise dead-letter channels by name, because their origin may be deleted or in another cluster group."""
         limits = self._source.options().limits
         settings = {entry.dead_letters or "" for entry in limits.channels.values()} | {limits.dead_letters}
@@ -123,4 +127,4 @@ class BacklogSearch:
             )
             if is_target and oldest <= channel.last_seq:
                 self._found(Backlog("dead_letters_waiting", name, channel.last_seq + 1 - oldest, oldest))
-            yield
+            yield STEP_US

@@ -88,6 +88,10 @@ class Backlog:
     no_progress_s: int = 0
     limit: str = ""
     """The setting that is about to remove the messages."""
+    deliveries: int = 0
+    """How often the message on which a consumer is stuck has been delivered, or 0 if unknown."""
+    hung_client: str = ""
+    """The client ID of a queue member that acknowledges nothing, if that is the cause rather than the message."""
 
 
 def copy_document(copy: CopyStatus) -> dict[str, object]:

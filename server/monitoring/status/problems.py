@@ -265,9 +265,13 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
 def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iterator[Problem]:
     for backlog in backlogs:
         channel, oldest, count = backlog.channel, backlog.oldest, backlog.count
-        if backlog.kind == "stuck":
-            duration = format_duration(backlog.no_progress_s * SECOND_NS)
-            text = f"it has acknowledged nothing for {duration}, and is stuck on message {oldest} with a lag of {count}"
+        duration = format_duration(backlog.no_progress_s * SECOND_NS)
+        if backlog.kind == "stuck" and backlog.hung_client:
+            text = f'its member "{backlog.hung_client}" has acknowledged nothing for {duration}, and delays messages'
+            advice = "Restart that client. Its messages reach other members only after the ack wait"
+        elif backlog.kind == "stuck":
+            deliveries = f" after {backlog.deliveries} deliveries" if backlog.deliveries > 1 else ""
+            text = f"it has been stuck on message {oldest} for {duration}{deliveries}, with a lag of {count}"
             skip = skip_command(channel, oldest, backlog.consumer_id, connection)
             advice = f"Fix or restart the consumer. If that message is the cause, skip it: `{skip}`"
         elif backlog.kind == "near_limit":

@@ -22,6 +22,7 @@ from store.machine.state import Channel, Group, State, Subscription
 from .backlogs import KINDS, BacklogSearch
 from .facts import Backlog, FutureTimestamp, LeaderFacts, Loss, Move
 from .problems import SAME_KIND_MAX, copy_name
+from .stuck_search import StuckSearch
 
 Item = TypeVar("Item")
 
@@ -64,6 +65,7 @@ class Survey:
         """The applied log index at the last survey. While it stays the same, no consumer needs to be examined again."""
         self._has_totals = False
         self._search: BacklogSearch | None = None
+        self._stuck = StuckSearch(source, monotonic_ns)
         self.latest: LeaderFacts | None = None
         """The findings of the last survey, or None if it failed or none has finished yet."""
 
@@ -126,7 +128,7 @@ class Survey:
             if lost is None or not lost[1].recent(self._monotonic_ns()):  # or it is listed for its losses already
                 found[backlog.kind].add(backlog)
 
-        search = BacklogSearch(self._source, add, self._search)
+        search = BacklogSearch(self._source, add, self._search, self._stuck)
         yield from search.run(state)
         self._search = search
         return list(found.values())

@@ -55,6 +55,7 @@ function consumer(key, entry, one) {
       ...(one.is_durable && { durable: 1 }),
     },
     noProgressS: one.no_progress_s,
+    retryInS: one.retry_in_s,
     isQueue: Boolean(one.queue_name),
     clients: one.client_id ? [one.client_id] : [],
     lastSent: one.last_sent,
@@ -89,7 +90,7 @@ function stateOf(one) {
     ? [one.noProgressS ? `stalled ${duration(one.noProgressS)}` : "stalled"]
     : [one.isOffline ? "offline" : "online", one.isBehind && "behind"]
   const losses = givenUp(one) ? `gave up ${integer(givenUp(one))}` : banner.mentions(one) && "see problems"
-  return [...states, losses].filter(Boolean).join(", ")
+  return [...states, one.retryInS && `retry in ${duration(one.retryInS)}`, losses].filter(Boolean).join(", ")
 }
 
 // Only the node that delivers messages counts those that were given up. A 0 on any other node would be a guess.

@@ -10,10 +10,18 @@ const MEMBER_COLUMNS = [
 ]
 const PENDING_COLUMNS = [
   { title: "Message", kind: "name", text: (one) => String(one.key), sortKey: (one) => one.key, isSelectable: true },
-  CLIENT_COLUMN,
+  { ...CLIENT_COLUMN, below: (one) => (one.retry_in_s ? `retry ${nextRetry(one)}` : nextRetry(one)) },
   { title: "Age", kind: "number", text: (one) => duration(one.age_s), sortKey: (one) => one.age_s },
   { title: "Deliveries", kind: "number", text: (one) => integer(one.deliveries), sortKey: (one) => one.deliveries },
+  {
+    title: "Next retry", kind: "number", text: (one) => nextRetry(one) || UNKNOWN,
+    sortKey: (one) => one.retry_in_s, isWideOnly: true,
+  },
 ]
+
+function nextRetry({ retry_in_s: seconds, is_in_progress: isInProgress }) {
+  return isInProgress ? "in progress" : seconds ? `in ${duration(seconds)}` : ""
+}
 
 function openView(query) {
   location.hash = new URLSearchParams(query)

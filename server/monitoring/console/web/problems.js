@@ -90,7 +90,8 @@ class Banner {
     const { channel, consumer_id: consumer } = problem
     row.link.hidden = !channel || Boolean(consumer ? this.consumerId : this.channel)
     row.link.href = `#${new URLSearchParams({ channel, ...(consumer && { consumer }) })}`
-    setText(row.link, problem.kind === "stuck" ? "Show message" : consumer ? "Show consumer" : "Show channel")
+    const blamesMessage = problem.kind === "stuck" && problem.advice.includes("messages skip")
+    setText(row.link, blamesMessage ? "Show message" : consumer ? "Show consumer" : "Show channel")
     row.problem = problem
   }
 }

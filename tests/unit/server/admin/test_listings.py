@@ -4,7 +4,7 @@ import io
 
 from rich.console import Console
 
-from server.admin.listings import pending_of, subscriptions_of, subscriptions_table
+from server.admin.listings import pending_of, state, subscriptions_of, subscriptions_table
 
 
 def subscription(client_id="", *, last_sent, pending=0, **more):
@@ -37,6 +37,11 @@ def test_worst_first_and_groups_as_one():
         ("slow", 1, 0),
     ]
     assert (found[2]["members"], found[2]["is_stalled"]) == (2, False)
+
+
+def test_a_scheduled_retry_is_shown():
+    """O853."""
+    assert state(subscription(last_sent=1, is_stalled=True, retry_in_s=600)) == "retry in 10m0s"
 
 
 def test_lost_messages_have_a_column():

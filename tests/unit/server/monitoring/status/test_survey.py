@@ -23,7 +23,10 @@ from tests.unit.server.monitoring.page_harness import busy, page
 def source_of(leader: Leader) -> MonitoringSource:
     components = leader.leadership.components
     served, counts = components.delivery.dispatchers, components.delivery.context.given_up
-    return MonitoringSource(leader.store.state, served=served, abandoned=counts, opened=leader.store)
+    saved = components.channels.offline_counts
+    return MonitoringSource(
+        leader.store.state, served=served, abandoned=counts, opened=leader.store, saved_counts=saved
+    )
 
 
 def losses(survey: Survey) -> list[Loss]:

@@ -1,0 +1,123 @@
+"""Reads the leader's view of pending messages for the rules in `stuck.py`, and finds hung queue members (O850)."""
+
+from collections.abc import Callable, Generator, Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from server.broker.delivery.promises import Reason
+from server.broker.delivery.subscriber import Subscriber
+from server.broker.recent_counts import Consumer
+from server.config.units import SECOND_NS
+from server.monitoring import consumers
+from server.monitoring.consumers import Record
+from server.monitoring.source import MonitoringSource
+from store.machine.state import Channel, State
+
+from .facts import Backlog
+from .stuck import NOTHING, Excuse, Pending, Sighting, is_late, observe
+
+SCAN_MAX: Final = 1024
+"""The most pending messages of one consumer that a survey examines. It is the clients' default MaxInflight."""
+
+CONSUMER_US: Final = 5.0
+MESSAGE_US: Final = 5.0
+KEY_US: Final = 0.5
+
+
+class _Hang(NamedTuple):
+    """A queue member that has acknowledged nothing since `since_ns`, and a message that it held when it was found."""
+
+    slot: int
+    client_id: str
+    since_ns: int
+    seq: int
+
+
+class StuckSearch:
+    """Keeps the sightings of one leadership. Its generators yield the CPU time of each step, in microseconds."""
+
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+        self._source = source
+        self._monotonic_ns = monotonic_ns
+        self._sightings: dict[int, Sighting] = {}
+        """The last sighting of each consumer that had pending messages, by ID."""
+        self._hangs: dict[int, _Hang] = {}
+        """The hung member of each queue group that has one. It stays listed while it holds no message."""
+
+    def forget_removed(self, state: State) -> Iterator[float]:
+        for known in (self._sightings, self._hangs):
+            for key in list(known):
+                if key not in state.groups and key not in state.subscriptions:
+                    known.pop(key, None)
+                yield KEY_US
+
+    def concerns(self, record: Record) -> bool:
+        """Return whether a consumer needs to be examined. Most have nothing pending, and do not."""
+        key = consumers.id_of(record)
+        return bool(consumers.unsettled(record)) or key in self._sightings or key in self._hangs
+
+    def examine(self, record: Record, channel: Channel) -> Generator[float, None, Backlog | None]:
+        """Update what is known about a consumer, and return a finding if it is stuck."""
+        key, messages = consumers.id_of(record), list[Pending]()
+        for message, _ in self._scan(record, channel):
+            yield MESSAGE_US
+            if message is not None:
+                messages.append(message)
+                if message.excuse is None:
+                    break
+        now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, NOTHING)
+        if messages:
+            sighting = self._sightings[key] = observe(sighting, messages, now_ns)
+        yield CONSUMER_US
+        if messages and sighting.is_stuck(now_ns):
+            seq, since_ns, deliveries, client = sighting.last.seq, sighting.since_ns, sighting.last.deliveries, ""
+        elif hang := (yield from self._hung_member(record, channel, now_ns)):
+            self._hangs[key] = hang
+            seq, since_ns, deliveries, client = hang.seq, hang.since_ns, 0, consumers.shortened(hang.client_id)
+        else:
+            self._hangs.pop(key, None)
+            return None
+        name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
+        seconds = (now_ns - since_ns) // SECOND_NS
+        return Backlog("stuck", channel.name, lag, seq, name, key, seconds, deliveries=deliveries, hung_client=client)
+
+    def _hung_member(self, record: Record, channel: Channel, now_ns: int) -> Generator[float, None, _Hang | None]:
+        """Find a queue member that has stopped acknowledging. Its messages move to others, so none becomes stuck.
+
+        Only a first delivery is evidence, because a message that was redelivered may itself be the cause.
+        """
+        key = consumers.id_of(record)
+        dispatcher = self._source.dispatchers().get(key)
+        if dispatcher is None or len(dispatcher.subscribers) < 2:
+            return None
+        silent: dict[int, int] = {}
+        for member in list(dispatcher.subscribers.values()):
+            if (since_ns := member.unacked_since_ns) is not None and is_late(since_ns, member.ack_wait_ns, now_ns):
+                silent[member.record.slot] = since_ns
+            yield KEY_US
+        if (known := self._hangs.get(key)) and silent.get(known.slot) == known.since_ns:
+            return known
+        for message, holder in self._scan(record, channel) if silent else ():
+            if message and holder and holder.record.slot in silent and not message.excuse and message.deliveries == 1:
+                return _Hang(holder.record.slot, holder.record.client_id, silent[holder.record.slot], message.seq)
+            yield MESSAGE_US
+        return None
+
+    def _scan(self, record: Record, channel: Channel) -> Iterator[tuple[Pending | None, Subscriber | None]]:
+        """Yield the oldest pending messages with their online holders, and None for any that has been settled since."""
+        key, working = consumers.id_of(record), set[Subscriber | None]()
+        for seq in islice(consumers.pending(record), SCAN_MAX):
+            dispatcher = self._source.dispatchers().get(key)  # it may change between two steps
+            slot = None if dispatcher is None else dispatcher.window.holder_of(seq)
+            if seq < channel.first_seq or (dispatcher is not None and slot is None):
+                yield None, None
+                continue
+            holder = None if dispatcher is None or slot is None else dispatcher.subscribers.get(slot)
+            promise = consumers.promise_in_force(record, dispatcher, seq, self._source.now_ns())
+            excuse = Excuse.WAITING if promise is not None or holder in working else None
+            if promise is not None and promise.reason is Reason.IN_PROGRESS:
+                excuse = Excuse.IN_PROGRESS
+                working.add(holder)
+            counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.counts
+            deliveries = counts.get(seq, 0) + 1
+            yield Pending(seq, deliveries, None if holder is None else holder.ack_wait_ns, excuse), holder
