@@ -643,7 +643,7 @@ tests:
               summary: "a has nearly used up its file descriptors"
               description: "90% of the file descriptors that a may open are in use. Raise the limit."
 
-  - name: an old message alerts, unless it is a long job
+  - name: an old message alerts, unless it is a long job or waits for a retry
     interval: 1m
     input_series:
       - series: stan_serving{job="stan", instance="a"}
@@ -656,6 +656,14 @@ tests:
         values: "0+60x10"
       - series: stan_subscription_oldest_pending_redeliveries{job="stan", instance="a", channel="long"}
         values: "0x10"
+      - series: stan_subscription_oldest_pending_postponed_seconds{job="stan", instance="a", channel="foo"}
+        values: "0x10"
+      - series: stan_subscription_oldest_pending_age_seconds{job="stan", instance="a", channel="retry"}
+        values: "0+60x10"
+      - series: stan_subscription_oldest_pending_redeliveries{job="stan", instance="a", channel="retry"}
+        values: "2x10"
+      - series: stan_subscription_oldest_pending_postponed_seconds{job="stan", instance="a", channel="retry"}
+        values: "3600-60x10"
     alert_rule_test:
       - alertname: StanMessageUnacknowledged
         eval_time: 5m

@@ -122,12 +122,13 @@ groups:
           description: "For 10 minutes the subscription of client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) has been at its MaxInflight limit, with a pending count of {{ $value }}, and has received no new messages. Check the subscriber."
 
       - alert: StanMessageUnacknowledged
-        # A long job is not redelivered while it is within its ack wait or sends in-progress requests.
+        # A running job or a scheduled retry may have been redelivered before, for example during a deployment.
         expr: >-
           max by (job, namespace, channel, client_id, durable_name, queue_name) (
             stan_subscription_oldest_pending_age_seconds > 300
             and stan_subscription_oldest_pending_redeliveries > 1
             and on (job, instance) stan_serving == 1
+            unless stan_subscription_oldest_pending_postponed_seconds > 0
           )
         for: 1m
         labels:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Final
 
 from server.extensions.jetstream.status import MirrorOrSource
-from server.monitoring.consumers import age_s, id_of, unsettled
+from server.monitoring.consumers import age_s, id_of, promise_in_force, remaining_s, unsettled
 from server.monitoring.counts import lost_count
 from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
@@ -160,6 +160,13 @@ OLDEST_PENDING: Final[Columns] = (
         "Redeliveries of the oldest unacknowledged message. Leader only, and absent if none is pending.",
         _SUBSCRIPTION,
     ),
+    _gauge(
+        "stan_subscription_oldest_pending_postponed_seconds",
+        "Time until the scheduled retry of the oldest unacknowledged message, or until its in-progress request expires."
+        " 0 if it has neither. Leader only, and absent if none is pending.",
+        _SUBSCRIPTION,
+        "seconds",
+    ),
 )
 
 
@@ -207,6 +214,7 @@ def channel_metric_fragments(
     role: str,
     has_subscriptions: bool,
     has_counters: bool,
+    now_ns: int = 0,
 ) -> Generator[Fragment, None, StateTotals]:
     """Generate the samples of all channels and subscriptions, and return the totals of the state.
 
@@ -220,7 +228,7 @@ def channel_metric_fragments(
     yield from _samples(NSS_CHANNELS, server, channels.rows)
     yield from _samples(CHANNELS, (), channels.rows, has_counters=has_counters)
     if has_subscriptions:
-        members = _Subscriptions(channels.by_id, dispatchers)
+        members = _Subscriptions(channels.by_id, dispatchers, now_ns)
         yield from members.collect(subscriptions, groups)
         yield from _samples(NSS_SUBSCRIPTIONS, server, members.rows)
         yield from _samples(SUBSCRIPTIONS, (), members.shared_rows, has_counters=has_counters)
@@ -267,12 +275,13 @@ class _Subscriptions:
     members join or leave.
     """
 
-    def __init__(self, channels: Mapping[int, tuple[str, Channel]], dispatchers: Dispatchers) -> None:
+    def __init__(self, channels: Mapping[int, tuple[str, Channel]], dispatchers: Dispatchers, now_ns: int) -> None:
+        self._now_ns = now_ns
         self._channels = channels
         self._dispatchers = dispatchers
         self.rows = Rows(3)
         self.shared_rows = Rows(5)
-        self.oldest_rows = Rows(2)
+        self.oldest_rows = Rows(3)
         self._used_labels: set[str] = set()
 
     def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Fragments:
@@ -306,7 +315,9 @@ class _Subscriptions:
 
     def _add_oldest(self, labels: str, record: Subscription | Group) -> None:
         if (seqs := unsettled(record)) and (dispatcher := self._dispatchers.get(id_of(record))) is not None:
-            self.oldest_rows.add(labels, age_s(dispatcher, seqs.start), dispatcher.counts.get(seqs.start, 0))
+            seq, now_ns = seqs.start, self._now_ns
+            postponed_s = remaining_s(promise_in_force(record, dispatcher, seq, now_ns), now_ns)
+            self.oldest_rows.add(labels, age_s(dispatcher, seq), dispatcher.counts.get(seq, 0), postponed_s)
 
     def _add_group(self, group: Group) -> Iterator[float]:
         name, channel = self._channels[group.channel_id]

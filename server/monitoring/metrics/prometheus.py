@@ -70,6 +70,7 @@ def _fragments(
             role=server.role,
             has_subscriptions=has_subscriptions,
             has_counters=internals.is_caught_up,
+            now_ns=source.now_ns(),
         )
         text = format_metrics(definitions.NSS_STORED, stored, server.server_id) + format_metrics(
             definitions.STORED, stored

@@ -8,6 +8,7 @@ import pytest
 from server.config.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.console.details import DETAILS
+from server.monitoring.metrics.channels import channel_metric_fragments
 from server.monitoring.status.facts import Facts, NodeFacts
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.survey import Survey
@@ -130,6 +131,26 @@ def test_scheduled_retry(leader, group):
     scene.me.ack(record, 2)
     scene.me.end("subclose", "foo", "in")
     assert (scene.watch(30), shown()) == (set(), {500})
+
+
+def test_metric_of_a_postponed_message(leader):
+    """O853."""
+    scene = Scene(leader, 1)
+    scene.me.subscribe("foo", "in")
+
+    def postponed_s():
+        source, options = scene.source, {"server_id": "", "role": "", "has_subscriptions": True, "has_counters": True}
+        fragments = channel_metric_fragments(source.known, source.served, now_ns=leader.wall_ns(), **options)
+        (sample,) = (text for text, _ in fragments if text.startswith("stan_subscription_oldest_pending_postponed"))
+        return int(sample.split()[-1])
+
+    leader.loop.move(1)
+    assert postponed_s() == 0
+    scene.request("in_progress")
+    leader.loop.move(10.5)
+    assert postponed_s() == 20
+    scene.request("nak", delay=599.5)
+    assert postponed_s() == 600
 
 
 def test_backoff():
