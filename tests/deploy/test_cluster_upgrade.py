@@ -52,14 +52,14 @@ class Release:
 
 OURS = Release(COMMIT)
 
-ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4}
+ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5}
 """The feature level of each earlier release that announces one."""
 
-REPORTED_VERSIONS = {"021a09f": "0.5.0"}
+REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0"}
 """The version of each earlier release whose nodes send reports to each other."""
 
 
-@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f"])
+@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044"])
 def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """An earlier release, from the history of this checkout."""
     commit = request.param
@@ -144,7 +144,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", "021a09f"], indirect=True)  # a lower feature level, and the last release
+@pytest.mark.parametrize("former", ["1a748bf", "b5e0044"], indirect=True)  # a lower feature level, and the last release
 def test_node_by_node(former: Release, tmp_path: Path) -> None:
     """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged.
 

@@ -28,7 +28,7 @@ from tests.support.three_nodes import BAD_LINE, PATIENT, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
-*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f")
+*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044")
 RELEASES = [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), NEWEST]
 
 each_release = pytest.mark.parametrize("release", RELEASES)

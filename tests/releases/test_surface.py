@@ -19,7 +19,7 @@ from server.commands import bench, pub, sub
 from server.commands.command_line import Command
 from server.config.file_keys import ADDRESS_KEYS, CHANNEL_KEYS, KEYS, OWN_KEYS, SECTIONS
 from tests.support.admin_process import in_process
-from tests.support.pages import fetch
+from tests.support.pages import fetch, wait_page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import REPOSITORY, ServerProcess
 
@@ -101,7 +101,7 @@ def metrics(text: str) -> Iterator[str]:
 
 @asynccontextmanager
 async def busy(server: ServerProcess) -> AsyncIterator[None]:
-    """Keep one message pending for both a durable and a queue group."""
+    """Keep one message pending for both a durable and a queue group. Some metrics exist only once that is logged."""
     async with await RawClient.connect(server.url, "me") as client:
         subscriptions = [
             await client.subscribe("a", durable_name="d", queue_group=name, auto_ack=False) for name in ("", "g")
@@ -109,6 +109,8 @@ async def busy(server: ServerProcess) -> AsyncIterator[None]:
         await client.publish("a", b"x")
         for subscription in subscriptions:
             await subscription.next()
+        url = f"{server.monitoring_url}/streaming/channelsz?channel=a&subs=1"
+        await asyncio.to_thread(wait_page, url, lambda page: all(one["pending_count"] for one in page["subscriptions"]))
         yield
 
 
