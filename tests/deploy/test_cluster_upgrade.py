@@ -21,6 +21,7 @@ from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import FormerMember
 from store.store import Store
 from tests.conformance.cluster_steps import all_follow, end_alike, publish_again, read_all
+from tests.conformance.test_message_requests import OK, ask
 from tests.integration.test_client_failover import loaded
 from tests.integration.test_cluster_groups import group_of
 from tests.integration.test_moving_channels import command
@@ -317,6 +318,51 @@ def test_channel_moves_between_levels(former: Release, tmp_path: Path) -> None:
             follower.spawn()
             follower.wait_for_log("Failed to start: the feature set of store")
             assert follower.wait_end() == 1
+
+
+async def postpone_a_job(nodes: ThreeNodes) -> None:
+    """Leave an offline durable on `jobs`, whose only message has a NAK with a long delay."""
+    async with await RawClient.connect(nodes.url, "worker", cluster_id=nodes.cluster_id) as client:
+        durable = await client.subscribe("jobs", durable_name="d", auto_ack=False)
+        await client.publish("jobs", b"job")
+        await durable.next()
+        assert await ask(client, "nak", delay=3600) == OK
+
+
+@pytest.mark.parametrize("former", ["b5e0044"], indirect=True)
+def test_a_channel_with_delays_moves_to_a_mixed_cluster_group(former: Release, tmp_path: Path) -> None:
+    """O697, O698: a current node leads two of 0.6.0. It does not use level 6, and all three drop the delay."""
+
+    def checked_digest(store: Store) -> str:
+        (durable,) = store.state.subscriptions.values()
+        assert (durable.floor, durable.last_sent, durable.delays.at(1), store.state.used_level < 6) == (0, 1, 0, True)
+        return digest(store)
+
+    with NatsProcess() as nats:
+        eu, us = group_of(nats, tmp_path, "eu", ("jobs",)), group_of(nats, tmp_path, "us", ("beside",))
+        for node in (*eu.nodes.values(), *us.nodes.values()):
+            node.monitoring_port = free_port()
+        for node in us.nodes.values():
+            node.fork_host = former.host
+        with eu, us, ClientWorker(python_client(), "app") as client:
+            client.connect(nats.url, "app", eu.cluster_id)
+            ours = us.followers()[0]
+            start(us, ours, OURS)
+            start(us, let_lead(us, ours, client), former)
+            eu.wait_until(lambda: levels(eu.wait_leader())[0] == FEATURE_LEVEL, "the level is in effect")
+            asyncio.run(postpone_a_job(eu))
+            eu.wait_until(lambda: levels(eu.wait_leader())[1] == 6, "the delay is logged")
+            moved = command(nats.url, "jobs", to="us")
+            assert moved.status == 0, moved
+            publish_all(client, "jobs", "last")
+            for node in us.running:
+                url = f"{node.monitoring_url}/streaming/channelsz?channel=jobs"
+                wait_page(url, lambda jobs: jobs["last_seq"] == 2, timeout_s=DEADLINE_S)
+            for node in us.running:
+                node.kill()
+            stopped = {name: StoppedNode(node.directory, node.log_path) for name, node in us.nodes.items()}
+            compared = compare(stopped, tmp_path / "copies", digest=checked_digest)
+            assert (compared.violations, compared.damage) == ([], [])
 
 
 BRIDGE = 'jetstream { mirror: ["orders.>"], source: ["feed=events"] }'
