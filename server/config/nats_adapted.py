@@ -15,10 +15,11 @@ from .nats_checks import lower_keys
 from .pasted_text import literal_warnings
 from .units import SECOND_NS, parse_duration, parse_size, quote
 
-WRITE_DEADLINE_S: Final = 60
-"""Minimum time that the embedded NATS server waits for a client that is not reading.
+WRITE_DEADLINE_S: Final = 10
+"""The default and minimum time that the embedded NATS server waits for a client that is not reading.
 
-Its default of 10 s would disconnect this server during a long pause in reading.
+A shorter time could disconnect this server during a pause in reading. With a longer one, a subscriber on a slow link
+keeps its backlog, behind which the replies to its pings wait until it gives up its session.
 """
 
 _NAME_KEYS: Final = frozenset(

@@ -20,9 +20,10 @@ async def unconfirmed_window(client, group):
     return jobs
 
 
-async def sent_after_an_interruption(client, group):
+async def sent_after_an_interruption(client, group, lasting_s=6):
     """Return how many messages a client gets without confirming any, after it has missed probes and has returned."""
     jobs = await unconfirmed_window(client, group)
+    await asyncio.sleep(lasting_s - 2)
     client.answers_heartbeats = True
     await asyncio.sleep(1)
     client.answers_heartbeats = False
@@ -44,6 +45,39 @@ async def test_a_whole_window_is_sent_at_once(client, group):
 async def test_a_client_that_was_dropped_is_paced(client, group):
     """B465."""
     assert await sent_after_an_interruption(client, group) == 1
+
+
+@in_virtual_time()
+async def test_a_short_interruption_is_no_drop(client):
+    """B465."""
+    assert await sent_after_an_interruption(client, "", lasting_s=2) == 6
+
+
+@pytest.mark.parametrize(("is_dropped", "expected"), [(True, [1]), (False, [1, 2, 3, 4, 5, 6])])
+@in_virtual_time()
+async def test_a_dropped_client_is_paced_in_its_next_session(clients, is_dropped, expected):
+    """B465: a client whose pings time out behind its backlog gives up its session."""
+    first = await clients.connect("reader")
+    await unconfirmed_window(first, "")
+    await asyncio.sleep(5)
+    await (first.nats.close() if is_dropped else first.close())
+    await asyncio.sleep(1)
+    second = await clients.connect("reader")
+    second.answers_heartbeats = False
+    jobs = await second.subscribe("jobs", start=pb.First, auto_ack=False)
+    await asyncio.sleep(2)
+    assert jobs.sequences == expected
+
+
+@in_virtual_time(*PACED)
+async def test_acks_confirm_the_bytes_of_a_client_that_ignores_probes(client):
+    """B465."""
+    client.answers_heartbeats = False
+    for _ in range(3):
+        await client.publish("jobs", bytes(600_000))
+    readers = [await client.subscribe("jobs", start=pb.First) for _ in range(2)]
+    await asyncio.sleep(1)
+    assert [reader.sequences for reader in readers] == [[1, 2, 3]] * 2
 
 
 @in_virtual_time("--pacing", "never")

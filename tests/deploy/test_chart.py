@@ -57,7 +57,7 @@ def test_server_takes_the_configuration(values: dict[str, Any], tmp_path: Path) 
     *_, last = prepare(render(values), tmp_path / "pods", hosts={}, secrets=secrets)
     status, text = check_configuration(last)
     assert (status, text.endswith(VALID)) == (0, True), text
-    expected = ("no effect", 'write_deadline "5s" is raised to "60s"')
+    expected = ("no effect", 'write_deadline "5s" is raised to "10s"')
     assert [line for line in text.splitlines()[:-1] if not any(one in line for one in expected)] == []
 
 

@@ -135,7 +135,7 @@ class Dispatcher(ABC):
     def is_available(self, subscriber: Subscriber) -> bool:
         """Return whether messages may be sent to the subscriber (B451, B455). A congested one is woken later."""
         contact, retries = subscriber.contact, self.redelivery.retries
-        if contact.is_congested:
+        if contact.congested_by:
             self.context.probes.request_probe(subscriber)
             return False
         if contact.failed_ns is not None and subscriber.is_absent:

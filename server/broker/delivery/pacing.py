@@ -10,7 +10,13 @@ from typing import Final
 from store.memory_budget import scaled
 
 EVIDENCE_BYTES: Final = 1024 * 1024
-"""The unconfirmed bytes at which a client that is not paced is probed. If it misses that probe, it was dropped."""
+"""The unconfirmed bytes from which a client has a *backlog*, and is probed even if it is not paced."""
+
+EVIDENCE_NS: Final = 5_000_000_000
+"""A backlog that has lasted this long can be the reason for a lost connection. By default, NATS waits for 10 s."""
+
+DROPPED_MAX: Final = 1024
+"""The most client IDs that stay paced for their next session."""
 
 LIMIT_MIN_BYTES: Final = 64 * 1024
 """The first and lowest limit, and the size of one step of deliveries to a paced client."""
@@ -19,7 +25,12 @@ LIMIT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=1024 * 1024)
 """The highest limit. By default, NATS disconnects a client at 64 MB."""
 
 LIMIT_NS: Final = 2_000_000_000
-"""The time that the bytes in transit should take to arrive. By default, NATS disconnects a client after 10 s."""
+"""The time that the bytes in transit should take to arrive."""
+
+
+def is_drop(backlog_bytes: int, backlog_ns: int) -> bool:
+    """Return whether NATS may have dropped a client that lost its connection with a backlog of this size and age."""
+    return backlog_ns >= EVIDENCE_NS or backlog_bytes >= 2 * LIMIT_MAX_BYTES
 
 
 def next_limit(limit: int, arrived_bytes: int, elapsed_ns: int) -> int:

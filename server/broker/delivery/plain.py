@@ -46,7 +46,7 @@ class PlainDispatcher(Dispatcher):
         return self.is_available(self.subscribers[0])
 
     def is_congested(self) -> bool:
-        return self.subscribers[0].contact.is_congested and not self.has_available()
+        return self.subscribers[0].contact.congested_by > 0 and not self.has_available()
 
     def is_paused(self) -> bool:
         """A resumed durable receives its pending messages once even if its client is failing."""

@@ -63,6 +63,8 @@ class Probes:
     """How often any client has become congested. A queue group looks for congested members when this changes."""
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
+    _dropped: dict[str, None] = field(default_factory=dict)
+    """The IDs of the paced clients whose session ended with deliveries in transit, oldest first."""
     _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
     """The subscribers to probe unless they ack, grouped by delivery time as (end of time interval, subscribers)."""
     _unanswered: OrderedDict[int, Probe] = field(default_factory=OrderedDict)
@@ -83,7 +85,9 @@ class Probes:
         contact, now_ns = self._contacts.get(client.client_id), self.shell.monotonic_ns()
         if contact is None:
             self._contact_count += 1
-            limit_bytes = pacing.LIMIT_MIN_BYTES if self.pacing == "always" else 0
+            is_paced = self.pacing == "always" or client.client_id in self._dropped
+            self._dropped.pop(client.client_id, None)
+            limit_bytes = pacing.LIMIT_MIN_BYTES if is_paced else 0
             contact = Contact(self._contact_count, client.client_id, client.heartbeat_inbox, limit_bytes)
             contact.failed_ns = now_ns if self.heartbeats.is_failing(client.client_id) else None
             self._contacts[client.client_id] = contact
@@ -102,7 +106,10 @@ class Probes:
         contact.waiting.pop(number, None)
         if not contact.subscribers:
             del self._contacts[contact.client_id]
-            self._unanswered.pop(contact.number, None)
+            if self._unanswered.pop(contact.number, None) and contact.limit_bytes:
+                self._dropped[contact.client_id] = None
+                if len(self._dropped) > pacing.DROPPED_MAX:
+                    del self._dropped[next(iter(self._dropped))]
             contact.probe = None
 
     def address(self, subscriber: Subscriber, *, needs_receipts: bool) -> None:
@@ -148,7 +155,7 @@ class Probes:
             receipts.unbounced += len(seqs)
         contact.transit_bytes += size
         if contact.limit_bytes or contact.transit_bytes >= pacing.EVIDENCE_BYTES:
-            self._check_transit(contact)
+            self._check_transit(contact, subscriber.record.subscription_id, now_ns)
         if subscriber.quiet_since_ns is None:
             subscriber.quiet_since_ns = now_ns
             if subscriber.unacked_since_ns is None:
@@ -169,7 +176,7 @@ class Probes:
             subscriber.receipts = Receipts(contact.answers)
         if contact.probe is not None:
             contact.probe.waiting_since_ns = now_ns
-            if contact.is_congested and len(contact.subscribers) == 1 and not subscriber.dispatcher.held(subscriber):
+            if contact.congested_by == subscriber.record.subscription_id and not subscriber.dispatcher.held(subscriber):
                 self._confirm(contact, contact.transit_bytes, now_ns)
         if contact.failed_ns is not None:
             contact.returned_ns = now_ns
@@ -198,26 +205,43 @@ class Probes:
     def _probe(self, contact: Contact) -> None:
         if contact.probe is None and not self._is_stopped:
             now_ns = self.shell.monotonic_ns()
-            contact.probe = Probe(contact, contact.probes + 1, now_ns, contact.transit_bytes, now_ns)
+            contact.probe = Probe(contact, contact.probes + 1, contact.transit_bytes, now_ns)
             self._send(contact.probe)
 
-    def _check_transit(self, contact: Contact) -> None:
+    def _check_transit(self, contact: Contact, last_receiver: int, now_ns: int) -> None:
+        if contact.transit_bytes < pacing.EVIDENCE_BYTES:
+            contact.backlog_since_ns = None
+        elif contact.backlog_since_ns is None:
+            contact.backlog_since_ns = now_ns
         if contact.transit_bytes >= (contact.limit_bytes // 2 or pacing.EVIDENCE_BYTES) and self.pacing != "never":
             self._probe(contact)
-        if 0 < contact.limit_bytes <= contact.transit_bytes:
-            contact.is_congested = True
-            self.congestions += 1
+        contact.congested_by = last_receiver if 0 < contact.limit_bytes <= contact.transit_bytes else 0
+        self.congestions += contact.congested_by > 0
+
+    def _lost(self, probe: Probe) -> None:
+        """Note that a copy of a probe did not arrive. Pace the client if NATS may have dropped it for its backlog."""
+        contact, since_ns, now_ns = probe.contact, probe.contact.backlog_since_ns, self.shell.monotonic_ns()
+        was_lost, probe.is_lost = probe.is_lost, True
+        if was_lost or since_ns is None or since_ns < self.reconnected_ns or self.pacing != "auto":
+            return
+        if pacing.is_drop(contact.transit_bytes, now_ns - since_ns) and not contact.limit_bytes:
+            logger.info(
+                "[Client:%s] Pacing deliveries, because the connection was interrupted with %d bytes in transit",
+                contact.client_id, contact.transit_bytes,
+            )  # fmt: skip
+            contact.limit_bytes = pacing.LIMIT_MIN_BYTES
+            self._check_transit(contact, next(iter(contact.subscribers)), now_ns)
 
     def _confirm(self, contact: Contact, size: int, now_ns: int) -> None:
         """Record that `size` bytes are no longer in transit, and wake the waiting subscribers unless too many are."""
         if contact.limit_bytes:
             contact.limit_bytes = pacing.next_limit(contact.limit_bytes, size, now_ns - contact.confirmed_ns)
         contact.transit_bytes -= size
-        contact.is_congested, contact.confirmed_ns = False, now_ns
+        contact.confirmed_ns = now_ns
         if contact.probe is not None:
             contact.probe.confirms_bytes = 0
-        self._check_transit(contact)
-        if not contact.is_congested:
+        self._check_transit(contact, contact.congested_by, now_ns)
+        if not contact.congested_by:
             waiting, contact.waiting = contact.waiting, {}
             self.notify(sorted(waiting.values(), key=attrgetter("sent_ns")))  # so that none starves
 
@@ -234,11 +258,12 @@ class Probes:
             probe = self._unanswered.get(int(first))
             if probe is None or int(second) < probe.serial:
                 return
+            if is_no_responders or int(second) > probe.serial:
+                self._lost(probe)
             if is_no_responders:
-                probe.is_bounced = True
                 self._fail(probe.contact)
             else:
-                self._answered(probe, was_interrupted=probe.is_bounced or int(second) > probe.serial)
+                self._answered(probe)
 
     def _bounced(self, subscriber: Subscriber) -> None:
         subscriber.bounced_ns = self.shell.monotonic_ns()
@@ -249,25 +274,18 @@ class Probes:
             if subscriber.is_absent and (is_first or not receipts.unbounced):
                 self.notify([subscriber])
 
-    def _answered(self, probe: Probe, *, was_interrupted: bool) -> None:
+    def _answered(self, probe: Probe) -> None:
         contact, now_ns = probe.contact, self.shell.monotonic_ns()
         contact.probe, contact.answered_ns = None, now_ns
         contact.answers += 1
         del self._unanswered[contact.number]
-        if was_interrupted:
+        if probe.is_lost:
             contact.returned_ns = now_ns
-            is_dropped = contact.transit_bytes >= pacing.EVIDENCE_BYTES and probe.sent_ns >= self.reconnected_ns
-            if is_dropped and self.pacing == "auto" and not contact.limit_bytes:
-                logger.info(
-                    "[Client:%s] Pacing deliveries, because the connection was interrupted with %d bytes in transit",
-                    contact.client_id, contact.transit_bytes,
-                )  # fmt: skip
-                contact.limit_bytes = pacing.LIMIT_MIN_BYTES
             contact.confirmed_ns = LONG_AGO_NS  # the bytes may be lost, so they say nothing about the rate
-        if was_interrupted or contact.failed_ns is not None:
+        if probe.is_lost or contact.failed_ns is not None:
             self._revive(contact)
         self.heartbeats.note_alive(contact.client_id)
-        self._confirm(contact, contact.transit_bytes if was_interrupted else probe.confirms_bytes, now_ns)
+        self._confirm(contact, contact.transit_bytes if probe.is_lost else probe.confirms_bytes, now_ns)
 
     def _fail(self, contact: Contact) -> None:
         if contact.failed_ns is None:

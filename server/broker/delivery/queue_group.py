@@ -120,14 +120,14 @@ class QueueGroupDispatcher(Dispatcher):
         in_first_pass = self.redelivery.in_first_pass
         if (self._choice.members and not in_first_pass) or not self._present:
             return False
-        congested = (self.subscribers[slot].contact.is_congested for slot in self._present)
+        congested = (self.subscribers[slot].contact.congested_by for slot in self._present)
         return any(congested) if in_first_pass else all(congested)  # the first pass goes to the holders (B363)
 
     def _skip_congested(self) -> None:
         if self._congestions != self.context.probes.congestions:
             self._congestions = self.context.probes.congestions
             for subscriber in self.subscribers.values():
-                if subscriber.contact.is_congested:
+                if subscriber.contact.congested_by:
                     self.refresh(subscriber)
 
     def refresh(self, subscriber: Subscriber) -> None:

@@ -48,8 +48,10 @@ class Contact:
     probe: "Probe | None" = None
     transit_bytes: int = 0
     """The size of the deliveries that are not known to have reached the client."""
-    is_congested: bool = False
-    """Whether deliveries wait, because `transit_bytes` has reached the limit. A probe is then outstanding."""
+    backlog_since_ns: int | None = None
+    """The time since which `transit_bytes` has been a backlog, or None if it is not."""
+    congested_by: int = 0
+    """The ID of the subscription whose delivery made `transit_bytes` reach the limit, or 0. Deliveries then wait."""
     confirmed_ns: int = LONG_AGO_NS
     """The time at which `transit_bytes` last fell."""
     waiting: "dict[int, Subscriber]" = field(default_factory=dict)
@@ -63,14 +65,13 @@ class Probe:
     contact: Contact
     serial: int
     """The serial number of the first copy. An answer to a later copy shows that the first was lost."""
-    sent_ns: int
     confirms_bytes: int
     """The part of the client's `transit_bytes` that was sent before the first copy."""
     waiting_since_ns: int
     """The start of the timeout, which the client's acks restart."""
     repeat_ns: int = 0
-    is_bounced: bool = False
-    """Whether NATS has reported no responders for a copy."""
+    is_lost: bool = False
+    """Whether NATS has reported no responders for a copy, or the client has skipped one."""
 
 
 @dataclass(slots=True, eq=False)

@@ -65,7 +65,7 @@ def test_no_limit_of_connections(key: str, value: int) -> None:
 
 @pytest.mark.parametrize(
     ("given", "taken"),
-    [('"2s"', "60s"), ("5", "60s"), ("0", "60s"), ('"61s"', "61s"), ("61", 61), ('"1h"', "1h"), ('"soon"', "soon")],
+    [('"2s"', "10s"), ("5", "10s"), ("0", "10s"), ('"11s"', "11s"), ("11", 11), ('"1h"', "1h"), ('"soon"', "soon")],
 )
 def test_deadline_of_writes(given: str, taken: PlainValue) -> None:
     """O112: a write deadline that would disconnect this server is raised, with a notice to the operator.
@@ -76,9 +76,9 @@ def test_deadline_of_writes(given: str, taken: PlainValue) -> None:
     assert found.child == {"write_deadline": taken, "write_timeout": "close"}
     shown = given.strip('"')
     expected = [
-        f'f:1:1: write_deadline "{shown}" is raised to "60s": a shorter deadline could disconnect this server from NATS'
+        f'f:1:1: write_deadline "{shown}" is raised to "10s": a shorter deadline could disconnect this server from NATS'
     ]
-    assert found.own.warnings == (expected if taken == "60s" else [])
+    assert found.own.warnings == (expected if taken == "10s" else [])
 
 
 @pytest.mark.parametrize(

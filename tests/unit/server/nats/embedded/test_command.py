@@ -22,7 +22,7 @@ from server.nats.embedded.command import (
 
 OURS = {
     "max_pending": 268435456,
-    "write_deadline": "60s",
+    "write_deadline": "10s",
     "host": "127.0.0.1",
     "port": 4333,
     "logtime": False,
@@ -92,7 +92,7 @@ def test_settings_of_the_file_are_passed_on() -> None:
     }
     found = tree(config(settings=settings))
     assert {key: found[key] for key in settings} == settings
-    assert found["write_deadline"] == "60s"
+    assert found["write_deadline"] == "10s"
 
 
 def test_login_replaces_that_of_the_file() -> None:
