@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -166,6 +167,15 @@ class ClientWorker:
         """Kills the program with SIGKILL and waits for it to exit."""
         self._process.kill()
         self.end()
+
+    @contextmanager
+    def blocked(self) -> Iterator[None]:
+        """Suspend the program, so that it reads nothing, like a single-threaded one with a slow handler."""
+        os.kill(self._process.pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(self._process.pid, signal.SIGCONT)
 
     def end(self) -> None:
         """Close the program's input and wait for it to exit. Kill it if it does not."""
