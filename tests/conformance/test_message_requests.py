@@ -98,6 +98,17 @@ async def test_a_restart_keeps_the_attempt_and_the_delay(server, client, group):
     assert "deliveries=2" in (await dead.next(timeout_s=0.2)).reply
 
 
+@either_kind
+@in_virtual_time()
+async def test_a_restart_does_not_prolong_a_short_delay(server, client, group):
+    """B464."""
+    jobs = await holding(client, group, ack_wait_s=600)
+    assert await ask(client, "nak", delay=5) == OK
+    await server.restart("kill")
+    await asyncio.sleep(5.1)
+    assert jobs.sequences == [1, 1]
+
+
 @pytest.mark.parametrize(("group", "overlaps"), [("", False), ("g", False), ("g", True)])
 @in_virtual_time(*LIMITED)
 async def test_a_delay_outlasts_its_holders(client, group, overlaps):

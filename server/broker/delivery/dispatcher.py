@@ -72,7 +72,7 @@ class Dispatcher(ABC):
         self.redelivery = Redelivery(self)
         self.log = LogPosition(self.window.next_seq - 1, self.record.lost)
         self.extensions = 0
-        """The number of in-progress requests so far, except for messages that keep being redelivered."""
+        """The number of in-progress requests so far."""
         self._alarm = Alarm(context.scheduler.alarms, partial(context.scheduler.wake, self))
         self._step_bytes = STEP_MAX_BYTES
         """The most that one step reads. It is lower once a subscriber is paced."""
@@ -162,7 +162,7 @@ class Dispatcher(ABC):
         for holder, seqs in held.items():
             self.context.probes.note_active(holder, now_ns)
             if request.action == "in_progress":
-                self.extensions += self.counts.get(seqs[0], 0) < 2
+                self.extensions += 1
                 retries.extend(holder, seqs, now_ns)
             else:
                 retries.acked(holder, seqs, now_ns)  # like an ack, this shows how far the holder is in its buffer

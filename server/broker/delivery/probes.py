@@ -205,7 +205,7 @@ class Probes:
     def _probe(self, contact: Contact) -> None:
         if contact.probe is None and not self._is_stopped:
             now_ns = self.shell.monotonic_ns()
-            contact.probe = Probe(contact, contact.probes + 1, contact.transit_bytes, now_ns)
+            contact.probe = Probe(contact, contact.probes + 1, now_ns, contact.transit_bytes, now_ns)
             self._send(contact.probe)
 
     def _check_transit(self, contact: Contact, last_receiver: int, now_ns: int) -> None:
@@ -276,7 +276,7 @@ class Probes:
 
     def _answered(self, probe: Probe) -> None:
         contact, now_ns = probe.contact, self.shell.monotonic_ns()
-        contact.probe, contact.answered_ns = None, now_ns
+        contact.probe, contact.answered_ns, contact.read_until_ns = None, now_ns, probe.sent_ns
         contact.answers += 1
         del self._unanswered[contact.number]
         if probe.is_lost:

@@ -43,7 +43,7 @@ class Retries:
         self._dead_lettering = DeadLettering(dispatcher, self.pending)
         self._buffers: dict[Subscriber, Buffer] = {}
         self._unconfirmed: dict[Subscriber, list[Deadline]] = {}
-        """The expired deadlines of each subscriber's UNCONFIRMED messages. It may have stale entries."""
+        """The expired deadlines of each subscriber's UNCONFIRMED messages, which none may overtake. Some are stale."""
         self._stored_from = 0
         """The channel's first sequence when the delays of removed messages were last ended."""
 
@@ -108,7 +108,7 @@ class Retries:
             self._interrupt(seq, slot, is_attempt=is_attempt, interruptions=history.sent_ns - MERGE_NS < failed_ns)
         elif not has_arrived:
             self.pending.lost(seq, slot)
-        elif subscriber.last_seen_ns < due_ns - SLACK_NS or subscriber in self._unconfirmed:  # to keep their order
+        elif subscriber in self._unconfirmed or not subscriber.has_outlived(history.sent_ns, due_ns - SLACK_NS):
             self.pending.enter(history, State.UNCONFIRMED)
             self._unconfirmed.setdefault(subscriber, []).append(deadline)
             probes.request_probe(subscriber)

@@ -39,6 +39,8 @@ class Contact:
     """The time since which the client is *failing*: it missed a probe or heartbeat, and has shown no sign of life."""
     answered_ns: int = LONG_AGO_NS
     """The time at which the client last answered a probe."""
+    read_until_ns: int = LONG_AGO_NS
+    """The time at which that probe was sent. The client has read all earlier deliveries, unless they were lost."""
     returned_ns: int = LONG_AGO_NS
     """The time of the client's first sign of life after its last outage. Earlier deliveries may have been lost."""
     probes: int = 0
@@ -65,6 +67,7 @@ class Probe:
     contact: Contact
     serial: int
     """The serial number of the first copy. An answer to a later copy shows that the first was lost."""
+    sent_ns: int
     confirms_bytes: int
     """The part of the client's `transit_bytes` that was sent before the first copy."""
     waiting_since_ns: int
@@ -119,6 +122,14 @@ class Subscriber:
     def last_seen_ns(self) -> int:
         """The time of the subscriber's latest sign of life."""
         return max(self.active_ns, self.contact.answered_ns)
+
+    def has_outlived(self, sent_ns: int, due_ns: int) -> bool:
+        """Return whether the subscriber was alive at `due_ns`, and had read a delivery that was sent at `sent_ns`.
+
+        A single-threaded client may still be busy with another subscription when it answers an older probe.
+        """
+        contact = self.contact
+        return self.active_ns >= due_ns or (contact.answered_ns >= due_ns and contact.read_until_ns >= sent_ns)
 
 
 @dataclass(slots=True)

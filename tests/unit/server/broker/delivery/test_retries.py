@@ -188,6 +188,23 @@ def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another
     assert 0 < len(given_up(leader)) <= 4
 
 
+def test_one_thread_for_two_subscriptions_loses_nothing(leader):
+    """B453: like stan.js, the client handles deliveries and probes in the order of their arrival."""
+    me = leader.client()
+    subs = {name: me.subscribe(name, name, ack_wait_s=1) for name in ("bar", "foo")}
+    leader.silent.add("hb.me")
+    me.publish("bar", 20)
+    leader.loop.move(0.7)
+    (earlier,) = leader.probes
+    me.publish("foo")
+    for seq in range(1, 21):
+        leader.loop.move(0.4)
+        me.ack(subs["bar"], seq)
+        if seq == 3:
+            leader.answer_request(earlier)
+    assert leader.seqs("foo") == [1]
+
+
 @KINDS
 def test_backoff_does_not_postpone_the_count_of_an_attempt(group):
     """B275, B279: a restart during the backoff neither repeats the message nor forgets its second attempt."""
