@@ -53,6 +53,26 @@ async def test_a_long_job_costs_no_message_an_attempt(client, group):
 
 
 @either_kind
+@in_virtual_time(*LIMITED)
+async def test_a_long_job_does_not_delay_the_retries_of_a_concurrent_worker(client, group):
+    """B461: message 3 is finished while message 1 runs. Message 4 may still be waiting for a handler."""
+    jobs, dead = await holding(client, group, 4), await client.subscribe("dead")
+    jobs.ack(3)
+    await work(client, 1)
+    assert jobs.sequences.count(2) == 2
+    assert ["sequence=2&" in letter.reply for letter in dead.received] == [True]
+
+
+@in_virtual_time()
+async def test_a_late_in_progress_request_does_not_end_a_delay(client):
+    """B461."""
+    jobs = await holding(client, "")
+    assert [await ask(client, "nak", delay=20), await ask(client, "in_progress")] == [OK, OK]
+    await asyncio.sleep(19.9)
+    assert jobs.sequences == [1]
+
+
+@either_kind
 @pytest.mark.parametrize("delay", [0, 3, 25.5])
 @in_virtual_time()
 async def test_nak_replaces_the_deadline(client, group, delay):

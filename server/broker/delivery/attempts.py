@@ -49,15 +49,16 @@ class Buffer:
         self._highest_acked = self._received_below = 0
         self._acks = RecentEvents(ack_wait_ns, ack_wait_ns // ACK_PERIODS)
         self._pending = RecentEvents(ack_wait_ns, 1)
-        """The expiries and redeliveries. A message in flight has one in every ack wait, unless an ack restarts that,
+        """The expiries, redeliveries and extensions. A message in flight has one in each ack wait that no ack restarts,
         so they show whether an older message was pending without a search through the window."""
 
     def note_acked(self, seqs: list[int], now_ns: int) -> None:
         self._highest_acked = max(self._highest_acked, *seqs)
         self._acks.note(min(seqs), now_ns)
 
-    def note_working(self, seq: int, now_ns: int) -> None:
-        self._acks.note(seq, now_ns)
+    def note_working(self, seq: int, history: History, now_ns: int) -> None:
+        """Note a job in progress. Later deliveries wait behind it, unless an ack shows that they run beside it."""
+        (self._acks if self._highest_acked < history.followed_by else self._pending).note(seq, now_ns)
 
     def note_expired(self, seq: int, now_ns: int) -> None:
         self._pending.note(seq, now_ns)

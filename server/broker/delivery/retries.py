@@ -93,8 +93,7 @@ class Retries:
         return history.state is State.DUE
 
     def _inherit(self, seq: int, slot: int) -> None:
-        promise = self.promises.get(seq)
-        if promise is not None and promise.reason is Reason.NAK:  # its subscriber had finished with it
+        if self._is_rejected(seq):  # its subscriber had finished with it
             self.pending.failed(seq, is_attempt=False)
         else:
             interruptions = self._inherited.interruptions if self._dispatcher.limits.max_deliveries else 0
@@ -220,13 +219,13 @@ class Retries:
     # ---- requests of the holder
 
     def extend(self, holder: Subscriber, seqs: list[int], now_ns: int) -> None:
-        """Restart the ack wait of the ascending `seqs` (B461)."""
-        seqs = [seq for seq in seqs if not self._dead_lettering.is_terminated(seq)]
+        """Restart the ack wait of the ascending `seqs` (B461). A late request does not undo a NAK or a terminate."""
+        seqs = [seq for seq in seqs if not (self._dead_lettering.is_terminated(seq) or self._is_rejected(seq))]
         for seq in seqs:
             self.pending.extended(self.pending.history_of(seq, holder.record.slot, now_ns), now_ns)
             self.promises.set(seq, Promise(Reason.IN_PROGRESS, now_ns + holder.ack_wait_ns))
         if seqs:
-            self._buffer_of(holder).note_working(seqs[0], now_ns)
+            self._buffer_of(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
             self._dispatcher.schedule.postpone(seqs, now_ns + holder.ack_wait_ns)
 
     def reject(self, holder: Subscriber, seq: int, delay_ns: int, now_ns: int) -> None:
@@ -237,12 +236,15 @@ class Retries:
             self.pending.history_of(seq, holder.record.slot, now_ns),
             self._dispatcher.limits.max_deliveries,
         )
-        is_repeated = (promise := self.promises.get(seq)) is not None and promise.reason is Reason.NAK
-        self.pending.failed(seq, is_attempt=limit > 0 and not is_repeated)
+        self.pending.failed(seq, is_attempt=limit > 0 and not self._is_rejected(seq))
         self.trials.end(seq, holder.record.slot)
         is_delayed = delay_ns and not 0 < limit == history.attempts
         self.promises.set(seq, Promise(Reason.NAK, now_ns + delay_ns) if is_delayed else None)
         self._dispatcher.schedule.postpone([seq], now_ns)
+
+    def _is_rejected(self, seq: int) -> bool:
+        """Return whether the message's latest delivery ended in a NAK with a delay."""
+        return (promise := self.promises.get(seq)) is not None and promise.reason is Reason.NAK
 
     def terminate(self, seq: int, reply: Callable[[str], None]) -> None:
         """Give a rejected message up, and call `reply` with an error or "" when that is done (B463)."""
