@@ -319,8 +319,8 @@ class QueueGroupDispatcher(Dispatcher):
                 window.count(slot, -1)
             window.count(subscriber.record.slot, len(seqs))
         elif self.redelivery.in_first_pass:
-            for slot in self._present.intersection(slots):  # the end of a congestion may not have been reported yet
-                self.refresh(self.subscribers[slot])
+            for slot in self._present.intersection(slots).difference(members):
+                self.refresh(self.subscribers[slot])  # the end of a congestion may not have been reported yet
             chosen = [members.get(slot) or self._choice.redistribute([slot])[0] for slot in slots]
         else:
             chosen = self._choice.redistribute(slots)

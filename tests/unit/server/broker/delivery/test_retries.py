@@ -233,6 +233,21 @@ def test_channel_without_the_limit_neither_waits_nor_is_waited_for(leader):
     assert (leader.seqs("in"), leader.seqs("reports")) == (["1r2"], [1, 2])
 
 
+def test_restart_with_a_suspect_and_an_overdue_queue_group_of_the_same_client(leader):
+    """B363, B455: the client is reserved for the trial while its only queue member's first pass is being prepared."""
+    me = interrupt_twice(leader, 1, ack_wait_s=1)
+    member = me.subscribe("foo", "member", group="g", ack_wait_s=1)
+    me.subscribe("foo", "busy", ack_wait_s=1)
+    me.publish("foo", 1000)
+    me.subscribe("foo", "in", durable="d", ack_wait_s=1)
+    leader.stop()
+    leader.loop.move(2)
+    leader.take()
+    leader.restart()
+    leader.loop.move(5)
+    assert "1001r1" in leader.seqs(member.inbox)
+
+
 def test_other_members_get_new_messages_during_a_trial(leader):
     """B455: the member that holds the suspect gets no new messages, and no member does while a suspect waits."""
     me = interrupt_twice(leader, 2, group="g")
