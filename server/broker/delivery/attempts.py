@@ -66,7 +66,7 @@ class Buffer:
     def note_redelivered(self, seq: int, new_below: int, now_ns: int) -> int:
         """Return the lowest sequence above all that the subscriber has received, given that bound for new messages."""
         self._pending.note(seq, now_ns)
-        self._received_below = max(self._received_below, new_below, seq + 1)
+        self._received_below = max(self._received_below, new_below, seq + 1, self._highest_acked + 1)
         return self._received_below
 
     def restarted_until_ns(self, history: History) -> int:

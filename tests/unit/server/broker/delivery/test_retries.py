@@ -176,6 +176,20 @@ def test_only_the_oldest_message_counts_if_the_deadlines_differ(leader, group):
     assert given_up(leader) == [1, 2]
 
 
+@KINDS
+def test_ack_before_a_redelivery_does_not_pass_it(group):
+    """B458: after a restart, message 3 is acknowledged before this leader has sent anything."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
+        me.publish("foo", 3)
+        leader.stop()
+        leader.restart()
+        me.ack(sub, 3)
+        leader.loop.move(2.5)
+        assert given_up(leader) == [1]
+
+
 def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
     """B458: both members hang, one after it has acknowledged higher sequences than the other holds."""
     me = leader.client()
