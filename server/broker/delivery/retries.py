@@ -211,6 +211,9 @@ class Retries:
     def forget(self, seq: int) -> None:
         """Discard what is known about a message that is no longer pending."""
         if (history := self.pending.histories.get(seq)) is not None:
+            holder = self._dispatcher.subscribers.get(history.slot)
+            if holder in self._buffers and history.state is State.IN_FLIGHT:  # another member may have acknowledged it
+                self._buffers[holder].note_expired(seq, self._dispatcher.context.monotonic_ns())
             self.trials.end(seq, history.slot)
             self.pending.forget(seq)
             self.promises.forget(seq)

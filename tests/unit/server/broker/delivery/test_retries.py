@@ -190,6 +190,20 @@ def test_ack_before_a_redelivery_does_not_pass_it(group):
         assert given_up(leader) == [1]
 
 
+def test_message_that_another_member_acknowledges_was_older_until_then():
+    """B458: message 3 is the oldest for only the last 0.3 s of its ack wait."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        holder = me.subscribe("foo", "a", group="g", ack_wait_s=1)
+        me.publish("foo", 3)
+        leader.loop.move(1.5)
+        me.ack(holder, 1)
+        leader.loop.move(0.7)
+        me.ack(me.subscribe("foo", "b", group="g", ack_wait_s=1), 2)
+        leader.loop.move(0.5)
+        assert given_up(leader) == [1]
+
+
 def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
     """B458: both members hang, one after it has acknowledged higher sequences than the other holds."""
     me = leader.client()
