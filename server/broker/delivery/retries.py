@@ -129,6 +129,11 @@ class Retries:
         promise = self.promises.get(seq)
         if promise is None or promise.until_ns <= now_ns + SLACK_NS or seq < dispatcher.channel.first_seq:
             return True
+        if (
+            promise.reason is Reason.NAK
+            and 0 < dispatcher.limits.max_deliveries <= self.pending.histories[seq].attempts
+        ):
+            return True  # it is given up at once (B462)
         if promise.reason is Reason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
             latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
             if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
@@ -235,14 +240,10 @@ class Retries:
         """Count a NAK as an attempt, and make the message due after `delay_ns` unless that was its last (B462)."""
         if self._dead_lettering.is_terminated(seq):
             return
-        history, limit = (
-            self.pending.history_of(seq, holder.record.slot, now_ns),
-            self._dispatcher.limits.max_deliveries,
-        )
-        self.pending.failed(seq, is_attempt=limit > 0 and not self._is_rejected(seq))
+        self.pending.history_of(seq, holder.record.slot, now_ns)
+        self.pending.failed(seq, is_attempt=self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq))
         self.trials.end(seq, holder.record.slot)
-        is_delayed = delay_ns and not 0 < limit == history.attempts
-        self.promises.set(seq, Promise(Reason.NAK, now_ns + delay_ns) if is_delayed else None)
+        self.promises.set(seq, Promise(Reason.NAK, now_ns + delay_ns) if delay_ns else None)
         self._dispatcher.schedule.postpone([seq], now_ns)
 
     def _is_rejected(self, seq: int) -> bool:

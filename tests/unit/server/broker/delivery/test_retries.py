@@ -1,11 +1,13 @@
 """Which deliveries count towards max_deliveries, and how a poison message is found, in simulated time."""
 
+import json
 from collections import Counter
 
 import pytest
 
 from server.config.model import StoreLimits
-from tests.support.leader_harness import leading
+from server.protocol.subjects import Subjects
+from tests.support.leader_harness import CLUSTER_ID, leading
 from tests.support.tiers import slow
 from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, letters, limits
 
@@ -202,6 +204,26 @@ def test_message_that_another_member_acknowledges_was_older_until_then():
         me.ack(me.subscribe("foo", "b", group="g", ack_wait_s=1), 2)
         leader.loop.move(0.5)
         assert given_up(leader) == [1]
+
+
+@KINDS
+def test_confirmed_delay_of_the_last_attempt_survives_a_crash(group):
+    """B462, B464: the leader dies before the dead letter is stored, and its successor redelivers nothing."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", group=group, ack_wait_s=1)
+        me.publish("foo")
+        leader.loop.move(0.1)
+        leader.nats.is_writable = False
+        request = {"action": "nak", "client": "me", "channel": "foo", "sequence": 1, "delay": 60}
+        leader.feed(leader.message(Subjects(CLUSTER_ID).ping, json.dumps(request).encode(), "reply"))
+        assert [json.loads(frame.payload) for frame in leader.take("reply")] == [{"ok": True}]
+        leader.leadership.end()
+        leader.take()
+        leader.nats.is_writable = True
+        leader.restart()
+        leader.loop.move(1.5)
+        assert (leader.seqs("in"), given_up(leader)) == ([], [1])
 
 
 def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
