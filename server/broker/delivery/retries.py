@@ -84,8 +84,8 @@ class Retries:
             self._inherit(seq, slot)
         elif subscriber is None or not dispatcher.limits.max_deliveries:
             pending.failed(seq, is_attempt=False)
-        elif (restarted_ns := self._buffer_of(subscriber).restarted_until_ns(history)) > now_ns + SLACK_NS:
-            later.append((seq, slot, restarted_ns))
+        elif (restarted_ns := self._buffer_of(subscriber).restarted_until_ns(history)) > min(due_ns, now_ns) + SLACK_NS:
+            later.append((seq, slot, restarted_ns))  # even if that has passed, so that older messages are judged first
         else:
             self._expire(deadline, history, subscriber, now_ns)
         if history.state is State.DUE:

@@ -226,6 +226,23 @@ def test_confirmed_delay_of_the_last_attempt_survives_a_crash(group):
         assert (leader.seqs("in"), given_up(leader)) == ([], [1])
 
 
+def test_restarted_ack_waits_are_judged_in_order_after_a_full_buffer():
+    """B458: message 2 has the earlier entry in the schedule, but was never the oldest."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1)
+        me.publish("foo", 2)
+        leader.loop.move(0.4)
+        request = {"action": "in_progress", "client": "me", "channel": "foo", "sequence": 1}
+        leader.feed(leader.message(Subjects(CLUSTER_ID).ping, json.dumps(request).encode(), "reply"))
+        leader.nats.is_writable = False
+        leader.loop.move(2)
+        leader.nats.is_writable = True
+        leader.leadership.on_writable()
+        leader.loop.move(0.1)
+        assert given_up(leader) == [1]
+
+
 def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
     """B458: both members hang, one after it has acknowledged higher sequences than the other holds."""
     me = leader.client()
