@@ -88,8 +88,8 @@ class Redelivery:
                 sent_ns.update(zip(found, published_ns, strict=True))
                 if unread := unread[done:]:
                     yield
-            if delays := dispatcher.record.delays:  # their promises decide
-                sent_ns.update(dict.fromkeys(filter(delays.at, seqs), LONG_AGO_NS))
+            if delays := dispatcher.record.delays:  # their promises decide, but overdue messages keep their order
+                sent_ns.update((seq, min(sent_ns[seq], long_past_ns)) for seq in filter(delays.at, seqs))
             due_ns = (max(sent_ns[seq] + waits_ns[slot], long_past_ns) for seq, slot in zip(seqs, slots, strict=True))
             dispatcher.schedule.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
             yield

@@ -243,6 +243,20 @@ def test_restarted_ack_waits_are_judged_in_order_after_a_full_buffer():
         assert given_up(leader) == [1]
 
 
+def test_delay_that_ends_during_a_restart_keeps_the_sequence_order(leader):
+    """B363, B464."""
+    me = leader.client()
+    me.subscribe("bar", "in", ack_wait_s=2)
+    me.publish("bar", 3)
+    request = {"action": "nak", "client": "me", "channel": "bar", "sequence": 2, "delay": 1}
+    leader.feed(leader.message(Subjects(CLUSTER_ID).ping, json.dumps(request).encode(), "reply"))
+    leader.stop()
+    leader.loop.move(2.5)
+    leader.take()
+    leader.restart()
+    assert leader.seqs("in") == ["1r1", "2r1", "3r1"]
+
+
 def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
     """B458: both members hang, one after it has acknowledged higher sequences than the other holds."""
     me = leader.client()
