@@ -217,10 +217,11 @@ class Comparison:
             "heartbeat": lambda event: self.model.heartbeat_sent(event.subject),
             "heartbeat answered": lambda event: self.model.heartbeat_answered(event.subject),
             "heartbeat bounced": lambda event: self.model.heartbeat_failed(event.subject),
-            "probe": self._probe,
+            "probe": lambda event: self.model.probe_sent(event.subject),
             "probe answered": lambda event: self.model.probe_answered(event.subject),
             "probe bounced": lambda event: self.model.probe_bounced(event.subject),
-            "changed": lambda event: self.model.attempts.changed(event.subject, event.condition, event.at_ns),
+            "delivery bounced": lambda event: self.model.delivery_bounced(event.subject),
+            "changed": lambda event: self.model.attempts.changed(event.subject, event.condition),
             "stored": lambda event: self._stored(event.subject, event.seq),
             "expired": lambda event: self.model.expired(event.subject, event.seq),
             "deleted": lambda event: self.model.deleted(event.subject),
@@ -229,10 +230,6 @@ class Comparison:
         for event in self.core.take_events():
             self.model.advance(event.at_ns)
             handlers[event.kind](event)
-
-    def _probe(self, event: Event) -> None:
-        self.model.probe_sent(event.subject)
-        self.model.attempts.missed_probe(event.subject)
 
     def _frame(self, event: Event) -> None:
         if event.subject.startswith("in."):
@@ -248,11 +245,6 @@ class Comparison:
 
     def _delivery(self, event: Event) -> None:
         message = pb.MsgProto.FromString(event.payload)
-        seq = message.sequence
-        self.model.saw(
-            event.subject, seq, message.data, message.timestamp,
-            is_redelivered=message.redelivered, count=message.redeliveryCount,
-        )  # fmt: skip
-        self.model.attempts.sent(event.subject, seq, event.condition, event.at_ns)
+        self.model.saw(event.subject, message, event.condition, has_reply=event.has_reply)
         one = next(one for one in self.model.online() if one.inbox == event.subject)
-        self.histories[id(self.model.place(one))].got(seq, is_redelivered=message.redelivered)
+        self.histories[id(self.model.place(one))].got(message.sequence, is_redelivered=message.redelivered)

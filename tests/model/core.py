@@ -50,7 +50,7 @@ class Event:
 
     at_ns: int
     kind: str
-    """frame, stored, expired, deleted, changed; heartbeat or probe, each also with " answered" or " bounced"."""
+    """frame, stored, expired, deleted, changed, heartbeat, probe; or a reply, as in "probe answered"."""
     subject: str
     """Subject of the frame, client id, or channel."""
     payload: bytes = b""
@@ -58,6 +58,8 @@ class Event:
     """The first remaining sequence, or the last stored one."""
     condition: Condition = Condition.UP
     """The condition of the client concerned."""
+    has_reply: bool = False
+    """Whether a delivery carries a reply subject."""
 
 
 class Core:
@@ -247,9 +249,9 @@ class Core:
             elif frame.subject.startswith("in."):
                 client_id = frame.subject.split(".")[1]
                 condition = self.conditions[client_id]
-                self._note("frame", frame.subject, frame.payload, condition=condition)
+                self._note("frame", frame.subject, frame.payload, condition=condition, has_reply=bool(frame.reply))
                 if condition.is_reported and frame.reply:
-                    self._reply(0, frame, NO_RESPONDERS)
+                    self._reply(0, frame, NO_RESPONDERS, "delivery bounced")
                 if condition.is_receiving and self._is_deadly(frame):
                     poisoned[client_id] = None
             else:
@@ -282,7 +284,7 @@ class Core:
             is_listening = self.is_up and term == leader.log.term and requests.subject in leader.nats.subjects.values()
             if is_listening and leader.nats.is_connected:
                 if kind:
-                    self._note(kind, frame.subject.split(".")[1])
+                    self._note(kind, frame.subject if frame.subject.startswith("in.") else frame.subject.split(".")[1])
                 requests.handle(Message(0, frame.reply.encode(), b"", headers, b""))
 
         leader.loop.call_later(delay_s, arrive)
@@ -299,10 +301,8 @@ class Core:
             elif isinstance(operation, DeleteChannel):
                 self._note("deleted", names[operation.channel_id])
 
-    def _note(
-        self, kind: str, subject: str, payload: bytes = b"", *, seq: int = 0, condition: Condition = Condition.UP
-    ) -> None:
-        self.events.append(Event(self.leader.wall_ns(), kind, subject, payload, seq, condition))
+    def _note(self, kind: str, subject: str, payload: bytes = b"", **fields: Any) -> None:
+        self.events.append(Event(self.leader.wall_ns(), kind, subject, payload, **fields))
 
 
 class _Hook(list[Any]):

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.model.rules import SLACK_NS, Channel, Client, DisagreementError, Pending, Subscription, next_due
+from tests.model.rules import SLACK_NS, Channel, Client, DisagreementError, Pending, Subscription
 
 TRANSFER_NS: Final = 100_000_000
 """The messages of a departing queue member are redelivered within this time (B312)."""
@@ -26,6 +26,8 @@ class Group:
     """The pending messages of an offline queue group."""
     sent: dict[int, int] = field(default_factory=dict)
     acked: dict[int, int] = field(default_factory=dict)
+    unlogged: dict[int, Pending] = field(default_factory=dict)
+    """The messages that are no longer pending, but may be again after a crash."""
     moved: dict[int, int] = field(default_factory=dict)
     """When each sequence last changed hands."""
     suspect_to: int = 0
@@ -39,7 +41,6 @@ class Group:
     """
     max_in_flight: int = 10**9
     """The limit for all queue members together. It is so high that the check never fails."""
-    backoff_ns: tuple[int, ...] = ()
     max_deliveries: int = 0
     disturbed_ns: int = 0
     """See `Model.disturb`."""
@@ -84,9 +85,9 @@ class Group:
         if not self.members:
             member.pending, self.resting = self.resting, {}
             self.is_resuming = bool(member.pending)
-            member.first_pass = [] if self.max_deliveries else sorted(member.pending)
             for pending in member.pending.values():
                 pending.resume(now_ns, member.ack_wait_ns)
+            member.first_pass = [] if self.max_deliveries else member.overdue(now_ns)
         self.members.append(member)
 
     def leave(self, member: Subscription, now_ns: int) -> None:
@@ -100,8 +101,8 @@ class Group:
             self.resting = member.pending
         for number, seq in enumerate(sorted(member.pending) if self.members else ()):
             pending = member.pending[seq]
-            pending.low, pending.high = now_ns, now_ns + TRANSFER_NS
-            pending.inherited_ns, pending.requested_ns = now_ns, 0
+            pending.hand_over(now_ns, now_ns + TRANSFER_NS, now_ns)
+            pending.inherited_ns = now_ns
             self.members[number % len(self.members)].pending[seq] = pending
             self.moved[seq] = now_ns
         member.pending = {}
@@ -110,7 +111,7 @@ class Group:
         """Acknowledge a message, whichever queue member holds it (B248)."""
         holder = self.holder(seq)
         if holder is not None:
-            del holder.pending[seq]
+            self.unlogged[seq] = holder.pending.pop(seq)
             holder.first_pass = [one for one in holder.first_pass if one != seq]
             self.acked[seq] = now_ns
 
@@ -145,11 +146,12 @@ class Group:
         if self.is_resuming and now_ns == opened_ns:
             self.began_ns = now_ns
         self.is_resuming = False
-        waiting = holder.waiting_first()
-        if waiting:
-            if (member is not holder and not clients[holder.client_id].absent_ns) or seq != waiting[0]:
-                raise DisagreementError(f"B316 B363 {shown}: {holder.inbox} first, its next is {waiting[0]}")
-            holder.first_pass = waiting[1:]
+        if holder.is_overtaking(seq, now_ns):
+            raise DisagreementError(f"B316 B363 {shown}: {holder.inbox} must first get {holder.waiting_first()}")
+        if seq in holder.first_pass:
+            if member is not holder and not holder.may_be_absent(clients[holder.client_id], now_ns):
+                raise DisagreementError(f"B316 B363 {shown}: its holder is {holder.inbox}")
+            holder.first_pass.remove(seq)
         elif not self.disturbed_ns:
             self.pass_deadlines(holder, seq, now_ns, opened_ns=opened_ns)
             if now_ns < pending.low - SLACK_NS:
@@ -159,16 +161,11 @@ class Group:
                 self._check_choice("B309", member, clients, now_ns, shown)
         if self.paused_ns >= pending.sent_ns:  # the rhythm may restart
             pending.high = max(pending.high, now_ns)
-        if self.max_deliveries:  # B453
+        if self.max_deliveries or member is not holder:  # one ack wait counts from now
             pending.low = pending.high = now_ns
-        if member is holder:
-            pending.low, pending.high = next_due(pending, holder.ack_wait_ns, now_ns, self.backoff_ns)
-            return
-        del holder.pending[seq]
-        member.pending[seq] = pending
-        pending.low = pending.high = now_ns  # so that one ack wait counts from now
-        pending.low, pending.high = next_due(pending, member.ack_wait_ns, now_ns, self.backoff_ns)
-        self.moved[seq] = now_ns
+        if member is not holder:
+            member.pending[seq] = holder.pending.pop(seq)
+            self.moved[seq] = now_ns
 
     def _check_choice(
         self, rule: str, chosen: Subscription, clients: dict[str, Client], now_ns: int, shown: str
@@ -178,7 +175,7 @@ class Group:
         if self.is_blurred or self.disturbed_ns or self.gave_up_ns == now_ns:
             return
         is_able = chosen.certainly_held(now_ns) < chosen.max_in_flight
-        is_healthy = clients[chosen.client_id].was_ever(failing=False, since_ns=now_ns)
+        is_healthy = not clients[chosen.client_id].is_failing(now_ns)
         for other in self._surely_able(clients, now_ns):
             if other is chosen:
                 continue
@@ -198,16 +195,16 @@ class Group:
         Queue groups are never paused (B269).
         """
         pending = holder.pending[seq]
-        while pending.may_move(self.max_deliveries) and pending.high <= self.committed_ns + SLACK_NS:
+        while pending.may_be_last and pending.high <= self.committed_ns + SLACK_NS:
             pending.high += holder.ack_wait_ns
         if max(pending.high, opened_ns, self.paused_ns) + SLACK_NS < now_ns:
             if seq >= self.channel.first:
                 raise DisagreementError(f"B260 B312 at {now_ns}: {seq} not sent again: {pending} {self}")
-            del holder.pending[seq]
+            self.unlogged[seq] = holder.pending.pop(seq)
 
     def settle(self, clients: dict[str, Client], now_ns: int, *, opened_ns: int, is_held: bool) -> None:
         """Check that all due messages were sent, unless every queue member is full (B307)."""
-        present = [one for one in self.members if not clients[one.client_id].absent_ns]
+        present = [one for one in self.members if not one.may_be_absent(clients[one.client_id], now_ns)]
         for one in self.members if present else ():
             if one.waiting_first():
                 raise DisagreementError(f"B316 B363 at {now_ns}: not sent: {one}")
@@ -221,7 +218,7 @@ class Group:
 
     # ---- restart
 
-    def recovered(self, last_sent: int, held: dict[int, str], now_ns: int, certain_ns: int) -> None:
+    def recovered(self, last_sent: int, held: dict[int, str], now_ns: int, certain_ns: int, timeout_ns: int) -> None:
         """Restore the queue group after a restart (B363).
 
         `held` has the inbox of the replicated holder of each pending sequence, and is empty if the queue group is
@@ -241,12 +238,10 @@ class Group:
                 and self.moved.get(seq, 0) < certain_ns
             ):
                 raise DisagreementError(f"B363 {seq} is with {inbox}, was with {before[seq]}: {self}")
+        pending = self.unlogged | self.pending
         if not self.members:
-            self.resting = {seq: Pending(now_ns, now_ns, 0, is_old=True) for seq in held}
+            self.resting = {seq: pending[seq].recovered(now_ns, now_ns, certain_ns, now_ns) for seq in held}
         for one in self.members:
-            one.pending = {}
-            for seq in sorted(seq for seq, inbox in held.items() if inbox == one.inbox):
-                due_ns = self.channel.timestamps[seq] + one.ack_wait_ns
-                one.pending[seq] = Pending(due_ns, due_ns, 0, is_old=True)
-            if not self.max_deliveries:
-                one.first_pass = sorted(seq for seq, pending in one.pending.items() if pending.high <= now_ns)
+            own = {seq: pending[seq] for seq, inbox in held.items() if inbox == one.inbox}
+            one.recover(own, certain_ns, now_ns, timeout_ns)
+            one.first_pass = [] if self.max_deliveries else one.overdue(now_ns)

@@ -33,6 +33,8 @@ VARIANTS: Final = (
     Rules(max_deliveries=1),
     Rules(max_deliveries=2),
     Rules(max_deliveries=3),
+    Rules(max_deliveries=3, backoff_ns=(5 * NS // 2, NS // 2)),
+    Rules(max_msgs=7, backoff_ns=(6 * NS,)),
 )
 
 sizes = st.sampled_from([0, 0, 40, 700])
@@ -324,7 +326,7 @@ class DeliveryMachine(Comparison, RuleBasedStateMachine):
         index=st.integers(0, 9),
         actions=st.lists(st.sampled_from(["in_progress", "nak", "nak", "term"]), min_size=1, max_size=5),
         picks=st.lists(st.integers(0, 9), min_size=1, max_size=3),
-        delay_ms=st.sampled_from([0, 0, 300, 2500]),
+        delay_ms=st.sampled_from([0, 0, 300, 2500, 9000]),
         ms=st.integers(0, 900),
     )
     def request(self, index: int, actions: list[str], picks: list[int], delay_ms: int, ms: int) -> None:
@@ -346,7 +348,9 @@ class DeliveryMachine(Comparison, RuleBasedStateMachine):
         fields = {"action": action, "client": one.client_id, "channel": one.channel.name, "inbox": one.inbox}
         payload = json.dumps(fields | {"sequence": seqs if seqs[1:] else seqs[0], "delay": delay_ms / 1000})
         self.core.feed(self.core.leader.message(Subjects(CLUSTER_ID).ping, payload.encode(), "r.request"))
-        self.move(requests.TERM_NS // MS if action == "term" else 0)
+        self.move(0)
+        if action == "term" or "r.request" not in self.answers:
+            self.move(requests.TERM_NS // MS)
         reply = json.loads(self._answer("r.request"))
         if ("ok" in reply) != is_held or (is_held and action == "term" and seqs[0] in one.pending):
             raise DisagreementError(f"B460 B463 {payload} got {reply}: {one}")
@@ -358,6 +362,9 @@ class DeliveryMachine(Comparison, RuleBasedStateMachine):
     def end(self, index: int, is_unsubscribe: bool, acks: int) -> None:
         """One read with a few acks and the end of the subscription: the acks count (B103, B424)."""
         one = self._subscription(index)
+        client = self.model.clients[one.client_id]
+        if client.may_be_failing(self.model.now_ns):  # whether such last acks are a sign of life is not specified
+            acks = 0
         data = self._ack(one, sorted(one.pending)[:acks])
         inbox = self.ack_inboxes[one.inbox]
         verb = "unsub" if is_unsubscribe else "subclose"

@@ -1,8 +1,8 @@
-"""Workers that crash on poison messages and keep restarting, run against the real core (B454 to B456).
+"""Workers that crash or hang on poison messages, or leave them unacknowledged, run against the real core.
 
-A worker processes its messages one at a time in arrival order, and acknowledges each one afterwards. Its buffer may
-hold several ack waits of work. For any subscriptions, timing and server restarts, exactly the poison messages must
-become dead letters.
+Each subscription of a worker processes its messages one at a time in arrival order, and acknowledges each afterwards.
+Its buffer may hold several ack waits of work. For any subscriptions, timing and server restarts, exactly the poison
+messages must become dead letters. Only a hung handler costs other messages: one per `max_deliveries` ack waits.
 """
 
 from collections import Counter, deque
@@ -16,10 +16,13 @@ from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from tests.model.attempts import Attempts, Listener, Place
 from tests.model.core import POISON, Core, Event
-from tests.model.rules import Condition, DisagreementError
+from tests.model.rules import PROGRESS_NS, Condition, DisagreementError
 from tests.support.moved_loop import NS
 
 TICK_MS: Final = 20
+
+HANG_S: Final = 4
+"""How long a handler hangs. The ack wait is one second."""
 
 MESSAGES_MAX: Final = 24
 TICKS_MAX: Final = 7500
@@ -38,8 +41,8 @@ class Scenario:
     count: int
     poison: frozenset[tuple[str, int]]
     """Channels and sequences."""
-    is_fatal: bool
-    """Whether a poison message crashes the worker. Otherwise the worker only leaves it unacknowledged."""
+    effect: str
+    """A poison message is never acked. It also causes "nothing", a "crash", or a "hang" the first time."""
     handler_ticks: int
     down_ticks: tuple[int, ...]
     """For each worker, how long it takes to come back."""
@@ -55,11 +58,21 @@ scenarios = st.builds(
     max_in_flight=st.sampled_from([1, 3, 1024]),
     count=st.integers(1, MESSAGES_MAX),
     poison=st.frozensets(st.tuples(st.sampled_from(["foo", "foo", "bar"]), st.integers(1, 12)), min_size=1, max_size=4),
-    is_fatal=st.sampled_from([True, True, False]),
+    effect=st.sampled_from(["crash", "crash", "nothing", "hang"]),
     handler_ticks=st.sampled_from([1, 1, 10]),
     down_ticks=st.lists(st.integers(1, 120), min_size=1, max_size=3).map(tuple),
     restarts=st.dictionaries(st.integers(1, 400), st.booleans(), max_size=3),
 )
+
+
+@dataclass
+class Handler:
+    """The thread of one subscription. Another thread answers probes."""
+
+    ack_inbox: str = ""
+    buffer: deque[pb.MsgProto] = field(default_factory=deque)
+    hangs_until: int = 0
+    """The tick at which it continues."""
 
 
 @dataclass
@@ -70,9 +83,8 @@ class Worker:
     down_ticks: int
     starts_at: int = 0
     """The tick at which its next process starts."""
-    ack_inboxes: dict[str, str] = field(default_factory=dict)
-    """Maps each delivery inbox of the worker's latest process to its ack inbox."""
-    queue: deque[tuple[str, pb.MsgProto]] = field(default_factory=deque)
+    handlers: dict[str, Handler] = field(default_factory=dict)
+    """The subscriptions of the worker's latest process, by delivery inbox."""
 
 
 class Run:
@@ -87,6 +99,9 @@ class Run:
         self.acked: set[tuple[Place, int]] = set()
         self.letters: Counter[tuple[Place, int]] = Counter()
         self.answers: dict[str, bytes] = {}
+        self.hangs: set[tuple[Place, str, int]] = set()
+        """The subscription or queue group, the client ID and the sequence of each hang."""
+        self.crashes: Counter[tuple[Place, int]] = Counter()
 
     def check(self) -> None:
         """Raises unless every poison message becomes one dead letter, and all others are acknowledged."""
@@ -100,14 +115,18 @@ class Run:
         poison = {(place, seq) for place, seq in everything if (place[0], seq) in scenario.poison}
         for tick in range(TICKS_MAX):
             self._tick(tick)
-            if healthy := self.letters.keys() - poison:
-                raise DisagreementError(f"B455 healthy messages were given up: {sorted(healthy)}")
+            healthy = self.letters.keys() - poison
+            for place, lost in Counter(place for place, _ in healthy).items():
+                if lost > HANG_S * sum(hang[0] == place for hang in self.hangs) // scenario.max_deliveries:
+                    raise DisagreementError(f"B453 B455 healthy messages were given up: {sorted(healthy)}")
             if self.acked | self.letters.keys() == everything and not self.core.leader.delivery().pending:
                 break
         else:
             raise DisagreementError(f"B455 never finished: {sorted(everything - self.acked - self.letters.keys())}")
-        if self.letters != Counter(poison):
+        if self.letters != Counter(poison | healthy):
             raise DisagreementError(f"B277 the dead letters are {self.letters}, the poison is {sorted(poison)}")
+        if max(self.crashes.values(), default=0) > scenario.max_deliveries + 2 + len(scenario.restarts):
+            raise DisagreementError(f"B455 too many crashes: {self.crashes}")
 
     def _tick(self, tick: int) -> None:
         if tick in self.scenario.restarts:
@@ -115,8 +134,11 @@ class Run:
         for worker in self.workers.values():
             if tick == worker.starts_at:
                 self._start(worker, tick)
-            elif worker.queue and not tick % self.scenario.handler_ticks:
-                self._process(worker, tick)
+            elif not tick % self.scenario.handler_ticks:
+                for inbox, handler in worker.handlers.items():
+                    if handler.buffer and tick >= max(handler.hangs_until, worker.starts_at):
+                        self._process(worker, inbox, tick)
+                        self._take_events()
             self._take_events()
         self.core.move(TICK_MS / 1000)
         self._take_events()
@@ -128,7 +150,7 @@ class Run:
         else:
             self.core.stop(b"")
         self._take_events()
-        self.attempts.restarted(self.core.wall_ns())
+        self.attempts.restarted(self.core.wall_ns() - PROGRESS_NS, self.core.wall_ns())
         self.core.rebuild(0)
         self.core.begin()
         self._take_events()
@@ -137,12 +159,13 @@ class Run:
         return channel, self.scenario.group or worker.client_id, self.scenario.group
 
     def _start(self, worker: Worker, tick: int) -> None:
-        for inbox in worker.ack_inboxes:
-            self.attempts.ended(inbox, self.core.wall_ns())
-        worker.ack_inboxes = {}
+        for inbox in worker.handlers:
+            self.attempts.ended(inbox)
+        worker.handlers = {}
         client = self.core.client(worker.client_id)
         for channel in self.scenario.channels:
             inbox, place = f"in.{worker.client_id}.{channel}.{tick}", self._place(worker, channel)
+            worker.handlers[inbox] = Handler()
             self.attempts.subscribed(inbox, Listener(worker.client_id, place, NS))
             self.core.feed(
                 client.subscribe_bytes(
@@ -157,42 +180,48 @@ class Run:
             self._take_events()
             answer = pb.SubscriptionResponse.FromString(self.answers.pop(f"r.sub.{inbox}"))
             assert not answer.error, answer.error
-            worker.ack_inboxes[inbox] = answer.ackInbox
+            worker.handlers[inbox].ack_inbox = answer.ackInbox
 
-    def _process(self, worker: Worker, tick: int) -> None:
-        inbox, message = worker.queue.popleft()
-        if message.data == POISON and not self.scenario.is_fatal:
-            return
+    def _process(self, worker: Worker, inbox: str, tick: int) -> None:
+        handler = worker.handlers[inbox]
+        message = handler.buffer.popleft()
+        place, seq = self._place(worker, message.subject), message.sequence
         if message.data == POISON:
-            self.core.change(worker.client_id, Condition.CRASHED)
-            worker.queue.clear()
-            worker.starts_at = tick + worker.down_ticks
+            if self.scenario.effect == "crash":
+                self.crashes[place, seq] += 1
+                self.core.change(worker.client_id, Condition.CRASHED)
+                worker.starts_at = tick + worker.down_ticks
+            elif self.scenario.effect == "hang" and (place, worker.client_id, seq) not in self.hangs:
+                self.hangs.add((place, worker.client_id, seq))
+                handler.hangs_until = tick + HANG_S * 1000 // TICK_MS
             return
-        place = self._place(worker, message.subject)
-        self.acked.add((place, message.sequence))
-        self.attempts.acked(place, message.sequence, self.core.wall_ns())
+        self.acked.add((place, seq))
+        self.attempts.restart_behind(inbox, seq)
+        self.attempts.acked(inbox, seq)
         ack = pb.Ack(subject=message.subject, sequence=message.sequence)
-        self.core.feed(self.core.leader.message(worker.ack_inboxes[inbox], ack, ""))
+        self.core.feed(self.core.leader.message(handler.ack_inbox, ack, ""))
 
     def _take_events(self) -> None:
         for event in self.core.take_events():
+            self.attempts.advance(event.at_ns)
             if event.kind == "changed":
-                self.attempts.changed(event.subject, event.condition, event.at_ns)
+                self.attempts.changed(event.subject, event.condition)
             elif event.kind == "stored" and event.subject == "dead":
                 self._take_letters(event)
             elif event.kind == "frame" and event.subject.startswith("in."):
                 message = pb.MsgProto.FromString(event.payload)
-                self.attempts.sent(event.subject, message.sequence, event.condition, event.at_ns)
+                self.attempts.sent(event.subject, message.sequence, event.condition)
                 if event.condition.is_receiving:
-                    self.workers[event.subject.split(".")[1]].queue.append((event.subject, message))
+                    self.workers[event.subject.split(".")[1]].handlers[event.subject].buffer.append(message)
             elif event.kind == "frame":
                 self.answers[event.subject] = event.payload
+        self.attempts.advance(self.core.wall_ns())
 
     def _take_letters(self, event: Event) -> None:
         for seq in range(self.letters.total() + 1, event.seq + 1):
             letter, _ = self.core.dead_letter("dead", seq)
             place = (letter.channel, letter.durable, letter.group)
-            self.attempts.given_up(place, letter.sequence, event.at_ns)
+            self.attempts.given_up(place, letter.sequence)
             self.letters[place, letter.sequence] += 1
 
 

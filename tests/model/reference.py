@@ -12,20 +12,23 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
+from tests.model import plain
 from tests.model.attempts import Attempts, Listener
 from tests.model.groups import Group
 from tests.model.rules import (
     PROGRESS_NS,
+    REMOVED_NS,
     SLACK_NS,
     STALL_NS,
     Channel,
     Client,
+    Condition,
     DisagreementError,
-    Pending,
     Rules,
     Subscription,
     Survived,
-    next_due,
+    latest_expiry,
 )  # fmt: skip
 
 
@@ -53,6 +56,7 @@ class Model:
 
     def __post_init__(self) -> None:
         self.attempts = Attempts(self.rules.max_deliveries)
+        self.attempts.advance(self.now_ns)
 
     # ---- clients (B340 to B345)
 
@@ -78,12 +82,15 @@ class Model:
         """Record a timely reply, which resets the failure count (B342). A late reply does not count (B340)."""
         client = self.clients.get(client_id)
         if client is not None and client.heartbeat_sent_ns:
-            client.heartbeat_ended(self.now_ns, self.now_ns + self.rules.heartbeat_ns, failures=0)
+            self.sign_of_life(client)
+            client.heartbeat_ended(self.now_ns + self.rules.heartbeat_ns)
 
     def heartbeat_failed(self, client_id: str) -> None:
         """Record a heartbeat that timed out or got "no responders" (B341)."""
         client = self.clients[client_id]
-        client.heartbeat_ended(self.now_ns, self.now_ns + self.rules.heartbeat_ns, failures=client.failures + 1)
+        client.heartbeat_ended(self.now_ns + self.rules.heartbeat_ns)
+        client.failures += 1
+        self._fail(client)
         if client.failures > self.rules.heartbeat_failures:
             self.end_client(client_id)
 
@@ -102,46 +109,66 @@ class Model:
             if due_ns >= now_ns:
                 return
             self.now_ns = due_ns
+            self.attempts.advance(due_ns)
             self.heartbeat_failed(client.client_id)
 
     # ---- probes (B450 to B452)
 
     def probe_sent(self, client_id: str) -> None:
-        if (client := self._probed(client_id)) is not None:
-            client.unanswered += 1
-            client.probed_ns = self.now_ns
+        if (client := self.clients.get(client_id)) is not None:
+            client.probed_ns, client.unanswered = self.now_ns, client.unanswered + 1
             client.asked_ns = client.asked_ns or self.now_ns
 
     def probe_answered(self, client_id: str) -> None:
-        """An answer ends silence and absence, and resets the count of failed heartbeats."""
         self._heartbeats_until(self.now_ns + 1)  # the probe may be due to a timeout at this very moment
-        if (client := self._probed(client_id)) is not None:
-            self._note_unreachable()
-            if client.unanswered > 1:
-                self._note_outage(client)
-            client.forget_probes(self.now_ns)
-            client.set_failures(self.now_ns, 0)
+        if (client := self.clients.get(client_id)) is not None:
+            self.sign_of_life(client)
+            if client.unanswered > 1:  # only now does the server learn when the outage ended
+                self.attempts.blur(client_id)
+            client.unanswered = 0
 
     def probe_bounced(self, client_id: str) -> None:
         """Record a probe that got "no responders"."""
-        if (client := self._probed(client_id)) is not None and not client.absent_ns:
-            client.absent_ns = self.now_ns
-            self._note_outage(client)
+        if (client := self.clients.get(client_id)) is not None:
+            self._fail(client)
 
-    def _probed(self, client_id: str) -> Client | None:
-        """Return the probed client, or None if its last subscription has ended in the meantime."""
-        return self.clients[client_id] if any(one.client_id == client_id for one in self.online()) else None
+    def delivery_bounced(self, inbox: str) -> None:
+        """Record a delivery that got "no responders"."""
+        for one in self.online():
+            if one.inbox == inbox:
+                one.bounces += 1
+                one.bounced_ns = one.bounced_ns or self.now_ns
+                self.disturb(self.place(one))
+                self._recall(one)
 
-    def _note_outage(self, client: Client) -> None:
-        """B452: the deadlines stay. Only with `max_deliveries` can NATS prove that a delivery was lost."""
+    def sign_of_life(self, client: Client, *, is_answer: bool = True) -> None:
+        """Record an answer, an ack or a request about a message. The client is then no longer failing (B450)."""
+        self._note_unreachable()
+        if client.is_failing(self.now_ns) and (client.has_missed_probe(self.now_ns) or not is_answer):
+            self.attempts.outage(client.client_id)
+        client.revive(self.now_ns)
+        for one in self.subscriptions:
+            if one.client_id == client.client_id:
+                one.traced, one.bounces, one.bounced_ns = [], 0, 0
+
+    def _fail(self, client: Client) -> None:
+        client.failing_ns = client.failing_ns or self.now_ns
         for one in self.online():
             if one.client_id == client.client_id:
-                self.disturb(self.place(one))
+                self._recall(one)
+
+    def _recall(self, one: Subscription) -> None:
+        """B452: if every traced delivery has bounced, those messages are due as soon as the subscriber is absent."""
+        is_absent = self.clients[one.client_id].failing_ns
+        for seq in one.traced if one.bounces == len(one.traced) else ():
+            if (pending := one.pending.get(seq)) is not None:
+                pending.promise(0, *([] if is_absent else pending.promises), logged_from_ns=self.now_ns)
+                pending.hand_over(self.now_ns, self.now_ns if is_absent else pending.high, self.now_ns)
 
     def _note_unreachable(self) -> None:
-        """Note what follows from the clients that are silent or absent up to now."""
+        """Note what follows from the clients that are failing up to now."""
         for group in self.groups.values():
-            if group.members and all(self.clients[one.client_id].absent_ns for one in group.members):
+            if all(one.may_be_absent(self.clients[one.client_id], self.now_ns) for one in group.members):
                 group.paused_ns = self.now_ns
         online = [(one.client_id, self.place(one)) for one in self.online() if self.rules.max_deliveries]
         latest_ns = dict.fromkeys(self.clients, 0)
@@ -149,6 +176,7 @@ class Model:
             client = self.clients[client_id]
             is_awaited = 0 < client.asked_ns < self.now_ns  # B453: redeliveries wait for its answer
             if is_awaited or client.reachable_since(self.now_ns) == self.now_ns:
+                self.attempts.blur(client_id, is_lost=True)
                 self.disturb(place)
             if place.disturbed_ns > latest_ns[client_id] and place.pending:
                 latest_ns[client_id] = place.disturbed_ns
@@ -181,6 +209,14 @@ class Model:
             or (rules.max_bytes and channel.stored_bytes(rules.message_overhead) > rules.max_bytes)
         ):
             channel.first += 1
+        self._note_removed(channel)
+
+    def _note_removed(self, channel: Channel) -> None:
+        """B462: a removed message may leave the window at any time, and does not wait for a long delay."""
+        for one in self.subscriptions:
+            for seq, pending in one.pending.items() if one.channel is channel else ():
+                if seq < channel.first and max(pending.promises) > 0:
+                    pending.high = min(pending.high, self.now_ns + max(REMOVED_NS, one.ack_wait_ns))
 
     def expired(self, name: str, first: int) -> None:
         """Check that the messages that the server removed by age were old enough (B328)."""
@@ -191,6 +227,7 @@ class Model:
         if first > channel.first:
             channel.expired = (self.now_ns, channel.first)
             channel.first = first
+            self._note_removed(channel)
 
     def deleted(self, name: str) -> None:
         """Check that a deleted channel had no online subscription or publish for long enough (B336, B337)."""
@@ -258,9 +295,10 @@ class Model:
             request.inbox, request.max_in_flight, request.ack_wait_ns
         )  # fmt: skip
         resumed.is_online = True
-        resumed.first_pass = [] if self.rules.max_deliveries else sorted(resumed.pending)  # B284
+        resumed.traced, resumed.bounces, resumed.bounced_ns = [], 0, 0
         for pending in resumed.pending.values():
             pending.resume(self.now_ns, resumed.ack_wait_ns)
+        resumed.first_pass = [] if self.rules.max_deliveries else resumed.overdue(self.now_ns)  # B284
         self.disturb(resumed)
         return resumed
 
@@ -271,12 +309,7 @@ class Model:
             self.attempts.created(key)
             next_seq = member.channel.start(start, value, self.now_ns)
             self.groups[key] = Group(
-                member.channel,
-                member.durable,
-                member.group_name,
-                next_seq,
-                backoff_ns=self.rules.backoff_ns,
-                max_deliveries=self.rules.max_deliveries,
+                member.channel, member.durable, member.group_name, next_seq, max_deliveries=self.rules.max_deliveries
             )
         if not self.groups[key].members:
             self.disturb(self.groups[key])
@@ -288,7 +321,10 @@ class Model:
         """End a subscription (B350). The inactivity timer starts when the last online one ends (B338, B353)."""
         self._note_unreachable()
         self.disturb(self.place(subscription))
-        self.attempts.ended(subscription.inbox, self.now_ns)
+        self.attempts.ended(subscription.inbox)
+        for pending in subscription.pending.values():
+            pending.promise(*(max(one, 0) for one in pending.promises), logged_from_ns=self.now_ns)
+            pending.hand_over(self.now_ns, self.now_ns, self.now_ns)
         if subscription.group_name:
             group = self.group_of(subscription)
             group.leave(subscription, self.now_ns)
@@ -299,21 +335,26 @@ class Model:
         subscription.channel.active_ns = self.now_ns
         if is_unsubscribe or not subscription.durable or subscription.group_name:
             self.subscriptions.remove(subscription)
-        if self._probed(subscription.client_id) is None:
-            self.clients[subscription.client_id].forget_probes(self.now_ns)
+
+    def acted(self, subscription: Subscription, restarted: dict[int, int]) -> None:
+        """Record an ack or a request: a sign of life, which may have restarted ack waits (`restart_behind`)."""
+        subscription.active_ns = self.now_ns
+        self.sign_of_life(self.clients[subscription.client_id], is_answer=False)
+        self._note_progress(self.place(subscription))
+        for other, earliest_ns in restarted.items():
+            if (pending := subscription.pending.get(other)) is not None:
+                pending.low = max(pending.low, earliest_ns)
+                pending.high = max(pending.high, latest_expiry(self.now_ns, subscription.ack_wait_ns))
 
     def ack(self, subscription: Subscription, seq: int) -> None:
         """Acknowledge exactly this sequence if it is pending, and otherwise do nothing (B245, B246, B252)."""
-        subscription.active_ns = self.now_ns
-        self.attempts.acked(subscription.key, seq, self.now_ns)
-        self._note_progress(self.place(subscription))
-        for pending in subscription.pending.values() if self.rules.max_deliveries else ():  # B458
-            pending.high = max(pending.high, self.now_ns + subscription.ack_wait_ns)
+        self.acted(subscription, self.attempts.restart_behind(subscription.inbox, seq))
+        self.attempts.acked(subscription.inbox, seq)
         if subscription.group_name:
             self.group_of(subscription).ack(seq, self.now_ns)
             return
         if subscription.is_online and seq in subscription.pending:
-            del subscription.pending[seq]
+            subscription.unlogged[seq] = subscription.pending.pop(seq)
             subscription.acked[seq] = self.now_ns
             subscription.first_pass = [one for one in subscription.first_pass if one != seq]  # B270
 
@@ -326,16 +367,18 @@ class Model:
         if data != channel.datas[seq]:
             raise DisagreementError(f"B276 {letter}: published was {channel.datas[seq]!r}")
         key = (letter.channel, letter.durable, letter.group)
-        self.attempts.given_up(key, seq, self.now_ns)
+        self.attempts.given_up(key, seq)
         groups = [one for one in self.groups.values() if letter.group and one.key == key]
-        plain = [one for one in self.subscriptions if (one.channel.name, one.durable, one.group_name) == key]
-        places: list[Subscription | Group] = [*groups, *([] if letter.group else plain)]
+        singles = [one for one in self.subscriptions if (one.channel.name, one.durable, one.group_name) == key]
+        places: list[Subscription | Group] = [*groups, *([] if letter.group else singles)]
         holders = [(place, place.holder(seq) if isinstance(place, Group) else place) for place in places]
         found = [(place, one) for place, one in holders if one is not None and one.is_online and seq in one.pending]
         if found:
             ((place, holder),) = found
             self._note_progress(place)
-            del holder.pending[seq]
+            pending = holder.pending.pop(seq)
+            if self.now_ns < pending.requested_ns - SLACK_NS and not pending.is_rejected:
+                raise DisagreementError(f"B275 B461 {letter} at {self.now_ns}: not due before {pending.requested_ns}")
             holder.first_pass = [one for one in holder.first_pass if one != seq]
             place.acked[seq] = 0  # so long ago that no crash undoes it
             if isinstance(place, Group):
@@ -347,8 +390,9 @@ class Model:
 
     # ---- what the server sent
 
-    def saw(self, inbox: str, seq: int, data: bytes, timestamp_ns: int, *, is_redelivered: bool, count: int) -> None:
-        """A message arrived at `inbox`. Raises unless the rules allow it now."""
+    def saw(self, inbox: str, message: MsgProto, condition: Condition, *, has_reply: bool) -> None:
+        """A message was sent to the inbox of a client in this condition. Raises unless the rules allow it now."""
+        seq, is_redelivered, count = message.sequence, message.redelivered, message.redeliveryCount
         shown = f"{inbox} got {seq} flag={is_redelivered} count={count} at {self.now_ns}"
         found = [one for one in self.online() if one.inbox == inbox]
         if not found:
@@ -359,53 +403,51 @@ class Model:
             raise DisagreementError(f"B236 {shown}: the connection takes nothing")
         if not channel.first_on_its_way(self.now_ns) <= seq <= channel.last:
             raise DisagreementError(f"B235 {shown}: stored is {channel.first}..{channel.last}")
-        if (data, timestamp_ns) != (channel.datas[seq], channel.timestamps[seq]):
+        if (message.data, message.timestamp) != (channel.datas[seq], channel.timestamps[seq]):
             raise DisagreementError(f"R2 {shown}: published was {channel.datas[seq]!r} at {channel.timestamps[seq]}")
         if is_redelivered != (count > 0):
             raise DisagreementError(f"B272 {shown}")
         self._note_unreachable()
         self._note_progress(self.place(subscription))
         client = self.clients[subscription.client_id]
-        if 0 < client.absent_ns < self.now_ns:
-            raise DisagreementError(f"B451 {shown}: the client is absent")
-        if self.rules.max_deliveries and not client.was_ever(failing=False, since_ns=self.now_ns):
-            raise DisagreementError(f"B451 {shown}: the client is silent")
-        if subscription.group_name:
-            self._saw_member(subscription, seq, count, shown)
-        elif seq in subscription.pending:
-            self._saw_again(subscription, seq, count, shown)
-        else:
-            self._saw_new(subscription, seq, count, shown)
+        if client.is_failing(self.now_ns) and 0 < subscription.bounced_ns < self.now_ns:
+            raise DisagreementError(f"B451 {shown}: the subscriber is absent")
+        if not has_reply and (self.rules.max_deliveries or client.is_failing(self.now_ns)):
+            raise DisagreementError(f"B451 {shown}: it has no reply subject")
+        subscription.traced += [seq] * has_reply
+        self.attempts.sent(inbox, seq, condition, self.rules.backoff(count))
+        self._saw_delivery(subscription, seq, count, shown)
+        subscription.pending[seq].may_be_last = self.attempts.may_be_last(subscription.key, seq)
 
-    def _saw_member(self, member: Subscription, seq: int, count: int, shown: str) -> None:
-        """Check a delivery to a queue member. Redelivery counts belong to the queue group (B271)."""
-        group = self.group_of(member)
-        holder = group.holder(seq)
-        if holder is None:
-            self._check_first_count(group, seq, count, shown)
-            group.saw_new(member, seq, self.clients, self.now_ns, shown)
-            member.pending[seq].count = count
+    def _saw_delivery(self, one: Subscription, seq: int, count: int, shown: str) -> None:
+        """Check the order, time and count of a delivery. Redelivery counts belong to the queue group (B271)."""
+        place, now_ns = self.place(one), self.now_ns
+        pending = place.pending.get(seq)
+        if pending is None:
+            self._check_first_count(place, seq, count, shown)
+            if isinstance(place, Group):
+                place.saw_new(one, seq, self.clients, now_ns, shown)
+            else:
+                plain.saw_new(one, seq, now_ns, shown)
+            one.pending[seq].count = count
             return
-        pending = holder.pending[seq]
-        self._check_count(pending, count, shown)
-        group.saw_again(member, seq, self.clients, self.now_ns, self.opened_ns, shown)
-        self._count_delivery(group, pending, shown)
+        if isinstance(place, Group):
+            place.saw_again(one, seq, self.clients, now_ns, self.opened_ns, shown)
+        else:
+            if not (one.disturbed_ns or seq in one.first_pass):
+                self._pass_deadlines(one, seq)
+            has_limit = bool(self.rules.max_deliveries)
+            plain.saw_again(one, seq, self.clients[one.client_id], now_ns, shown, has_limit=has_limit)
+        pending.take_count(count, self.rules.max_deliveries, shown)
+        self._redelivered(one, seq, shown)
 
-    def _check_count(self, pending: Pending, count: int, shown: str) -> None:
-        """Check that the count rose by one (B271). A new leader continues from the number of attempts (B279)."""
-        attempts = max(self.rules.max_deliveries - 1, 0) if pending.is_old else 0
-        if not pending.count < count <= pending.count + 1 + attempts:
-            raise DisagreementError(f"B271 {shown}: {pending.count} so far")
-        pending.count = count
-
-    def _count_delivery(self, place: Subscription | Group, pending: Pending, shown: str) -> None:
+    def _redelivered(self, one: Subscription, seq: int, shown: str) -> None:
+        pending, backoff_ns = one.pending[seq], self.rules.backoff(one.pending[seq].count)
         if self.now_ns < pending.requested_ns - SLACK_NS:
-            raise DisagreementError(f"B461 B462 B463 {shown}: its holder asked for {pending.requested_ns}")
-        pending.is_excused |= len(place.pending) > 1
-        if pending.may_move(self.rules.max_deliveries) and not (place.disturbed_ns or pending.is_excused):
-            raise DisagreementError(f"B276 {shown}: came {pending.deliveries} times before")
-        pending.deliveries += 1
-        pending.sent_ns, pending.is_old = self.now_ns, False
+            raise DisagreementError(f"B275 B461 to B464 {shown}: it is not due before {pending.requested_ns}")
+        is_short_last = backoff_ns < one.ack_wait_ns and self.attempts.may_be_last(one.key, seq)
+        is_certain = not (self.place(one).disturbed_ns or is_short_last)
+        pending.redelivered(one.ack_wait_ns, self.now_ns, backoff_ns, is_certain=is_certain)
 
     def _note_progress(self, place: Subscription | Group) -> None:
         if place.disturbed_ns:
@@ -421,51 +463,15 @@ class Model:
         if count not in allowed:
             raise DisagreementError(f"B243 B394 {shown}: count must be in {allowed}")
 
-    def _saw_new(self, subscription: Subscription, seq: int, count: int, shown: str) -> None:
-        firsts = (subscription.channel.first_on_its_way(self.now_ns), subscription.channel.first)
-        expected = [max(subscription.next_seq, first) for first in firsts]  # B230, B235
-        if seq not in expected:
-            raise DisagreementError(f"B230 B246 {shown}: {subscription}: next is {expected}")
-        if subscription.pending_stored() >= subscription.max_in_flight:
-            raise DisagreementError(f"B232 {shown}: stalled: {subscription}")
-        if subscription.waiting_first():
-            raise DisagreementError(f"B284 B363 {shown}: pending ones come first: {subscription}")
-        self._check_first_count(subscription, seq, count, shown)
-        due_ns = self.now_ns + subscription.ack_wait_ns  # B234
-        subscription.pending[seq] = Pending(due_ns, due_ns, count, self.now_ns)
-        subscription.sent[seq] = self.now_ns
-        subscription.next_seq = seq + 1
-
-    def _saw_again(self, subscription: Subscription, seq: int, count: int, shown: str) -> None:
-        pending = subscription.pending[seq]
-        waiting = subscription.waiting_first()
-        client = self.clients[subscription.client_id]
-        if waiting:
-            if seq != waiting[0]:
-                raise DisagreementError(f"B284 B363 {shown}: sequence order, now {waiting[0]}")
-            subscription.first_pass = waiting[1:]
-        elif not subscription.disturbed_ns:
-            self._pass_deadlines(subscription, seq)
-            if self.now_ns < pending.low - SLACK_NS:
-                raise DisagreementError(f"B422 {shown}: due from {pending.low - self.now_ns} ns on")
-            if not client.was_ever(failing=False, since_ns=self.now_ns):
-                raise DisagreementError(f"B268 {shown}: the client's heartbeats fail")
-            if not self.rules.max_deliveries:  # otherwise all that waited for one probe are due together (B453)
-                subscription.check_round(pending, seq, self.now_ns, shown)
-        if client.reachable_since(self.now_ns) >= pending.sent_ns:  # B268: the rhythm may restart
-            pending.high = max(pending.high, self.now_ns)
-        if self.rules.max_deliveries:  # B453
-            pending.low = pending.high = self.now_ns
-        self._check_count(pending, count, shown)
-        self._count_delivery(subscription, pending, shown)
-        pending.low, pending.high = next_due(pending, subscription.ack_wait_ns, self.now_ns, self.rules.backoff_ns)
-
     # ---- time
 
     def advance(self, now_ns: int) -> None:
         """Advance the time to `now_ns` and apply its effects on clients."""
         self._heartbeats_until(now_ns)
         self.now_ns = now_ns
+        self.attempts.advance(now_ns)
+        if not self.is_open or self.held_since_ns is not None:
+            self.attempts.blur()
 
     def settle(self) -> None:
         """Raise if an action that the server should have taken by now is missing."""
@@ -485,7 +491,7 @@ class Model:
                 subscription.check_probed(self.clients[subscription.client_id], self.now_ns, self.opened_ns)
                 if subscription.disturbed_ns:
                     self._settle_disturbed(subscription)
-                elif not self.clients[subscription.client_id].absent_ns:
+                elif not subscription.may_be_absent(self.clients[subscription.client_id], self.now_ns):
                     self._settle_subscription(subscription)
             for group in self.groups.values():
                 group.committed_ns = self._committed_ns
@@ -500,7 +506,7 @@ class Model:
         if not place.pending and max(place.next_seq, place.channel.first) > place.channel.last:
             place.disturbed_ns = 0
             return
-        delayed_ns = max((one.requested_ns for one in place.pending.values()), default=0)
+        delayed_ns = max((one.high for one in place.pending.values() if one.promises != {0}), default=0)
         since_ns = max(place.disturbed_ns, self.opened_ns, self._committed_ns, delayed_ns)
         if self.now_ns - since_ns > max(one.ack_wait_ns for one in self.online()) + STALL_NS:
             raise DisagreementError(f"B455 at {self.now_ns}: no progress since {since_ns}: {place}")
@@ -522,15 +528,8 @@ class Model:
             raise DisagreementError(f"B230 B232 at {self.now_ns}: {expected} not sent: {subscription}")
 
     def _pass_deadlines(self, subscription: Subscription, seq: int) -> None:
-        """Handle deadlines without a redelivery: the message waits for its client (B268) or was removed (B267)."""
-        pending = subscription.pending[seq]
-        client = self.clients[subscription.client_id]
-        while pending.may_move(self.rules.max_deliveries) and pending.high <= self._committed_ns + SLACK_NS:
-            pending.high += subscription.ack_wait_ns
-        if max(pending.high, self.opened_ns, client.reachable_since(self.now_ns)) + SLACK_NS < self.now_ns:
-            if seq >= subscription.channel.first:
-                raise DisagreementError(f"B260 at {self.now_ns}: {seq} not sent again: {subscription}")
-            del subscription.pending[seq]
+        able_ns = max(self.opened_ns, self.clients[subscription.client_id].reachable_since(self.now_ns))
+        plain.pass_deadlines(subscription, seq, self.now_ns, able_ns=able_ns, committed_ns=self._committed_ns)
 
     # ---- the connection
 
@@ -544,6 +543,8 @@ class Model:
         was_open = self.is_open
         for subscription in self.online() if is_connected != self.is_connected else ():
             self.disturb(self.place(subscription))
+        if is_connected != self.is_connected:
+            self.attempts.outage()
         self.is_connected, self.has_room = is_connected, has_room
         if was_open != self.is_open:
             self.opened_ns = self.now_ns
@@ -556,20 +557,21 @@ class Model:
         Raises if the recovered progress is invalid.
         """
         self.now_ns = now_ns
-        self.attempts.restarted(stopped_ns)
         certain_ns = stopped_ns - PROGRESS_NS if self.held_since_ns is None else self.held_since_ns - PROGRESS_NS
+        self.attempts.restarted(stopped_ns + 1 if is_clean else certain_ns, now_ns)
+        self.attempts.advance(now_ns)
         by_place = {id(one.subscription): one for one in survived}
-        plain = [one for one in self.subscriptions if not one.group_name]
-        if by_place.keys() != {id(one) for one in [*plain, *self.groups.values()]}:
-            raise DisagreementError(f"B360 survived: {list(by_place.values())}, before: {plain} {self.groups}")
+        singles = [one for one in self.subscriptions if not one.group_name]
+        if by_place.keys() != {id(one) for one in [*singles, *self.groups.values()]}:
+            raise DisagreementError(f"B360 survived: {list(by_place.values())}, before: {singles} {self.groups}")
         self.is_connected = self.has_room = True
         self.held_since_ns = None
         for client in self.clients.values():
-            client.heartbeat_ended(self.now_ns, self.now_ns + self.rules.heartbeat_ns, failures=0)  # B365
-            client.forget_probes(self.now_ns)
+            self.sign_of_life(client)  # B365
+            client.heartbeat_ended(self.now_ns + self.rules.heartbeat_ns)
         for channel in self.channels.values():
             channel.active_ns = self.now_ns  # B338
-        for place in [*plain, *self.groups.values()]:
+        for place in [*singles, *self.groups.values()]:
             progress = by_place[id(place)]
             self.disturb(place)
             is_online = bool(place.members) if isinstance(place, Group) else place.is_online
@@ -579,19 +581,19 @@ class Model:
                 place.suspect_to = max(place.suspect_to, place.channel.last)
             progress.check(certain_ns_here)
             if isinstance(place, Group):
-                place.recovered(progress.last_sent, progress.held, self.now_ns, certain_ns_here)
+                place.recovered(
+                    progress.last_sent, progress.held, now_ns, certain_ns_here, self.rules.heartbeat_timeout_ns
+                )
             else:
-                self._recover(place, progress)
+                self._recover(place, progress, certain_ns_here)
 
-    def _recover(self, subscription: Subscription, progress: Survived) -> None:
+    def _recover(self, subscription: Subscription, progress: Survived, certain_ns: int) -> None:
         """Reset the counts (B365). Online messages are due one ack wait after their timestamps, in order (B363)."""
         subscription.next_seq = progress.last_sent + 1
         for seq in [*progress.pending, *range(progress.last_sent + 1, subscription.channel.last + 1)]:
             subscription.acked.pop(seq, None)
-        subscription.pending = {}
-        for seq in progress.pending:
-            due_ns = subscription.channel.timestamps[seq] + subscription.ack_wait_ns
-            subscription.pending[seq] = Pending(due_ns, due_ns, 0, is_old=True)
+        known = subscription.unlogged | subscription.pending
+        pending = {seq: known[seq] for seq in progress.pending}
+        subscription.recover(pending, certain_ns, self.now_ns, self.rules.heartbeat_timeout_ns)
         if subscription.is_online and not self.rules.max_deliveries:
-            past = [seq for seq, one in subscription.pending.items() if one.high <= self.now_ns]
-            subscription.first_pass = sorted(past)
+            subscription.first_pass = subscription.overdue(self.now_ns)

@@ -3,17 +3,21 @@
 from typing import Final
 
 from tests.model.reference import Model
-from tests.model.rules import Subscription
+from tests.model.rules import WORKING, Subscription
 
 TERM_NS: Final = 60_000_000
-"""A dead letter follows a request within this time, in which the delivery is logged first."""
+"""A dead letter follows a request within this time, in which the delivery is logged first. So does a reply."""
 
 
 def is_predictable(model: Model, one: Subscription, action: str, seqs: list[int]) -> bool:
     """Return whether the specification determines the request's outcome, and the model can attribute it."""
     if min(seqs) < one.channel.first or (one.group_name and model.group_of(one).is_blurred):  # B267
         return False
-    if action != "term":
+    if action == "in_progress":  # a crash may have undone the redelivery that followed a delay
+        return not any(
+            seq in one.pending and one.pending[seq].is_old and len(one.pending[seq].promises) > 1 for seq in seqs
+        )
+    if action == "nak":
         return True
     is_named = bool(one.group_name) or sum(other.key == one.key for other in model.subscriptions) == 1
     is_reachable = model.clients[one.client_id].reachable_since(model.now_ns) < model.now_ns
@@ -22,23 +26,29 @@ def is_predictable(model: Model, one: Subscription, action: str, seqs: list[int]
 
 def apply(model: Model, one: Subscription, action: str, seqs: list[int], delay_ns: int) -> bool:
     """Apply a request to the messages that the subscriber holds, and return whether it holds all of them."""
-    now_ns, limit = model.now_ns, model.rules.max_deliveries
+    now_ns, attempts = model.now_ns, model.attempts
     held = [seq for seq in seqs if seq in one.pending]
     if held:
-        model.ack(one, 0)  # a sign of life, behind which later messages wait (B458)
-    for seq in held:
+        model.acted(one, {})
+    affected = [seq for seq in held if action != "in_progress" or not one.pending[seq].is_postponed]
+    for seq in affected:
         pending = one.pending[seq]
+        model.acted(one, attempts.restart_behind(one.inbox, seq, jobs=affected if action == "in_progress" else ()))
         one.first_pass = [other for other in one.first_pass if other != seq]
+        pending.is_rejected, pending.is_handed_over = action != "in_progress", False
         if action == "in_progress":
-            model.attempts.extended(one.key, seq, now_ns)
+            attempts.extended(one.inbox, seq)
             pending.low = pending.high = pending.requested_ns = now_ns + one.ack_wait_ns
+            pending.promise(WORKING, logged_from_ns=0)
         elif action == "nak":
-            model.attempts.rejected(one.key, seq, is_final=False)
+            attempts.rejected(one.inbox, seq, is_final=False)
             pending.low = pending.high = pending.requested_ns = now_ns + delay_ns
-            if pending.may_move(limit):
-                pending.high = max(pending.high if pending.is_excused else 0, now_ns + TERM_NS)
+            pending.has_failed, pending.is_postponed = True, delay_ns > 0
+            pending.promise(now_ns + delay_ns if delay_ns else 0, logged_from_ns=0 if delay_ns else now_ns)
+            if pending.may_be_last:
+                pending.high = max(0 if attempts.is_exhausted(one.key, seq) else pending.high, now_ns + TERM_NS)
         elif model.rules.has_dead_letters:
-            model.attempts.rejected(one.key, seq, is_final=True)
+            attempts.rejected(one.inbox, seq, is_final=True)
             pending.high, pending.requested_ns = now_ns + TERM_NS, now_ns + 2 * TERM_NS
         else:
             model.ack(one, seq)

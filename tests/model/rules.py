@@ -26,6 +26,15 @@ The server checks periodically, and B328 allows a delay of a few milliseconds.
 PROBE_NS: Final = 600_000_000
 """A subscriber that acknowledges nothing after a delivery is probed within this time (B450)."""
 
+PROBE_LATE_NS: Final = 100_000_000
+"""How late the server may notice that a probe has timed out."""
+
+REMOVED_NS: Final = 2_000_000_000
+"""A delay or backoff ends within this time after a limit has removed its message (B462)."""
+
+WORKING: Final = -1
+"""In `Pending.promises`, an `in_progress` request instead of a due time."""
+
 STALL_NS: Final = 1_600_000_000
 """How long a disturbed subscription may be idle beyond the ack wait: one repeated probe and one dead-letter retry."""
 
@@ -74,6 +83,10 @@ class Rules:
     max_deliveries: int = 0
     """The number of deliveries after which a message becomes a dead letter."""
 
+    def backoff(self, count: int) -> int:
+        """Return the backoff that may follow the delivery with this redelivery count, or 0 (B275)."""
+        return self.backoff_ns[min(count, len(self.backoff_ns)) - 1] if count and self.backoff_ns else 0
+
     @property
     def has_dead_letters(self) -> bool:
         """Whether `dead_letters` is set. It is not if limits would remove dead letters, which the model ignores."""
@@ -90,47 +103,40 @@ class Client:
     heartbeat_sent_ns: int = 0
     """0 = none under way."""
     failures: int = 0
-    marks: list[tuple[int, bool]] = field(default_factory=lambda: [(0, False)])
-    """The times at which heartbeats started or stopped failing."""
-    absent_ns: int = 0
-    """Since when it is absent (B450); 0 if it is not."""
+    failing_ns: int = 0
+    """When a heartbeat first failed or a probe first bounced since its last sign of life, or 0."""
     asked_ns: int = 0
-    """When its oldest unanswered probe was sent; 0 if there is none."""
+    """When the first probe since its last sign of life was sent, or 0."""
     unanswered: int = 0
-    """Probes since its last answer."""
+    """The number of probes since it last answered one."""
     probed_ns: int = 0
     """When it was last sent a probe."""
     doubted_ns: int = 0
-    """When it last stopped being silent or absent."""
+    """When it last stopped failing."""
+
+    def is_failing(self, now_ns: int) -> bool:
+        """Whether it has certainly been failing since before this moment (B450)."""
+        return 0 < self.failing_ns < now_ns or self.has_missed_probe(now_ns)
+
+    def has_missed_probe(self, now_ns: int) -> bool:
+        return 0 < self.asked_ns < now_ns - self.timeout_ns - PROBE_LATE_NS
+
+    def may_be_failing(self, now_ns: int) -> bool:
+        is_late = any(0 < at_ns <= now_ns - self.timeout_ns for at_ns in (self.heartbeat_sent_ns, self.asked_ns))
+        return bool(self.failing_ns) or is_late
 
     def reachable_since(self, now_ns: int) -> int:
-        """Since when it has certainly been neither silent nor absent; `now_ns` if it may be either."""
-        is_late = any(0 < at_ns <= now_ns - self.timeout_ns for at_ns in (self.heartbeat_sent_ns, self.asked_ns))
-        return now_ns if self.failures or self.absent_ns or is_late else self.doubted_ns
+        """Since when it has certainly not been failing; `now_ns` if it may be."""
+        return now_ns if self.may_be_failing(now_ns) else self.doubted_ns
 
-    def forget_probes(self, now_ns: int) -> None:
-        """Reset the probe state, because the client replied or no longer needs probing."""
+    def revive(self, now_ns: int) -> None:
+        """Record a sign of life, which also resets the count of failed heartbeats (B342)."""
         self.doubted_ns = self.reachable_since(now_ns)
-        self.absent_ns = self.asked_ns = self.unanswered = 0
+        self.failing_ns = self.asked_ns = self.failures = 0
 
-    def heartbeat_ended(self, now_ns: int, next_ns: int, *, failures: int) -> None:
+    def heartbeat_ended(self, next_ns: int) -> None:
         """Record the end of a heartbeat, answered or not. The next one is due at `next_ns`."""
         self.heartbeat_due_ns, self.heartbeat_sent_ns = next_ns, 0
-        self.set_failures(now_ns, failures)
-
-    def set_failures(self, now_ns: int, failures: int) -> None:
-        self.doubted_ns = self.reachable_since(now_ns)
-        self.failures = failures
-        self.marks.append((now_ns, failures > 0))
-
-    def was_ever(self, *, failing: bool, since_ns: int, until_ns: int | None = None) -> bool:
-        """Whether the heartbeats were in the given state at any moment of the closed interval."""
-        end_ns = since_ns if until_ns is None else until_ns
-        ends = [mark[0] for mark in self.marks[1:]] + [end_ns + 1]
-        return any(
-            is_failing == failing and begin <= end_ns and end >= since_ns
-            for (begin, is_failing), end in zip(self.marks, ends, strict=True)
-        )
 
 
 @dataclass
@@ -204,42 +210,96 @@ class Pending:
     """Redeliveries so far (B271)."""
     sent_ns: int = 0
     """When it was last sent; 0 if that was before a restart or resume."""
-    deliveries: int = 1
-    """The number of deliveries since the server started."""
-    is_excused: bool = False
-    """A delivery may not have been an attempt, because other messages were pending too (B458)."""
+    may_be_last: bool = False
+    """Whether it may become a dead letter when it is due (B276)."""
     is_old: bool = False
     """It has not been sent since the server started."""
     inherited_ns: int = -1
     """When a queue member last left it to another."""
     requested_ns: int = 0
-    """The time before which its holder has asked not to receive it again (B461 to B463)."""
+    """The time before which a request or a backoff forbids its redelivery, whatever else happens."""
+    is_rejected: bool = False
+    """The latest request for it was a `nak` or a `term`, so it may be given up at once."""
+    is_postponed: bool = False
+    """Its latest delivery ended in a `nak` with a delay, which `in_progress` does not undo (B461)."""
+    has_failed: bool | None = False
+    """Whether an ack wait of it has expired or it was rejected (B275). None if that is uncertain."""
+    is_handed_over: bool = False
+    """It is due because of a resume, a restart, a departure or a bounce, and not because it has failed."""
+    promises: frozenset[int] = frozenset({0})
+    """The values that its replicated due time may have (B464). 0 stands for none."""
+    former: frozenset[int] = frozenset()
+    """The earlier `promises`, which a crash may bring back until the log has the change of `promised_ns`."""
+    promised_ns: int = 0
 
-    def may_move(self, max_deliveries: int) -> bool:
-        """Whether it becomes a dead letter when it is due, if all its deliveries were attempts (B276)."""
-        return 0 < max_deliveries <= self.deliveries
+    def take_count(self, count: int, max_deliveries: int, shown: str) -> None:
+        """Check that the count rose by one (B271). A new leader continues from the number of attempts (B279)."""
+        attempts = max(max_deliveries - 1, 0) if self.is_old else 0
+        if not self.count < count <= self.count + 1 + attempts:
+            raise DisagreementError(f"B271 {shown}: {self.count} so far")
+        self.count = count
+
+    def promise(self, *values: int, logged_from_ns: int) -> None:
+        """Replace the replicated due time with one of the values."""
+        if frozenset(values) != self.promises:
+            self.former |= self.promises
+            self.promises, self.promised_ns = frozenset(values), logged_from_ns
+
+    def hand_over(self, low: int, high: int, now_ns: int) -> None:
+        """Make the message due between `low` and `high`, unless a later time was promised (B464)."""
+        if self.has_failed is False and not self.is_handed_over and self.low - SLACK_NS <= now_ns:
+            self.has_failed = None
+        self.is_handed_over = True
+        self.requested_ns = max(min(self.promises), 0)
+        self.low, self.high = max(low, self.requested_ns), max(high, *self.promises)
 
     def resume(self, now_ns: int, ack_wait_ns: int) -> None:
         """Make the message overdue (B264)."""
-        self.low = self.high = now_ns - ack_wait_ns
-        self.sent_ns = self.requested_ns = 0
+        self.hand_over(now_ns - ack_wait_ns, now_ns - ack_wait_ns, now_ns)
+        self.sent_ns = 0
+        if self.has_failed and 0 in self.promises:  # only the replicated state is certain to be kept
+            self.has_failed = None
+
+    def recovered(self, due_ns: int, working_ns: int, certain_ns: int, now_ns: int) -> "Pending":
+        """Return the message after a restart.
+
+        It is due at a promised time, at `working_ns` if its holder was working on it, or else at `due_ns` (B363).
+        """
+        promises = self.promises | (self.former if self.promised_ns >= certain_ns else frozenset())
+        times = [working_ns if one == WORKING else one for one in promises]
+        has_failed = min(promises) > now_ns or (None if self.has_failed is not False or due_ns > now_ns else False)
+        low, high = min(one or due_ns for one in times), max(one or due_ns for one in times)
+        return Pending(
+            low, high, 0, is_old=True, requested_ns=min(times), is_rejected=self.is_rejected,
+            may_be_last=self.may_be_last, has_failed=has_failed, is_handed_over=True, promises=promises,
+            is_postponed=self.is_postponed,
+        )  # fmt: skip
+
+    def redelivered(self, ack_wait_ns: int, now_ns: int, backoff_ns: int, *, is_certain: bool) -> None:
+        """Set the next deadline after a redelivery that happens now.
+
+        It is one ack wait after the old deadline (B260), or after now if that time has also passed (B264). A message
+        that has failed gets `backoff_ns` instead (B275), although that is not certain for a trial or a last attempt.
+        """
+        low, high = self.low + ack_wait_ns, self.high + ack_wait_ns
+        if high <= now_ns - SLACK_NS:
+            low = high = now_ns + ack_wait_ns
+        elif low <= now_ns + SLACK_NS:
+            low, high = min(low, now_ns), max(high, now_ns + ack_wait_ns)  # either way of counting
+        if not self.is_handed_over:
+            self.has_failed = True if is_certain else self.has_failed or None
+        choices = [(low, high, 0)] * (not (backoff_ns and self.has_failed and is_certain))
+        choices += [(now_ns + backoff_ns,) * 3] * (backoff_ns > 0 and self.has_failed is not False)
+        lows, highs, promises = zip(*choices, strict=True)
+        self.low, self.high, self.requested_ns = min(lows), max(highs), min(promises)
+        self.promise(*promises, logged_from_ns=now_ns)
+        self.sent_ns = now_ns
+        self.is_old = self.is_handed_over = self.is_rejected = self.is_postponed = False
 
 
-def next_due(pending: Pending, ack_wait_ns: int, now_ns: int, backoff_ns: tuple[int, ...] = ()) -> tuple[int, int]:
-    """Return the next deadline after a redelivery that happens now.
-
-    It is one ack wait after the old deadline (B260), or after now if that time has also passed (B264), unless a backoff
-    applies (B275).
-    """
-    if backoff_ns:
-        due_ns = now_ns + [*backoff_ns, *[backoff_ns[-1]] * pending.count][pending.count - 1]
-        return due_ns, due_ns
-    low, high = pending.low + ack_wait_ns, pending.high + ack_wait_ns
-    if high <= now_ns - SLACK_NS:
-        return now_ns + ack_wait_ns, now_ns + ack_wait_ns
-    if low > now_ns + SLACK_NS:
-        return low, high
-    return min(low, now_ns), max(high, now_ns + ack_wait_ns)  # either way of counting
+def latest_expiry(restarted_ns: int, ack_wait_ns: int) -> int:
+    """Return when an ack wait expires at the latest. Its restart may be late by a sixteenth."""
+    return restarted_ns + ack_wait_ns + ack_wait_ns // 16
 
 
 @dataclass
@@ -261,12 +321,20 @@ class Subscription:
     """When each sequence was last sent as a new message. This record survives crashes."""
     acked: dict[int, int] = field(default_factory=dict)
     """When each sequence was acked."""
+    unlogged: dict[int, Pending] = field(default_factory=dict)
+    """The messages that are no longer pending, but may be again after a crash."""
     first_pass: list[int] = field(default_factory=list)
     """Pending when it was resumed, or past due when the server started: sent before anything else (B284, B363)."""
     suspect_to: int = 0
     """An earlier process may have sent sequences up to this one unrecorded, so they may be flagged (B394)."""
     active_ns: int = 0
     """When it last sent an ack, for whatever sequence."""
+    traced: list[int] = field(default_factory=list)
+    """The sequences that were sent with a reply subject since the client's last sign of life."""
+    bounces: int = 0
+    """For how many of those deliveries NATS has reported no responders."""
+    bounced_ns: int = 0
+    """When it first did, or 0."""
     disturbed_ns: int = 0
     """See `Model.disturb`."""
     round: tuple[int, int, int, int, int] = (0, 0, 0, 0, 0)
@@ -283,6 +351,27 @@ class Subscription:
     def key(self) -> tuple[str, str, str]:
         """How a dead letter names it, or its queue group."""
         return self.channel.name, self.durable, self.group_name
+
+    def may_be_absent(self, client: Client, now_ns: int) -> bool:
+        """B451: its client is failing, and a delivery has bounced."""
+        return bool(self.bounced_ns) and client.may_be_failing(now_ns)
+
+    def overdue(self, now_ns: int) -> list[int]:
+        """Return the sequences that are certainly due."""
+        return sorted(seq for seq, one in self.pending.items() if one.high <= now_ns)
+
+    def recover(self, pending: dict[int, Pending], certain_ns: int, now_ns: int, timeout_ns: int) -> None:
+        """Take these messages over after a restart. `timeout_ns` is the `hb_timeout`."""
+        working_ns = now_ns + timeout_ns + self.ack_wait_ns
+        self.pending = {
+            seq: one.recovered(self.channel.timestamps[seq] + self.ack_wait_ns, working_ns, certain_ns, now_ns)
+            for seq, one in sorted(pending.items())
+        }
+
+    def is_overtaking(self, seq: int, now_ns: int) -> bool:
+        """Whether a redelivery precedes one that must come first (B284, B363)."""
+        waiting = self.waiting_first()
+        return bool(waiting) and seq != waiting[0] and (seq in waiting or self.pending[seq].low > now_ns + SLACK_NS)
 
     def pending_stored(self) -> int:
         """The pending messages except those that a limit removed, which the server may treat as acked (B267)."""
@@ -313,7 +402,9 @@ class Subscription:
         is_same = (pending.low, pending.high, pending.count) == (low, high, count) and low == high
         if at_ns == now_ns and (low > pending.high + SLACK_NS or (is_same and seq < last)):
             raise DisagreementError(f"B262 {shown}: {last} with deadline {low} came before, its own is {pending.high}")
-        self.round = (now_ns, pending.low, pending.high, seq, pending.count)
+        # A backoff that ended during a pause may take its place by the end of its ack wait.
+        low = min(pending.low, pending.sent_ns + self.ack_wait_ns) if pending.promises != {0} else pending.low
+        self.round = (now_ns, low, pending.high, seq, pending.count)
 
 
 @dataclass

@@ -1,13 +1,15 @@
-"""Messages are dead-lettered only after all their attempts, and the random runs detect a violation of that rule."""
+"""Messages are dead-lettered after exactly their attempts, and the random runs detect a violation of the rules."""
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
-from server.broker.delivery.triage import Triage
 
-from server.broker.delivery.attempts import Attempts
+from server.broker.delivery.attempts import Buffer
+from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.probes import Probes
+from server.broker.delivery.promises import Promises
+from server.broker.delivery.reservations import Reservations
 from tests.model.machine import DeliveryMachine
 from tests.model.poisoned import check_scenario, scenarios
 from tests.model.rules import Condition, DisagreementError, Rules
@@ -25,7 +27,7 @@ UNTIL_FOUND = settings(
 
 @counts(quick=6, slow=20)
 def test_exactly_the_poison_messages_become_dead_letters(count):
-    """B454, B455, B456, B279: all others are acknowledged, also when the server restarts."""
+    """B454, B455, B456, B458, B279: all others are acknowledged, unless a handler hangs, also across restarts."""
     settings(max_examples=count)(given(scenarios)(check_scenario))()
 
 
@@ -62,30 +64,48 @@ def poisoned_workers():
     UNTIL_FOUND(given(scenarios)(check_scenario))()
 
 
-def blame_everything_in_flight(self, seq, slot, history, *, attempts=0, interruptions):
-    self.attempts.settle(seq, slot, attempts=attempts or min(interruptions, 1), interruptions=interruptions)
+def blame_everything_in_flight(self, seq, slot, *, is_attempt=False, interruptions=0, lost=PendingMessages.lost):
+    lost(self, seq, slot, is_attempt=is_attempt or interruptions > 0, interruptions=interruptions)
 
 
-def count_twice(self, seq, slot, *, attempts=0, interruptions=0, settle=Attempts.settle):
-    settle(self, seq, slot, attempts=2 * attempts, interruptions=interruptions)
+def never_blame(self, seq, slot, *, interruptions=0, lost=PendingMessages.lost, **_verdict):
+    lost(self, seq, slot, interruptions=interruptions)
 
 
-def never_blame(self, seq, slot, history, _subscriber):
-    self._end(seq, slot, history, interruptions=1)
+def count_twice(self, seq, *, is_attempt, failed=PendingMessages.failed):
+    self.histories[seq].attempts += is_attempt
+    failed(self, seq, is_attempt=is_attempt)
+
+
+def never_wait(self, subscriber, now_ns, reserve=Reservations.reserve):
+    reserve(self, subscriber, now_ns)
+    return True
+
+
+def count_only_passed(self, _seq, history, _now_ns):
+    return 0 < history.passed_from <= self._highest_acked
+
+
+def count_only_oldest(self, seqs, now_ns):
+    self._acks.note(min(seqs), now_ns)
+
+
+DEFECTS = {
+    "lost deliveries count": (Probes, "has_arrived", lambda *_: True, clients_that_return, "B453"),
+    "interruptions count": (PendingMessages, "lost", blame_everything_in_flight, poisoned_workers, "B453"),
+    "attempts count twice": (PendingMessages, "failed", count_twice, random_operations, "B453"),
+    "trials share a client": (Reservations, "reserve", never_wait, poisoned_workers, "B453"),
+    "trials do not count": (PendingMessages, "lost", never_blame, poisoned_workers, "never finished"),
+    "buffered messages count": (Buffer, "is_attempt", lambda *_: True, poisoned_workers, "B453"),
+    "the oldest does not count": (Buffer, "is_attempt", count_only_passed, poisoned_workers, "B276"),
+    "later acks do not count": (Buffer, "note_acked", count_only_oldest, poisoned_workers, "B276"),
+    "acks restart nothing": (Buffer, "restarted_until_ns", lambda *_: 0, random_operations, "B422|B453"),
+    "delays are not replicated": (Promises, "_take", lambda _: None, random_operations, "B464"),
+}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("target", "name", "defect", "run", "finding"),
-    [
-        pytest.param(Triage, "_has_arrived", lambda *_: True, clients_that_return, "B453", id="lost deliveries count"),
-        pytest.param(Triage, "_end", blame_everything_in_flight, random_operations, "B453", id="interruptions count"),
-        pytest.param(Attempts, "settle", count_twice, random_operations, "B453", id="attempts count twice"),
-        pytest.param(Probes, "reserve", lambda *_: True, poisoned_workers, "B45[35]", id="trials share a client"),
-        pytest.param(Triage, "_is_passed", lambda *_: True, poisoned_workers, "B455", id="buffered messages count"),
-        pytest.param(Triage, "_interrupt", never_blame, poisoned_workers, "never finished", id="trials do not count"),
-    ],
-)
+@pytest.mark.parametrize(("target", "name", "defect", "run", "finding"), DEFECTS.values(), ids=list(DEFECTS))
 def test_defect_is_found(target, name, defect, run, finding, monkeypatch):
     monkeypatch.setattr(target, name, defect)
     with pytest.raises(DisagreementError, match=finding):
