@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -10,7 +11,7 @@ from google.protobuf.message import Message
 
 from server.protocol import stan_pb2 as pb
 from server.protocol.subjects import Subjects
-from tests.support.history import Acked, Ended, Kind, Opened, Outcome, Received, Recording
+from tests.support.history import Acked, Ended, Kind, Leaving, Opened, Outcome, Received, Recording
 
 from .network import Connection
 from .profile import CLUSTER_ID, JUDGED
@@ -49,6 +50,13 @@ class Link(Connection):
         self.is_blocked = False
         """Whether the event loop is blocked, so that nothing is sent or handled until `unblock` is called."""
         self._postponed: list[Callable[[], None]] = []
+        self.handler_s = 0.0
+        """If it is not 0, the client is single-threaded, and a message handler blocks its thread for this long."""
+        self._is_busy = False
+        self._unread: deque[Callable[[], None]] = deque()
+        """What has arrived while the thread was in a message handler, in arrival order."""
+        self.observers: dict[str, Callable[[bytes], None]] = {}
+        """For some inboxes, a function that sees each payload when it reaches the socket."""
         world.links.append(self)
 
     def unblock(self) -> None:
@@ -73,11 +81,40 @@ class Link(Connection):
             self.network.unsubscribe(self, sid)
 
     def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
-        """Pass a message to its handler."""
+        """Pass a message to its handler, as soon as the thread is free."""
+        if payload is not None:
+            if subject in self.observers:
+                self.observers[subject](payload)
+            self._read(sid, reply, payload)
+
+    def _read(self, sid: int, reply: str, payload: bytes) -> None:
         if self.is_blocked:
-            self._postponed.append(partial(self.arrive, sid, subject, reply, payload))
-        elif payload is not None and sid in self._handlers:
-            self._handlers[sid][1](reply, payload)
+            self._postponed.append(partial(self._read, sid, reply, payload))
+        else:
+            self._in_order(lambda: sid in self._handlers and self._handlers[sid][1](reply, payload))
+
+    def _in_order(self, call: Callable[[], None]) -> None:
+        if self._is_busy:
+            self._unread.append(call)
+        else:
+            call()
+
+    def run_handler(self, finish: Callable[[], None]) -> None:
+        """Run a message handler that ends with `finish`. A single-threaded client reads nothing until then."""
+        if self.handler_s and not self.world.users.is_over:
+            self._is_busy = True
+            self.world.time.later(self.handler_s, self._end_handler, finish)
+        else:
+            finish()
+
+    def _end_handler(self, finish: Callable[[], None]) -> None:
+        if self.is_blocked:
+            self._postponed.append(partial(self._end_handler, finish))
+            return
+        self._is_busy = False
+        finish()
+        while self._unread and not self._is_busy:
+            self._unread.popleft()()
 
     def send(self, subject: str, reply: str, payload: bytes) -> None:
         """Send now, or after reconnecting to NATS."""
@@ -108,7 +145,7 @@ class Link(Connection):
         replies: asyncio.Queue[bytes | None] = asyncio.Queue()
         inbox = self.listen(lambda _reply, answer: replies.put_nowait(answer))
         self.send(subject, inbox, payload)
-        self.world.time.later(self.request_s, replies.put_nowait, None)
+        self.world.time.later(self.request_s, self._in_order, partial(replies.put_nowait, None))
         answer = await replies.get()
         self.forget(inbox)
         return answer
@@ -250,7 +287,8 @@ class Subscription:
 
     def __init__(self, client: Client, recording: Recording, ack_delay: Callable[[], float] = lambda: 0.0) -> None:
         self._client, self._time, self._recording, self._ack_delay = client, client.world.time, recording, ack_delay
-        self._inbox = client.listen(self._arrived)
+        self._inbox = client.listen(self._read)
+        client.observers[self._inbox] = self._arrived
         self._durable = "" if recording.kind is Kind.PLAIN else recording.name
         self._ack_inbox = ""
         self._early: list[int] = []
@@ -282,6 +320,7 @@ class Subscription:
     async def end(self, subject: str) -> None:
         """Send an unsubscribe request, or close the subscription or the whole connection, depending on `subject`."""
         client, ack_inbox, self._ack_inbox = self._client, self._ack_inbox, ""
+        self._recording.add(Leaving(self._time.now_ns, self._inbox))
         if subject == SUBJECTS.close or not client.is_connected:
             # With two cluster groups, the first response may come from the one that does not have the channel.
             has_ended = await client.close() and len(client.world.groups) == 1
@@ -293,7 +332,7 @@ class Subscription:
         if has_ended:
             self._recording.add(Ended(self._time.now_ns, self._inbox))
 
-    def _arrived(self, _reply: str, payload: bytes) -> None:
+    def _arrived(self, payload: bytes) -> None:
         message = pb.MsgProto.FromString(payload)
         seq, count = message.sequence, message.redeliveryCount
         self._client.world.note(f"{self._recording.name} gets {message.subject} {seq} count={count} on {self._inbox}")
@@ -301,10 +340,13 @@ class Subscription:
         # NATS routes a message to the client's old and new server. A client that returns to the former gets it twice.
         if id(payload) not in self._payloads:
             self._payloads[id(payload)] = payload
+            guid, sent_ns = unique_id(message.data), self._client.network.sent_ns
             self._recording.add(
-                Received(self._time.now_ns, self._inbox, seq, message.redelivered, count, unique_id(message.data))
+                Received(self._time.now_ns, self._inbox, seq, message.redelivered, count, guid, sent_ns)
             )
-        self._handle(message)
+
+    def _read(self, _reply: str, payload: bytes) -> None:
+        self._client.run_handler(partial(self._handle, pb.MsgProto.FromString(payload)))
 
     def _handle(self, message: pb.MsgProto) -> None:
         if not message.data.startswith(b"poison"):

@@ -112,6 +112,7 @@ def dead_letters_while_both_channels_move(world: Scenario) -> None:
 
     def publish(left: int) -> None:
         poison.append(client.publish("jobs", is_poison=True))
+        client.publish("jobs")  # its ack shows that the worker has passed over the poison (B458)
         if left:
             world.time.later(0.1, publish, left - 1)
 
@@ -121,7 +122,8 @@ def dead_letters_while_both_channels_move(world: Scenario) -> None:
         _move(world, client, name, to)
         world.wait(1.2)
     world.until(lambda: len(poison) > 80 and not client.open, "the publishes did not finish")
-    _expect(world, "dead.jobs", [unique_id(one.data) for one in world._read("jobs")], order=sorted)
+    stored = [unique_id(one.data) for one in world._read("jobs")]
+    _expect(world, "dead.jobs", [one for one in stored if one in poison], order=sorted)
 
 
 @scenario(node_counts=(1, 1), weather="rough")

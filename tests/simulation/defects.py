@@ -23,6 +23,8 @@ from raft.peers.peers import Peers
 from raft.peers.session import LinkSession
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import DeadLettering
+from server.broker.delivery.probes import Probes
+from server.broker.delivery.promises import Promises
 from server.broker.ingest.ack_windows import AckWindow, MemberWindow
 from server.broker.ingest.parser import IngestParser
 from server.broker.requests.partition import Partition
@@ -207,6 +209,12 @@ def _acknowledge_later(dead_lettering: DeadLettering, *moved: object) -> None:
     asyncio.get_running_loop().call_later(0.002, _acknowledge, dead_lettering, *moved)
 
 
+def _pace_everyone(probes: Probes) -> None:
+    probes.pacing = "always"
+    _init_probes(probes)
+
+
+_init_probes = Probes.__post_init__
 _append_letter = DeadLetterChannels.append
 _acknowledge = DeadLettering._acknowledge
 _accepts_leader = Replica._accepts_leader
@@ -429,6 +437,18 @@ DEFECTS: Final[dict[str, Defect]] = {
         ],
         "move_with_a_subscriber",
         ("R11",),
+    ),
+    "paced_by_default": Defect(
+        "every client is paced, without evidence that NATS has dropped it",
+        lambda: [(Probes, "__post_init__", _pace_everyone)],
+        "single_threaded_reader_of_a_small_channel",
+        ("B465",),
+    ),
+    "unreplicated_delays": Defect(
+        "only the leader knows the due time of a NAK",
+        lambda: [(Promises, "_take", lambda _promises: None)],
+        "delay_across_a_failover",
+        ("B462",),
     ),
     "letter_after_its_ack": Defect(
         "a dead letter is published in a later entry than the one that acks its message",

@@ -72,6 +72,8 @@ class Group:
             nats_urls=("nats://127.0.0.1:1",),
             partitioning=bool(self.name),
             allow_data_requests=True,
+            pacing=profile.pacing,
+            hb_timeout_ns=profile.hb_timeout_s * 10**9,
             limits=StoreLimits(channels=channels, **inherited),
             cluster=cluster if self.name or len(self.hosts) > 1 else None,
         ).model_copy(update=self.settings)

@@ -20,7 +20,6 @@ from unittest.mock import patch
 from raft.engine import consensus
 from raft.membership import Member
 from raft.node import RaftNode
-from server.broker.delivery.subscriber import Contact
 from server.config.model import Options
 from server.errors import JoinError, NatsUnavailableError
 from server.monitoring.node_status import ready
@@ -320,9 +319,10 @@ def simulated(world: "Simulation") -> Iterator[None]:
     }
     if limit := world.profile.transit_bytes:
         replacements |= {
-            "server.broker.delivery.subscriber.TRANSIT_MIN_BYTES": limit,
-            "server.broker.delivery.subscriber.TRANSIT_MAX_BYTES": 4 * limit,
-            "server.broker.delivery.probes.Contact": functools.partial(Contact, transit_limit=limit),
+            "server.broker.delivery.pacing.EVIDENCE_BYTES": limit,
+            "server.broker.delivery.pacing.EVIDENCE_NS": 0,
+            "server.broker.delivery.pacing.LIMIT_MIN_BYTES": limit,
+            "server.broker.delivery.pacing.LIMIT_MAX_BYTES": 4 * limit,
         }
     with ExitStack() as stack:
         for target, value in replacements.items():

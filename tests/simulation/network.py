@@ -66,6 +66,7 @@ class _Message(NamedTuple):
     subject: str
     reply: str
     payload: bytes | None
+    sent_ns: int
     queues: Container[str] = ("",)
     """The queue groups that the sender's server knew, and "" for ordinary subscriptions."""
 
@@ -107,6 +108,8 @@ class Network:
         """The servers that accept no connections."""
         self.watch: Callable[[Connection, str, str, bytes | None], None] | None = None
         """Called with the connection, subject, reply subject and payload of each message that arrives."""
+        self.sent_ns = 0
+        """When the message that is arriving was sent."""
         self._chance = chance
         self._disturb = disturb
         self._by_subject: dict[str, dict[object, _Interest]] = defaultdict(dict)
@@ -187,13 +190,13 @@ class Network:
         """Send a message to all servers that are known to have subscribers."""
         faults, chance, now = self.faults, self._chance, self.time.now
         known = [one for one in self._interests(subject) if one.is_known(sender.server, now)]
-        message = _Message(subject, reply, payload, {"", *(one.queue for one in known)})
+        message = _Message(subject, reply, payload, self.time.now_ns, {"", *(one.queue for one in known)})
         for server in dict.fromkeys(one.server for one in known):
             if not (sender.is_raft and chance() < faults.loss):
                 for _ in range(1 + (sender.is_raft and chance() < faults.duplicate)):
                     self._carry(sender, server, message)
         if reply and not known:
-            self.time.later(LOCAL_S, self._deliver, sender.server, _Message(reply, "", None), sender)
+            self.time.later(LOCAL_S, self._deliver, sender.server, _Message(reply, "", None, self.time.now_ns), sender)
 
     def _carry(self, sender: Connection, server: str, message: _Message) -> None:
         route, faults, chance = (sender.server, server), self.faults, self._chance
@@ -217,6 +220,7 @@ class Network:
 
     def _deliver(self, server: str, message: _Message, only: Connection | None = None) -> None:
         """Pass a message to the subscriptions that a server has now, including those made since it was sent."""
+        self.sent_ns = message.sent_ns
         for interest in self._interests(message.subject):
             receiver, is_wanted = interest.connection, interest.until is None and interest.queue in message.queues
             if interest.server == server and is_wanted and only in (None, receiver):

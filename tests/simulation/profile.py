@@ -63,6 +63,7 @@ class Profile:
     pending_max_bytes: int = PENDING_MAX_BYTES
     compaction_interval_s: float = 0.0
     max_msgs: int = 0
+    max_bytes: int = 0
     max_age_s: int = 0
     max_deliveries: int = 2
     has_global_dead_letters: bool = False
@@ -94,6 +95,8 @@ class Profile:
     burst_interval_s: float = 1.0
     padding_max_bytes: int = 10
     subscribers: int = 0
+    handlers_s: tuple[float, ...] = (0.0,)
+    """The `Link.handler_s` of the subscribers, in turn."""
     stay_s: float = 100.0
     """The average lifetime of a subscription."""
     ack_wait_s: int = 2
@@ -101,12 +104,17 @@ class Profile:
     request_share: float = 0.0
     """The share of deliveries that a subscriber answers with `in_progress`, `nak` or `term`."""
     transit_bytes: int = 0
-    """A small replacement for the lowest limit on the bytes in transit to a client (B465), or 0."""
+    """A small replacement for the bytes in transit at which pacing begins, and for its lowest limit (B465), or 0."""
+    pacing: str = "auto"
+    hb_timeout_s: int = 10
+    """A short timeout makes busy single-threaded clients fail their probes (B450)."""
 
     def limits(self) -> dict[str, ChannelLimits]:
         """Return the limits of every channel."""
         return dict.fromkeys((*LISTS["eu"], *LISTS["us"]), ChannelLimits()) | {
-            "limited": ChannelLimits(max_msgs=self.max_msgs, max_age_ns=self.max_age_s * 10**9),
+            "limited": ChannelLimits(
+                max_msgs=self.max_msgs, max_bytes=self.max_bytes, max_age_ns=self.max_age_s * 10**9
+            ),
             "jobs": ChannelLimits(max_deliveries=self.max_deliveries, dead_letters="dead.jobs"),
             "scratch": ChannelLimits(
                 max_bytes=2000, max_subs=2, max_inactivity_ns=10**9, max_deliveries=1, dead_letters="dead.scratch"
@@ -149,6 +157,10 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         command_interval_s=choice((0.4, 1.5)),
         request_share=delivery.choice((0.0, 0.05, 0.3, 0.3)),
         transit_bytes=delivery.choice((0, 0, 100, 5000)),
+        handlers_s=tuple(delivery.choice((0.0, 0.0, 0.03, 0.2)) for _ in range(3)),
+        max_bytes=delivery.choice((0, 0, 1000, 20_000)),
+        pacing=delivery.choice(("auto", "auto", "always", "never")),
+        hb_timeout_s=delivery.choice((1, 10)),
     )
     if len(node_counts) > 1:
         profile = replace(

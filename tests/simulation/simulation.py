@@ -2,7 +2,7 @@
 
 After healing, a publish must succeed within RECOVERY_S, and after the leader of a healthy cluster dies, within
 FAILOVER_S. All nodes must converge, and all subscribers catch up, within CONVERGENCE_S (R19), plus the time that
-B458 allows for the remaining poison messages.
+the remaining poison messages need for their attempts.
 """
 
 import asyncio
@@ -44,6 +44,9 @@ LOOK_S: Final = 0.05
 SLACK_NS: Final = 250_000_000
 """The slack of the history checker. It exceeds the longest round trip plus the delay before progress is logged."""
 
+MESSAGE_OVERHEAD: Final = 40
+"""The bytes that a FILE store adds to the size of a message (B327)."""
+
 
 class Simulation:
     """The world of one seed. Use it in a `with` block. Its methods raise ViolationError."""
@@ -66,6 +69,8 @@ class Simulation:
         self.history = History()
         self.users = Users(self)
         self._disturbed: list[tuple[int, int]] = []
+        self._stored_ranges: list[tuple[int, range]] = []
+        """The sequences that the channel `limited` held at each look."""
         self._stack = ExitStack()
         if is_traced:
             self.network.watch = self._note_message
@@ -118,6 +123,8 @@ class Simulation:
         leader = group.leader()
         if leader is None or leader is not before or not leader.serves_clients or leader.node.last_applied < last_index:
             self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
+        elif (channel := leader.store.state.channels.get("limited")) and "limited" not in leader.store.state.arriving:
+            self._stored_ranges.append((self.time.now_ns, range(channel.first_seq, channel.last_seq + 1)))
         self.time.later(LOOK_S, self._watch_calm, group, leader, 0 if leader is None else leader.log[-1][1])
 
     # ---- passing time
@@ -251,17 +258,16 @@ class Simulation:
                     yield recording, left
 
     def _poison_s(self) -> float:
-        """Return the time that the slowest consumer may need to give up its remaining poison messages (B458).
+        """Return the time that the slowest consumer may need to give up its remaining poison messages (B453).
 
-        Each takes one ack wait per excused delivery and per attempt. At worst, they do so one after another.
+        At worst, each must become the oldest, wait for its running ack wait to end, and then have all its attempts.
         """
         if not all(group.leader() for group in self.groups):  # only scenarios finish during an election
             return 0.0
         attempts, longest_ns = self.profile.max_deliveries, 0
         for recording, left in self._unsettled():
             poison = left & {one.sequence for one in self._read(recording.channel) if one.data.startswith(b"poison")}
-            excused = max(min(len(poison), recording.max_in_flight), 5 * attempts)
-            longest_ns = max(longest_ns, len(poison) * (excused + attempts) * recording.ack_wait_ns)
+            longest_ns = max(longest_ns, len(poison) * (1 + attempts) * recording.ack_wait_ns)
         return longest_ns / 1e9
 
     def finish(self) -> None:
@@ -279,6 +285,7 @@ class Simulation:
             calm=Calm.except_for(self._disturbed, before_ns=SLACK_NS, after_ns=SLACK_NS),
             holds_back=True,
             slack_ns=SLACK_NS,
+            stored={"limited": self._stored_ranges} if self._is_unpaced() else {},
         )
         for violation in check(self.history, read, conditions):
             raise ViolationError(violation.invariant, f"{violation.channel}: {violation.text}")
@@ -286,6 +293,12 @@ class Simulation:
             check_terminated(recording)
         self.counts["acked publishes"] = self.history.count(Outcome.OK)
         self.counts["dead letters"] = len(self._read("dead.jobs"))
+
+    def _is_unpaced(self) -> bool:
+        """Whether every subscriber must get its whole window at once, because none can have been paced (B465)."""
+        profile = self.profile
+        may_seem_dropped = profile.weather == "rough" and (profile.transit_bytes or profile.padding_max_bytes > 5000)
+        return profile.pacing == "never" or (profile.pacing == "auto" and not may_seem_dropped)
 
     def _note_only_attempts(self, appended: list[MsgProto]) -> None:
         """Tell the recordings when each message with a single attempt was given up, which an outbox shows first."""
@@ -299,9 +312,11 @@ class Simulation:
         """R1, R17: only limits and operators remove messages. Only the first cluster group has limits."""
         max_msgs, max_age_s = self.profile.max_msgs, self.profile.max_age_s
         last = max((one.sequence for one in (*removed, *kept)), default=0)
+        sizes = {one.sequence: one.ByteSize() + MESSAGE_OVERHEAD for one in (*removed, *kept)}
         for one in removed:
+            is_large = 0 < self.profile.max_bytes < sum(size for seq, size in sizes.items() if seq >= one.sequence)
             is_old = max_age_s and one.timestamp + max_age_s * 10**9 <= EPOCH_NS + self.time.now_ns
-            is_due = is_old or one.sequence < self.users.purged_to or 0 < max_msgs <= last - one.sequence
+            is_due = is_large or is_old or one.sequence < self.users.purged_to or 0 < max_msgs <= last - one.sequence
             if name != "limited" or not is_due:
                 raise ViolationError("R1", f"message {one.sequence} of {name} was removed without a reason")
         if name == "limited" and name in self.groups[0].leader().store.state.channels and 0 < max_msgs < len(kept):

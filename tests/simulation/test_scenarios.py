@@ -7,6 +7,7 @@ import pytest
 from tests.simulation import (  # noqa: F401  they register their scenarios
     client_scenarios,
     dead_letter_scenarios,
+    delivery_scenarios,
     late_copy_scenarios,
     partition_scenarios,
     readiness_scenarios,

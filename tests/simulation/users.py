@@ -49,7 +49,9 @@ class Users:
             kind = random.choice((Kind.DURABLE, Kind.GROUP, Kind.DURABLE if channel == "jobs" else Kind.PLAIN))
             if kind is Kind.GROUP and channel not in groups:
                 groups[channel] = self._recording(channel, kind)
-            run(self._subscribe(self._client(f"s{number}"), channel, kind, groups.get(channel)))
+            client = self._client(f"s{number}")
+            client.handler_s = self._profile.handlers_s[number % len(self._profile.handlers_s)]
+            run(self._subscribe(client, channel, kind, groups.get(channel)))
         if random.random() < 0.4:
             run(self._publish(Client(world, "scratch-p", is_judged=False), ("scratch",)))
             run(self._subscribe(Client(world, "scratch-s", is_judged=False), "scratch", Kind.DURABLE, None))

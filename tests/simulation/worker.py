@@ -12,6 +12,9 @@ from .violation import ViolationError
 
 NEVER_NS: Final = 2**62
 
+DELAYS_LEVEL: Final = 6
+"""The feature level with which due times are replicated (B464)."""
+
 
 class Worker(Subscription):
     """Answers `Profile.request_share` of its deliveries with requests, some of them too late or for other messages."""
@@ -31,31 +34,39 @@ class Worker(Subscription):
         random, seq, ack_wait_s = self._client.world.random, message.sequence, self._recording.ack_wait_ns / 1e9
         for _ in range(random.choice((0, 0, 0, 1, 5))):
             await asyncio.sleep(ack_wait_s / 3)
-            await self._request("in_progress", seq)
+            await self.request("in_progress", seq)
         await asyncio.sleep(self._ack_delay())
         match random.randrange(6):
             case 0 | 1:
-                await self._request("nak", seq, random.choice((0.0, 0.0, 0.6, 2.0)) * ack_wait_s)
+                await self.request("nak", seq, random.choice((0.0, 0.0, 0.6, 2.0)) * ack_wait_s)
                 return
             case 2:
-                await self._request("term", seq)
+                await self.request("term", seq)
                 return
             case 3:  # the next message may be unsent, acknowledged, or with another queue member
-                await self._request("in_progress", seq + 1)
+                await self.request("in_progress", seq + 1)
             case 4:
                 if await self._ask(action="term", sequence=seq, client="p0") is Outcome.OK:
                     self._time.fail(ViolationError("B460", f"a publisher terminated {seq} of {self._recording.name}"))
         super()._handle(message)
 
-    async def _request(self, action: str, seq: int, delay_s: float = 0.0) -> None:
+    async def request(self, action: str, seq: int, delay_s: float = 0.0) -> None:
+        """Send a request about a message, and record it with its outcome."""
         if not self._ack_inbox:
             return
         now_ns, ack_wait_ns = self._time.now_ns, self._recording.ack_wait_ns
         wait_ns = {"in_progress": ack_wait_ns, "nak": round(delay_s * 1e9), "term": NEVER_NS}[action]
-        if action == "nak" and len(self._client.world.groups) > 1:  # a channel move replaces the delay (B464)
-            wait_ns = min(wait_ns, ack_wait_ns)
-        self._recording.add(request := Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns))
+        request = Requested(now_ns, self._inbox, seq, action, now_ns + wait_ns, is_replicated=self._has_level())
+        self._recording.add(request)
         request.outcome = await self._ask(action=action, sequence=seq, delay=delay_s, client=self._client.name)
+        request.replied_ns = self._time.now_ns
+
+    def _has_level(self) -> bool:
+        """Whether every cluster group can certainly replicate due times, which needs all its nodes to be up once."""
+        world = self._client.world
+        return world.profile.weather == "calm" or all(
+            any(one.store.state.used_level >= DELAYS_LEVEL for one in group.running()) for group in world.groups
+        )
 
     async def _ask(self, **fields: object) -> Outcome:
         world = self._client.world
@@ -65,13 +76,6 @@ class Worker(Subscription):
         outcome = Outcome.UNKNOWN if reply is None else Outcome.OK if "ok" in json.loads(reply) else Outcome.ERROR
         world.counts[f"{fields['action']} {outcome}"] += 1
         return outcome
-
-    async def end(self, subject: str) -> None:
-        """End the subscription, and with it the extensions and delays that it has requested (B464)."""
-        for event in self._recording.events:
-            if isinstance(event, Requested) and event.member == self._inbox and event.action != "term":
-                event.due_ns = min(event.due_ns, self._time.now_ns)
-        await super().end(subject)
 
 
 def _terminated(recording: Recording, *outcomes: Outcome) -> set[int]:

@@ -8,16 +8,17 @@ the message may be in the log (B214, B402). The publishes are compared with the 
 Deliveries and acks may be lost on broken links (B237, B369), so there are two sets of rules for them. These always
 apply: every subscriber receives the stored message (R4); the sequences of new messages increase, provided that no
 network path can delay old ones (R9); every message arrives eventually (R10); a sequence arrives without the redelivered
-flag at most once, at one queue member (R13, R16); the flag agrees with the redelivery count (R16, B272); and a message
-becomes a dead letter at most once (B277).
+flag at most once, at one queue member (R13, R16); the flag agrees with the redelivery count (R16, B272); a message
+becomes a dead letter at most once (B277); and a message is not sent before a replicated due time (B464).
 
 These apply only in calm periods: no message is skipped (R9); an acked message is not redelivered (R11, R12); at most
 MaxInFlight messages are pending, and none is redelivered before AckWait (R14); nothing arrives after the subscription
-has ended (R15); and the redelivery count increases (R16, B271).
+has ended (R15); the redelivery count increases (R16, B271); and a message that fits the window arrives, even if a limit
+removes it soon afterwards (B465).
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, assert_never
@@ -30,6 +31,9 @@ SLACK_NS: Final = 1_000_000_000
 
 EARLY_NS: Final = SLACK_NS // 2
 """A redelivery may appear this much too early to a real client, if the first delivery was queued for longer."""
+
+DUE_SLACK_NS: Final = 15_000_000
+"""The server may send a message this long before it is due (B261)."""
 
 
 class Outcome(StrEnum):
@@ -91,6 +95,8 @@ class Received:
     redelivered: bool
     count: int
     unique_id: str
+    sent_ns: int = 0
+    """When the server sent it, or 0 if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +106,14 @@ class Acked:
     at_ns: int
     member: str
     sequence: int
+
+
+@dataclass(frozen=True, slots=True)
+class Leaving:
+    """A member sent a close or unsubscribe request."""
+
+    at_ns: int
+    member: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,9 +134,22 @@ class Requested:
     action: str
     due_ns: int
     outcome: Outcome = Outcome.UNKNOWN
+    replied_ns: int = 0
+    is_replicated: bool = False
+    """Whether the server can replicate due times (B464)."""
+
+    @property
+    def is_delay(self) -> bool:
+        return self.action == "nak" and self.due_ns > self.at_ns
+
+    def may_override(self, other: "Requested") -> bool:
+        """Whether the server may keep this due time instead of the other. `in_progress` never ends a delay (B461)."""
+        if "in_progress" in (self.action, other.action) and (self.is_delay or other.is_delay):
+            return self.is_delay
+        return self.outcome is Outcome.UNKNOWN or self.replied_ns >= other.at_ns
 
 
-Event = Opened | Received | Acked | Requested | Ended
+Event = Opened | Received | Acked | Requested | Leaving | Ended
 
 
 @dataclass(slots=True)
@@ -220,6 +247,8 @@ class Conditions:
     slack_ns: int = SLACK_NS
     """An ack counts as received if it was calm for this long before and after it. It is replicated, and messages that
     were in flight have arrived, within twice this time."""
+    stored: Mapping[str, Sequence[tuple[int, range]]] = field(default_factory=dict)
+    """For channels with limits, the sequences that they held at various times, in order of time."""
 
 
 def check(
@@ -346,7 +375,9 @@ class _Reference:
         self._calm = conditions.calm
         self._holds_back = conditions.holds_back
         self._slack_ns = conditions.slack_ns
+        self._stored = conditions.stored.get(recording.channel, ())
         self._opened_ns: dict[str, int] = {}
+        self._leaving_ns: dict[str, int] = {}
         self._ended_ns: dict[str, int] = {}
         self._last: dict[int, Received] = {}
         self._first_unflagged: dict[int, Received] = {}
@@ -354,7 +385,7 @@ class _Reference:
         self._highest = recording.start_sequence - 1
         self._previous_ns: int | None = None
         self._surely_acked_ns: dict[int, int] = {}
-        self._requests: dict[int, Requested] = {}
+        self._requests: dict[int, list[Requested]] = defaultdict(list)
         self._nak_ns: dict[int, int] = {}
         self._held: set[int] = set()
         self._released = {*range(recording.first_kept), *(seq for seq, _ in recording.dead_letters)}
@@ -385,10 +416,41 @@ class _Reference:
                     self._request(event)
                 case Acked():
                     self._ack(event)
+                case Leaving():
+                    self._leaving_ns[event.member] = event.at_ns
                 case Ended():
                     self._ended_ns[event.member] = event.at_ns
                 case _:
                     assert_never(event)
+        yield from self._check_withheld()
+
+    def _check_withheld(self) -> Iterator[tuple[str, str]]:
+        """Check the messages that were removed before they arrived."""
+        recording, slack_ns = self._recording, self._slack_ns
+        ahead: list[int] = []  # the earlier messages that may have been sent
+        for seq in range(recording.start_sequence, recording.first_kept):
+            times = [] if seq in recording.seen else [at_ns for at_ns, stored in self._stored if seq in stored]
+            for at_ns in (one for one in times if one + slack_ns <= times[-1] and self._is_listening(one)):
+                held = sum(self._surely_acked_ns.get(one, at_ns + 1) > at_ns for one in ahead)
+                if held < recording.max_in_flight:
+                    yield "B465", f"sequence {seq} never came, although only {held} were unacked at {at_ns}"
+                    break
+            if seq in recording.seen or self._may_be_lost(seq):
+                ahead.append(seq)
+
+    def _is_listening(self, at_ns: int) -> bool:
+        """Whether it was calm, and some member stayed subscribed, for the slack from this time on."""
+        end_ns = at_ns + self._slack_ns
+        return self._calm.covers(at_ns, end_ns) and any(
+            opened_ns <= at_ns and end_ns <= self._leaving_ns.get(member, end_ns)
+            for member, opened_ns in self._opened_ns.items()
+        )
+
+    def _may_be_lost(self, seq: int) -> bool:
+        """Whether there was a fault while the message may have been in its channel."""
+        begin_ns = max((at_ns for at_ns, stored in self._stored if stored.stop <= seq), default=0)
+        end_ns = min((at_ns for at_ns, stored in self._stored if seq < stored.start), default=2**63)
+        return not self._calm.covers(begin_ns, end_ns)
 
     def _was_cut_off(self, seq: int) -> bool:
         """Whether a fault can have destroyed the message's only attempt, which left it in the dead-letter channel."""
@@ -418,7 +480,7 @@ class _Reference:
     def _request(self, event: Requested) -> None:
         if event.outcome is Outcome.ERROR:
             return
-        self._requests[event.sequence] = event
+        self._requests[event.sequence].append(event)
         if event.action == "nak":
             self._nak_ns[event.sequence] = event.at_ns
         elif event.action == "term":
@@ -426,15 +488,27 @@ class _Reference:
             self._released.add(event.sequence)
 
     def _check_requested(self, event: Received) -> Iterator[tuple[str, str]]:
-        request, slack_ns = self._requests.get(event.sequence), self._slack_ns
-        if (
-            request is not None
-            and request.outcome is Outcome.OK
-            and request.at_ns + slack_ns < event.at_ns < request.due_ns - slack_ns // 2
-            and self._calm.covers(request.at_ns - slack_ns, event.at_ns)
-        ):
-            rule = {"in_progress": "B461", "nak": "B462", "term": "B463"}[request.action]
-            yield rule, f"sequence {event.sequence} came at {event.at_ns}, despite {request}"
+        """Check a delivery against the confirmed requests that no other request can have replaced."""
+        sent_ns = event.sent_ns or event.at_ns
+        requests = [one for one in self._requests.get(event.sequence, ()) if one.at_ns <= sent_ns]
+        for request in requests:
+            rivals = [one for one in requests if one is request or one.may_override(request)]
+            is_confirmed = request.outcome is Outcome.OK and request.replied_ns < sent_ns
+            if is_confirmed and all(self._forbids(one, request, sent_ns) for one in rivals):
+                rule = {"in_progress": "B461", "nak": "B462", "term": "B463"}[request.action]
+                yield rule, f"sequence {event.sequence} was sent at {sent_ns}, despite {request}"
+
+    def _forbids(self, request: Requested, confirmed: Requested, sent_ns: int) -> bool:
+        """Whether a request rules out a delivery. Only a replicated NAK delay outlasts its subscription (B464)."""
+        if sent_ns >= request.due_ns - DUE_SLACK_NS:
+            return False
+        has_left = self._leaving_ns.get(request.member, sent_ns + 1) <= sent_ns
+        if request.action == "in_progress" and has_left:
+            return False
+        if request.is_replicated and request.action != "term":
+            return True
+        is_calm = self._calm.covers(min(request.at_ns, confirmed.at_ns) - self._slack_ns, sent_ns)
+        return is_calm and (request.action == "term" or not has_left)
 
     def _check_flag(self, event: Received) -> Iterator[tuple[str, str]]:
         if event.redelivered != (event.count > 0):

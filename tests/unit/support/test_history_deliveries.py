@@ -1,5 +1,7 @@
 """The history checker detects each kind of wrong delivery, and reports none in a correct run."""
 
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,9 +14,12 @@ from tests.support.history import (
     Event,
     History,
     Kind,
+    Leaving,
     Opened,
+    Outcome,
     Received,
     Recording,
+    Requested,
     check,
 )
 
@@ -53,6 +58,7 @@ def broken(
     start: int = 1,
     calm: Calm = CALM,
     holds_back: bool = False,
+    stored: Sequence[tuple[int, range]] = (),
     **fields: Any,
 ) -> list[str]:
     """The ids of what is broken; by default the channel ends with the highest sequence received."""
@@ -63,7 +69,8 @@ def broken(
     read = [(seq, f"id-{seq}") for seq in range(1, (last or max(recording.seen, default=0)) + 1)]
     for _, unique_id in read:
         history.invoke("publisher", "orders", unique_id, 0)
-    return [one.invariant for one in check(history, {"orders": read}, Conditions(calm=calm, holds_back=holds_back))]
+    conditions = Conditions(calm=calm, holds_back=holds_back, stored={"orders": stored})
+    return [one.invariant for one in check(history, {"orders": read}, conditions)]
 
 
 def test_correct_run_has_no_violation() -> None:
@@ -200,3 +207,31 @@ def test_a_dead_letter_must_have_arrived_unless_a_fault_destroyed_its_only_attem
     assert broken(**letter, calm=NEVER_CALM, only_attempts={1: 3000 * MS}) == []
     assert broken(**letter, calm=NEVER_CALM) == ["R10"]
     assert broken(**letter, calm=Calm([(0, 500 * MS)]), only_attempts={1: 3000 * MS}) == ["R10"]
+
+
+def test_removed_message_must_arrive_if_it_fitted_the_window() -> None:
+    """Message 2 is in the channel from 3 s to 5 s, and never arrives."""
+    ranges = {0: range(1, 2), 3000: range(1, 3), 5000: range(2, 3), 5100: range(3, 3)}
+    removed: dict[str, Any] = {"last": 2, "first_kept": 3, "stored": [(ms * MS, one) for ms, one in ranges.items()]}
+    start = (opened(0), got(10, 1))
+    assert broken(*start, max_in_flight=2, **removed) == ["B465"]
+    assert broken(*start, acked(20, 1), max_in_flight=1, **removed) == ["B465"]
+    assert broken(*start, max_in_flight=1, **removed) == []
+    assert broken(*start, Leaving(3500 * MS, "m"), **removed) == []
+    assert broken(*start, calm=NEVER_CALM, **removed) == []
+
+
+def test_replicated_delay_holds_through_faults_and_departures() -> None:
+    """It does not hold if it is unconfirmed or unreplicated, or if a rival request may have replaced it."""
+    nak = Requested(20 * MS, "m", 1, "nak", 9000 * MS, Outcome.OK, 30 * MS, is_replicated=True)
+    rival = Requested(15 * MS, "m", 1, "nak", 15 * MS, Outcome.ERROR, 18 * MS)
+
+    def found(*requests: Requested, sent_ms: int = 5000) -> list[str]:
+        again = replace(got(9500, 1, 1, member="n"), sent_ns=sent_ms * MS)
+        return broken(opened(0), got(10, 1), *requests, Leaving(40 * MS, "m"), again, calm=NEVER_CALM)
+
+    assert found(nak) == found(replace(rival, outcome=Outcome.OK), nak) == ["B462"]
+    assert found(nak, replace(nak, action="in_progress", at_ns=35 * MS, due_ns=2035 * MS)) == ["B462"]
+    assert found(nak, sent_ms=25) == found(nak, sent_ms=9000) == []
+    assert found(replace(nak, outcome=Outcome.UNKNOWN)) == found(replace(nak, is_replicated=False)) == []
+    assert found(replace(rival, outcome=Outcome.UNKNOWN), nak) == []

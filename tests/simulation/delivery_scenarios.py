@@ -1,0 +1,74 @@
+"""Scripted situations in which the server must neither withhold a message nor send it early."""
+
+from collections.abc import Callable
+
+from tests.support.history import Kind, Outcome, Received, Recording, Requested
+
+from .client import SUBJECTS, Client, Subscription
+from .scenarios import Scenario, scenario
+from .violation import ViolationError
+from .worker import Worker
+
+
+@scenario(node_counts=(1,), max_bytes=2_000_000)
+def single_threaded_reader_of_a_small_channel(world: Scenario) -> None:
+    """The reader answers probes seconds late, but gets every message before `max_bytes` removes it (B465)."""
+    world.form()
+    client, reader = Client(world, "me"), Client(world, "reader")
+    reader.handler_s = 0.2
+    world.do(client.connect())
+    world.do(reader.connect())
+    world.do(Subscription(reader, world.record("limited", Kind.PLAIN, ack_wait_s=30)).open())
+    for _ in range(30):
+        client.publish("limited", 200_000)
+        world.wait(0.05)
+
+
+def _join(world: Scenario, recording: Recording) -> Worker:
+    """Add a queue member that acknowledges nothing by itself."""
+    client = Client(world, f"worker{next(world.numbers)}")
+    world.do(client.connect())
+    worker = Worker(client, recording, lambda: 1000.0)
+    world.do(worker.open())
+    return worker
+
+
+def _postpone(world: Scenario, disturb: Callable[[Client], object]) -> None:
+    """Delay a message for longer than a disturbance and the replacement of all queue members take."""
+    world.form()
+    client, recording = Client(world, "me"), world.record("a", Kind.GROUP, ack_wait_s=1)
+    first = _join(world, recording)
+    world.do(client.connect())
+    client.publish("a")
+    world.until(lambda: recording.seen, "the message did not arrive")
+    world.do(first.request("nak", 1, 6.0))
+    request = recording.events[-1]
+    if not isinstance(request, Requested) or request.outcome is not Outcome.OK:
+        raise ViolationError("B462", f"the request was not confirmed: {recording.events}")
+    disturb(client)
+    world.form()
+    second = _join(world, recording)
+    for member in (first, second):
+        world.do(member.end(SUBJECTS.close))
+        world.wait(0.2)
+    last = _join(world, recording)
+    left_s = (request.due_ns - world.time.now_ns) / 1e9
+    world.until(lambda: isinstance(recording.events[-1], Received), "the delay did not end", left_s + 0.2)
+    last.ack(1)
+
+
+@scenario()
+def delay_across_a_failover(world: Scenario) -> None:
+    """The leader dies as soon as it has confirmed a NAK (B462, B464)."""
+    _postpone(world, lambda _client: world.serving().kill())
+
+
+@scenario(node_counts=(1, 1))
+def delay_across_a_move(world: Scenario) -> None:
+    """The channel moves as soon as a NAK is confirmed (B464)."""
+
+    def move(client: Client) -> None:
+        world.do(client.command("change.channels.move", channel="a", to="us"))
+        world.until(lambda: world.counts["moves"], "the channel did not move")
+
+    _postpone(world, move)
