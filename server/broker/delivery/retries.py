@@ -148,11 +148,12 @@ class Retries:
         followed_by = self._buffer_of(subscriber).note_redelivered(seq, subscriber.new_below, now_ns)
         history = self.pending.sent(seq, subscriber.record.slot, followed_by, now_ns)
         wait_ns = backoff_ns(limits.redelivery_backoff_ns, self._dispatcher.window.counts[seq] * history.has_failed)
+        was_promised = self.promises.get(seq) is not None  # its deadline may be earlier than the promised time
         self.promises.set(seq, Promise(Reason.BACKOFF, now_ns + wait_ns) if wait_ns else None)
         is_last = history.attempts + 1 == limits.max_deliveries
         if limits.max_deliveries and (is_last or history.is_suspect or not wait_ns):
             return ack_wait_ns
-        return min(wait_ns, ack_wait_ns)
+        return min(wait_ns or was_promised * ack_wait_ns, ack_wait_ns)
 
     def acquit(self, seqs: Iterable[int]) -> None:
         """Clear the suspicion of DUE messages that will not be sent, so that they do not block the others."""

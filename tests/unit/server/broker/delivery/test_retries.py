@@ -257,6 +257,21 @@ def test_delay_that_ends_during_a_restart_keeps_the_sequence_order(leader):
     assert leader.seqs("in") == ["1r1", "2r1", "3r1"]
 
 
+def test_delay_is_not_taken_from_the_next_ack_wait(leader):
+    """B422, B462: the delay ends while the write buffer is full."""
+    me = leader.client()
+    me.subscribe("bar", "in", ack_wait_s=3)
+    me.publish("bar")
+    leader.nats.is_writable = False
+    request = {"action": "nak", "client": "me", "channel": "bar", "sequence": 1, "delay": 2}
+    leader.feed(leader.message(Subjects(CLUSTER_ID).ping, json.dumps(request).encode(), "reply"))
+    leader.loop.move(2.1)
+    leader.nats.is_writable = True
+    leader.leadership.on_writable()
+    leader.loop.move(2.8)
+    assert leader.seqs("in") == [1, "1r1"]
+
+
 def test_messages_of_a_hung_member_are_not_passed_by_the_earlier_acks_of_another(leader):
     """B458: both members hang, one after it has acknowledged higher sequences than the other holds."""
     me = leader.client()
