@@ -125,7 +125,7 @@ class Model:
             self.sign_of_life(client)
             if client.unanswered > 1:  # only now does the server learn when the outage ended
                 self.attempts.blur(client_id)
-            client.unanswered = 0
+            client.forget_probes(self.now_ns)
 
     def probe_bounced(self, client_id: str) -> None:
         """Record a probe that got "no responders"."""
@@ -139,7 +139,7 @@ class Model:
                 one.bounces += 1
                 one.bounced_ns = one.bounced_ns or self.now_ns
                 self.disturb(self.place(one))
-                self._recall(one)
+                one.recall(self.clients[one.client_id], self.now_ns)
 
     def sign_of_life(self, client: Client, *, is_answer: bool = True) -> None:
         """Record an answer, an ack or a request about a message. The client is then no longer failing (B450)."""
@@ -155,15 +155,7 @@ class Model:
         client.failing_ns = client.failing_ns or self.now_ns
         for one in self.online():
             if one.client_id == client.client_id:
-                self._recall(one)
-
-    def _recall(self, one: Subscription) -> None:
-        """B452: if every traced delivery has bounced, those messages are due as soon as the subscriber is absent."""
-        is_absent = self.clients[one.client_id].failing_ns
-        for seq in one.traced if one.bounces == len(one.traced) else ():
-            if (pending := one.pending.get(seq)) is not None:
-                pending.promise(0, *([] if is_absent else pending.promises), logged_from_ns=self.now_ns)
-                pending.hand_over(self.now_ns, self.now_ns if is_absent else pending.high, self.now_ns)
+                one.recall(client, self.now_ns)
 
     def _note_unreachable(self) -> None:
         """Note what follows from the clients that are failing up to now."""
@@ -335,6 +327,8 @@ class Model:
         subscription.channel.active_ns = self.now_ns
         if is_unsubscribe or not subscription.durable or subscription.group_name:
             self.subscriptions.remove(subscription)
+        if not any(one.client_id == subscription.client_id for one in self.online()):
+            self.clients[subscription.client_id].forget_probes(self.now_ns)
 
     def acted(self, subscription: Subscription, restarted: dict[int, int]) -> None:
         """Record an ack or a request: a sign of life, which may have restarted ack waits (`restart_behind`)."""
@@ -568,6 +562,7 @@ class Model:
         self.held_since_ns = None
         for client in self.clients.values():
             self.sign_of_life(client)  # B365
+            client.forget_probes(now_ns)
             client.heartbeat_ended(self.now_ns + self.rules.heartbeat_ns)
         for channel in self.channels.values():
             channel.active_ns = self.now_ns  # B338

@@ -13,6 +13,8 @@ def is_predictable(model: Model, one: Subscription, action: str, seqs: list[int]
     """Return whether the specification determines the request's outcome, and the model can attribute it."""
     if min(seqs) < one.channel.first or (one.group_name and model.group_of(one).is_blurred):  # B267
         return False
+    if not model.is_open and any(other.inherited_ns >= model.opened_ns for other in model.place(one).pending.values()):
+        return False  # a departed member's messages are handed over only once deliveries are possible
     if action == "in_progress":  # a crash may have undone the redelivery that followed a delay
         return not any(
             seq in one.pending and one.pending[seq].is_old and len(one.pending[seq].promises) > 1 for seq in seqs

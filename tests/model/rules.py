@@ -111,6 +111,8 @@ class Client:
     """The number of probes since it last answered one."""
     probed_ns: int = 0
     """When it was last sent a probe."""
+    revived_ns: int = 0
+    """When a sign of life last restarted the timeout of a probe that is still unanswered, or 0."""
     doubted_ns: int = 0
     """When it last stopped failing."""
 
@@ -122,7 +124,8 @@ class Client:
         return 0 < self.asked_ns < now_ns - self.timeout_ns - PROBE_LATE_NS
 
     def may_be_failing(self, now_ns: int) -> bool:
-        is_late = any(0 < at_ns <= now_ns - self.timeout_ns for at_ns in (self.heartbeat_sent_ns, self.asked_ns))
+        begun_ns = (self.heartbeat_sent_ns, self.asked_ns, self.revived_ns if self.unanswered else 0)
+        is_late = any(0 < at_ns <= now_ns - self.timeout_ns for at_ns in begun_ns)
         return bool(self.failing_ns) or is_late
 
     def reachable_since(self, now_ns: int) -> int:
@@ -133,6 +136,13 @@ class Client:
         """Record a sign of life, which also resets the count of failed heartbeats (B342)."""
         self.doubted_ns = self.reachable_since(now_ns)
         self.failing_ns = self.asked_ns = self.failures = 0
+        self.revived_ns = now_ns if self.unanswered else 0
+
+    def forget_probes(self, now_ns: int) -> None:
+        """Record that the client has no subscription or a new server, so that only its heartbeats matter."""
+        self.doubted_ns = self.reachable_since(now_ns)
+        self.asked_ns = self.unanswered = self.revived_ns = 0
+        self.failing_ns = self.failing_ns if self.failures else 0
 
     def heartbeat_ended(self, next_ns: int) -> None:
         """Record the end of a heartbeat, answered or not. The next one is due at `next_ns`."""
@@ -267,7 +277,8 @@ class Pending:
         """
         promises = self.promises | (self.former if self.promised_ns >= certain_ns else frozenset())
         times = [working_ns if one == WORKING else one for one in promises]
-        has_failed = min(promises) > now_ns or (None if self.has_failed is not False or due_ns > now_ns else False)
+        may_have_failed = self.has_failed is not False or due_ns > now_ns or promises != {0}
+        has_failed = min(promises) > now_ns or (None if may_have_failed else False)
         low, high = min(one or due_ns for one in times), max(one or due_ns for one in times)
         return Pending(
             low, high, 0, is_old=True, requested_ns=min(times), is_rejected=self.is_rejected,
@@ -286,6 +297,8 @@ class Pending:
             low = high = now_ns + ack_wait_ns
         elif low <= now_ns + SLACK_NS:
             low, high = min(low, now_ns), max(high, now_ns + ack_wait_ns)  # either way of counting
+        if self.promises != {0}:  # a promised time is followed by a full ack wait
+            low, high = low if 0 in self.promises else now_ns + ack_wait_ns, max(high, now_ns + ack_wait_ns)
         if not self.is_handed_over:
             self.has_failed = True if is_certain else self.has_failed or None
         choices = [(low, high, 0)] * (not (backoff_ns and self.has_failed and is_certain))
@@ -355,6 +368,16 @@ class Subscription:
     def may_be_absent(self, client: Client, now_ns: int) -> bool:
         """B451: its client is failing, and a delivery has bounced."""
         return bool(self.bounced_ns) and client.may_be_failing(now_ns)
+
+    def recall(self, client: Client, now_ns: int) -> None:
+        """B452: if every traced delivery has bounced, those messages are due as soon as the subscriber is absent."""
+        if self.bounces != len(self.traced):
+            return
+        for pending in (self.pending[seq] for seq in self.traced if seq in self.pending):
+            pending.promise(0, *([] if client.failing_ns else pending.promises), logged_from_ns=now_ns)
+            pending.hand_over(now_ns, now_ns if client.failing_ns else pending.high, now_ns)
+        if client.failing_ns:
+            self.traced, self.bounces = [], 0
 
     def overdue(self, now_ns: int) -> list[int]:
         """Return the sequences that are certainly due."""
