@@ -61,7 +61,7 @@ class History:
     passed_from: int
     """The holder received the sequences from this one on after its first copy of the message. 0 if it may have none."""
     has_failed: bool
-    """Whether an ack wait has expired or a NAK has arrived, so that a redelivery starts a backoff (B275)."""
+    """Whether a live subscriber has left it unacknowledged, so that a redelivery starts a backoff (B275)."""
     state: State = State.IN_FLIGHT
     is_counted: bool = False
     """Whether the latest delivery has counted as an attempt."""
@@ -113,9 +113,6 @@ class PendingMessages:
                 self.enter(history, following)
                 found.append(seq)
         return found
-
-    def expired(self, history: History) -> None:
-        history.has_failed = True
 
     def failed(self, seq: int, *, is_attempt: bool) -> None:
         """Make a message DUE after a live subscriber has left it unacknowledged. It is then no longer a suspect."""

@@ -29,6 +29,7 @@ class Inheritance(NamedTuple):
     """The interruptions to add to each message. It is nonzero if the subscription that received them has ended."""
     reconnected_by_ns: int = LONG_AGO_NS
     """The time by which the holder of a job in progress should have reconnected (B464)."""
+    highest_acked: int = 0
 
 
 class Retries:
@@ -47,6 +48,11 @@ class Retries:
         self._stored_from = 0
         """The channel's first sequence when the delays of removed messages were last ended."""
 
+    @property
+    def _is_judging(self) -> bool:
+        """Whether it matters if a delivery has failed, or is still in its subscriber's buffer."""
+        return bool(self._dispatcher.limits.max_deliveries or self._dispatcher.limits.redelivery_backoff_ns)
+
     def _buffer_of(self, subscriber: Subscriber) -> Buffer:
         if subscriber not in self._buffers:
             self._buffers[subscriber] = Buffer(subscriber.ack_wait_ns)
@@ -54,14 +60,13 @@ class Retries:
 
     # ---- due messages
 
-    def classify(self, due: list[Deadline], now_ns: int, *, is_first_pass: bool) -> list[Deadline]:
+    def classify(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
         """Return the due messages to redeliver now. The others are rescheduled, parked or given up."""
         later: list[Deadline] = []
         due = [
             deadline
             for deadline in self._dead_lettering.give_up_terminated(due, now_ns)
-            if self._judge(deadline, now_ns, later, is_first_pass=is_first_pass)
-            and self._is_due(deadline, now_ns, later)
+            if self._judge(deadline, now_ns, later) and self._is_due(deadline, now_ns, later)
         ]
         self._dispatcher.schedule.add_each(later)
         limit, histories = self._dispatcher.limits.max_deliveries, self.pending.histories
@@ -71,18 +76,16 @@ class Retries:
             due = [deadline for deadline in due if deadline[0] in kept or deadline[0] not in exhausted]
         return self.trials.park(due)
 
-    def _judge(self, deadline: Deadline, now_ns: int, later: list[Deadline], *, is_first_pass: bool) -> bool:
+    def _judge(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:
         """Make a message DUE, and count the outcome of its delivery. Return False if that is not known yet."""
         (seq, slot, due_ns), dispatcher, pending = deadline, self._dispatcher, self.pending
         subscriber, is_tracked = dispatcher.subscribers.get(slot), seq in pending.histories
         history = pending.history_of(seq, slot, due_ns - (0 if subscriber is None else subscriber.ack_wait_ns))
-        if history.state is State.IN_FLIGHT and not is_first_pass:
-            pending.expired(history)
         if history.state is not State.IN_FLIGHT:
             pending.enter(history, State.DUE)
         elif seq <= self._inherited.last_seq and not is_tracked:
             self._inherit(seq, slot)
-        elif subscriber is None or not dispatcher.limits.max_deliveries:
+        elif subscriber is None or not self._is_judging:
             pending.failed(seq, is_attempt=False)
         elif (restarted_ns := self._buffer_of(subscriber).restarted_until_ns(history)) > min(due_ns, now_ns) + SLACK_NS:
             later.append((seq, slot, restarted_ns))  # even if that has passed, so that older messages are judged first
@@ -95,9 +98,18 @@ class Retries:
     def _inherit(self, seq: int, slot: int) -> None:
         if self._is_rejected(seq):  # its subscriber had finished with it
             self.pending.failed(seq, is_attempt=False)
+        elif seq < self._inherited.highest_acked and (holder := self._only_subscriber(slot)) is not None:
+            self._buffer_of(holder).note_passed(self._inherited.highest_acked)
+            self.pending.count(seq, interruptions=0)
         else:
-            interruptions = self._inherited.interruptions if self._dispatcher.limits.max_deliveries else 0
-            self._interrupt(seq, slot, interruptions=interruptions)
+            self._interrupt(seq, slot, interruptions=self._inherited.interruptions)
+
+    def _only_subscriber(self, slot: int) -> Subscriber | None:
+        return self._dispatcher.subscribers.get(slot) if len(self._dispatcher.subscribers) == 1 else None
+
+    def note_inherited_ack(self, seq: int) -> None:
+        """Note the highest sequence that was acknowledged before this leader took over the same subscribers."""
+        self._inherited = self._inherited._replace(highest_acked=seq)
 
     def _expire(self, deadline: Deadline, history: History, subscriber: Subscriber, now_ns: int) -> None:
         (seq, slot, due_ns), probes, buffer = deadline, self._dispatcher.context.probes, self._buffer_of(subscriber)
@@ -115,10 +127,12 @@ class Retries:
         else:
             if history.is_suspect:
                 self.trials.lift_width()
-            self.pending.failed(seq, is_attempt=buffer.is_attempt(seq, history, now_ns))
+            has_limit = self._dispatcher.limits.max_deliveries > 0
+            self.pending.failed(seq, is_attempt=has_limit and buffer.is_attempt(seq, history, now_ns))
         buffer.note_expired(seq, now_ns)
 
     def _interrupt(self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int) -> None:
+        interruptions = interruptions if self._dispatcher.limits.max_deliveries else 0
         self.pending.lost(seq, slot, is_attempt=is_attempt, interruptions=interruptions)
         if self.pending.histories[seq].is_suspect:
             self.trials.narrow()
@@ -126,19 +140,16 @@ class Retries:
     def _is_due(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:
         """Return whether no promise covers a DUE message. Otherwise delay it."""
         (seq, slot, _), dispatcher = deadline, self._dispatcher
-        promise = self.promises.get(seq)
+        promise, history = self.promises.get(seq), self.pending.histories[seq]
         if promise is None or promise.until_ns <= now_ns + SLACK_NS or seq < dispatcher.channel.first_seq:
             return True
-        if (
-            promise.reason is Reason.NAK
-            and 0 < dispatcher.limits.max_deliveries <= self.pending.histories[seq].attempts
-        ):
+        if promise.reason is Reason.NAK and 0 < dispatcher.limits.max_deliveries <= history.attempts:
             return True  # it is given up at once (B462)
         if promise.reason is Reason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
             latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
             if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
                 self.promises.set(seq, promise := Promise(Reason.BACKOFF, latest_ns))
-        self.pending.enter(self.pending.histories[seq], State.DELAYED)
+        self.pending.enter(history, State.DELAYED)
         later.append((seq, slot, promise.until_ns))
         return False
 
@@ -165,7 +176,7 @@ class Retries:
 
     def acked(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> bool:
         """Note a subscriber's acks, even of messages that are not pending. Return whether there is more to do now."""
-        if self._dispatcher.limits.max_deliveries:
+        if self._is_judging:
             next_seq = self._dispatcher.window.next_seq
             if seqs := [seq for seq in seqs if 0 < seq < next_seq]:
                 self._buffer_of(subscriber).note_acked(seqs, now_ns)
@@ -199,10 +210,9 @@ class Retries:
 
     def reassigned(self, seqs: Sequence[int], slots: Iterable[int]) -> None:
         """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
-        has_limit = self._dispatcher.limits.max_deliveries > 0
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.pending.history_of(seq, slot, LONG_AGO_NS)
-            self._interrupt(seq, slot, interruptions=has_limit and history.state < State.DUE)
+            self._interrupt(seq, slot, interruptions=history.state < State.DUE)
         self.promises.end(seqs, Reason.IN_PROGRESS)
 
     def undelivered(self, seqs: list[int], slot: int) -> list[int]:

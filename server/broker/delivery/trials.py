@@ -108,7 +108,8 @@ class Trials:
         """Return a subscriber that is ready and the suspects to send it now, or reschedule other parked messages."""
         if now_ns + SLACK_NS >= self._recheck_ns:
             self._recheck_all()
-        for _ in range(min(len(self._candidates), RANGE_MAX)):
+        left = RANGE_MAX
+        while self._candidates and (left := left - 1):
             subscriber, _ = self._candidates.popitem()
             if seqs := self._choose(subscriber, now_ns):
                 return subscriber, seqs
@@ -124,7 +125,8 @@ class Trials:
         return bool(self._others) and not self._pending.waiting_suspects and self._dispatcher.has_available()
 
     def _recheck_all(self) -> None:
-        self._candidates = dict.fromkeys(reversed(self._dispatcher.subscribers.values()))
+        """Queue all subscribers, so that the newest is tried first. A deployment stops it last, if at all."""
+        self._candidates = dict.fromkeys(self._dispatcher.subscribers.values())
         self._recheck_ns = NEVER_NS
 
     def _choose(self, subscriber: Subscriber, now_ns: int) -> list[int]:
@@ -165,13 +167,15 @@ class Trials:
         new subscriber also waits QUIET_NS, so that a crash from another channel's messages is not blamed on the
         suspect.
         """
-        if not self._reservations.reserve(subscriber, now_ns) or now_ns < subscriber.subscribed_ns + QUIET_NS:
-            self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
-            return False
-        if subscriber.last_seen_ns <= now_ns - QUIET_NS:
+        is_idle = self._reservations.reserve(subscriber, now_ns)
+        if is_idle and now_ns >= subscriber.subscribed_ns + QUIET_NS:
+            if subscriber.last_seen_ns > now_ns - QUIET_NS:
+                return True
             self._dispatcher.context.probes.request_probe(subscriber)
-            return False
-        return True
+        if is_idle:
+            self._candidates.clear()  # it will be ready soon, so older subscribers must not get ahead of it
+        self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
+        return False
 
     def _take(self, heap: list[int], count: int) -> list[int]:
         """Unpark and return up to `count` of the lowest sequences in `heap`, examining at most RANGE_MAX entries."""

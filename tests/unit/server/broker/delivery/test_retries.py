@@ -302,6 +302,69 @@ def test_one_thread_for_two_subscriptions_loses_nothing(leader):
 
 
 @KINDS
+@pytest.mark.parametrize("max_deliveries", [0, 5])
+def test_buffered_messages_start_no_backoff(group, max_deliveries):
+    """B275: the next worker gets them at once."""
+    with leading(
+        limits=limits(max_deliveries, redelivery_backoff_ns=(600 * 10**9,)), hb_interval_ns=NEVER_NS
+    ) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "old", group=group, durable="d", ack_wait_s=1)
+        me.publish("foo", 20)
+        for seq in range(1, 11):
+            leader.loop.move(0.3)
+            me.ack(sub, seq)
+        me.end("subclose", "foo", "old")
+        me.subscribe("foo", "new", group=group, durable="d")
+        assert leader.seqs("new") == [f"{seq}r1" for seq in range(11, 21)]
+
+
+def test_messages_of_a_dead_member_start_no_backoff():
+    """B275."""
+    with leading(limits=limits(0, redelivery_backoff_ns=(600 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
+        leader.client("dead").subscribe("foo", "a", group="g", ack_wait_s=1)
+        me = leader.client()
+        me.publish("foo")
+        leader.absent |= {"a", "hb.dead"}
+        me.subscribe("foo", "b", group="g")
+        leader.loop.move(2)
+        me.subscribe("foo", "c", group="g")
+        me.end("subclose", "foo", "b")
+        leader.loop.move(0.2)
+        assert (leader.seqs("b"), len(leader.seqs("c"))) == (["1r1"], 1)
+
+
+@KINDS
+def test_a_restart_does_not_forget_the_ack_of_a_later_message(leader, group):
+    """B458, B279: only the deliveries in flight are repeated."""
+    me = leader.client()
+    sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    me.publish("foo", 4)
+    me.ack(sub, 4)
+    leader.loop.move(0.5)
+    leader.crash()
+    leader.restart()
+    leader.take()
+    leader.loop.move(4)
+    assert (len(leader.seqs("in")), given_up(leader)) == (9, [1, 2, 3])
+
+
+def test_a_rolling_deployment_costs_a_long_job_no_attempt(leader):
+    """B455: the workers are replaced oldest first, and the job's trial runs on a new one."""
+    workers = [leader.client(f"old{number}") for number in range(12)]
+    for number, worker in enumerate(workers):
+        worker.subscribe("foo", f"old{number}", group="g", durable="d", ack_wait_s=600)
+    leader.client("app").publish("foo")
+    for number, worker in enumerate(workers):
+        leader.client(f"new{number}").subscribe("foo", f"new{number}", group="g", durable="d", ack_wait_s=600)
+        leader.loop.move(1)
+        worker.close()
+    leader.loop.move(1)
+    (group,) = leader.store.state.groups.values()
+    assert (group.holders.held(), group.tallies.at(1) // 4) == ([1], 0)
+
+
+@KINDS
 def test_backoff_does_not_postpone_the_count_of_an_attempt(group):
     """B275, B279: a restart during the backoff neither repeats the message nor forgets its second attempt."""
     with leading(limits=limits(3, redelivery_backoff_ns=(100 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
-from tests.support.leader_harness import damage, leading
+from server.protocol.subjects import Subjects
+from tests.support.leader_harness import CLUSTER_ID, damage, leading
 from tests.support.moved_loop import NS
 from tests.support.timeline import Timeline
 
@@ -208,16 +209,18 @@ def test_new_backoff_counts_from_the_next_redelivery_on():
 
 
 def test_order_by_deadline_before_sequence():
-    """B262: a message in a backoff comes after a higher sequence whose deadline is earlier."""
-    with leading(limits=StoreLimits(redelivery_backoff_ns=(2 * NS,)), hb_interval_ns=NEVER_NS) as leader:
+    """B262: a delayed message comes after a higher sequence whose deadline is earlier."""
+    with leading(hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)
         timeline = Timeline(leader)
         me.publish("foo")
+        request = b'{"action": "nak", "client": "me", "channel": "foo", "sequence": 1, "delay": 3}'
+        leader.feed(leader.message(Subjects(CLUSTER_ID).ping, request, "reply"))
         timeline.move(1992)
         me.publish("foo")
         timeline.move(3500)
-        assert timeline.sent("in") == [(0, 1), (1000, "1r1"), (1992, 2), (2992, "2r1", "1r2")]
+        assert timeline.sent("in") == [(0, 1), (1992, 2), (2992, "2r1", "1r1")]
 
 
 def test_equal_deadlines_by_sequence(leader):
