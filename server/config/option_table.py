@@ -77,10 +77,10 @@ SECTIONS: Final[dict[str, tuple[Option, ...]]] = {
                key_meaning="Delete a channel after this long without new messages or subscriptions, unless it holds "
                "dead letters"),
         Option("limits.max_deliveries", INTEGER,
-               "Max deliveries of an unacknowledged message before it becomes a dead letter (0 for unlimited)",
+               "Failed attempts after which an unacknowledged message becomes a dead letter (0 for unlimited)",
                flag="max_deliveries", key="limits.max_deliveries", default="0",
                valid=Range(0, "max deliveries limit cannot be negative ({value})"),
-               key_meaning="Max deliveries of an unacknowledged message before it becomes a dead letter"),
+               key_meaning="Failed attempts after which an unacknowledged message becomes a dead letter"),
         Option(DEAD_LETTERS_TARGET, STRING,
                "Dead-letter channel, e.g. dead.{channel}; if not set, dead letters are dropped", flag="dead_letters",
                key="limits.dead_letters",

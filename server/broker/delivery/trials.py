@@ -36,6 +36,8 @@ class Trials:
         self._others: list[int] = []
         self._candidates: dict[Subscriber, None] = {}
         """An ordered set of the subscribers that may have finished a trial or become ready for one."""
+        self._chosen: Subscriber | None = None
+        """The idle subscriber that is about to be ready for a trial. No other is considered meanwhile."""
         self._running: dict[Subscriber, int] = {}
         """The sequence of the suspect that each subscriber in a trial has been sent."""
         self._recheck_ns = NEVER_NS
@@ -90,6 +92,8 @@ class Trials:
     def left(self, subscriber: Subscriber) -> int:
         """Forget a subscription that has ended. Return the sequence of the suspect in its trial, or 0."""
         self._candidates.pop(subscriber, None)
+        if self._chosen is subscriber:
+            self._chosen = None
         return self._running.pop(subscriber, 0)
 
     def consider(self, subscriber: Subscriber) -> bool:
@@ -108,6 +112,13 @@ class Trials:
         """Return a subscriber that is ready and the suspects to send it now, or reschedule other parked messages."""
         if now_ns + SLACK_NS >= self._recheck_ns:
             self._recheck_all()
+        if (chosen := self._chosen) is not None and self._candidates:
+            self._chosen = None
+            seqs = self._choose(chosen, now_ns)
+            if self._chosen is None:
+                self._recheck_all()
+            if seqs:
+                return chosen, seqs
         left = RANGE_MAX
         while self._candidates and (left := left - 1):
             subscriber, _ = self._candidates.popitem()
@@ -173,7 +184,7 @@ class Trials:
                 return True
             self._dispatcher.context.probes.request_probe(subscriber)
         if is_idle:
-            self._candidates.clear()  # it will be ready soon, so older subscribers must not get ahead of it
+            self._chosen, self._candidates = subscriber, {}
         self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
         return False
 

@@ -349,7 +349,8 @@ def test_a_restart_does_not_forget_the_ack_of_a_later_message(leader, group):
     assert (len(leader.seqs("in")), given_up(leader)) == (9, [1, 2, 3])
 
 
-def test_a_rolling_deployment_costs_a_long_job_no_attempt(leader):
+@pytest.mark.parametrize("pause_s", [0.3, 1])
+def test_a_rolling_deployment_costs_a_long_job_no_attempt(leader, pause_s):
     """B455: the workers are replaced oldest first, and the job's trial runs on a new one."""
     workers = [leader.client(f"old{number}") for number in range(12)]
     for number, worker in enumerate(workers):
@@ -357,7 +358,7 @@ def test_a_rolling_deployment_costs_a_long_job_no_attempt(leader):
     leader.client("app").publish("foo")
     for number, worker in enumerate(workers):
         leader.client(f"new{number}").subscribe("foo", f"new{number}", group="g", durable="d", ack_wait_s=600)
-        leader.loop.move(1)
+        leader.loop.move(pause_s)
         worker.close()
     leader.loop.move(1)
     (group,) = leader.store.state.groups.values()
