@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.router import DeliveryStatistics
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
@@ -35,6 +34,19 @@ Dispatchers = Mapping[int, Dispatcher]
 """The leader's dispatchers, by subscription ID or queue group ID."""
 
 NO_DISPATCHERS: Final[Dispatchers] = MappingProxyType({})
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryStatistics:
+    """Delivery statistics, summed over all online subscriptions."""
+
+    subscriptions: int
+    pending: int
+    delivered: int
+    redelivered: int
+    stalled: int
+    waiting: int
+    """The number of dispatchers that could send messages but are not scheduled to. It is 0 in a healthy server."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

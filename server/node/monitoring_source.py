@@ -11,14 +11,21 @@ from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
 from raft.node import RaftNode
-from server.broker.delivery.router import DeliveryStatistics
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
-from server.monitoring.source import NO_DISPATCHERS, ROLES, Dispatchers, Internals, StorageStatistics, Traffic
+from server.monitoring.source import (
+    NO_DISPATCHERS,
+    ROLES,
+    DeliveryStatistics,
+    Dispatchers,
+    Internals,
+    StorageStatistics,
+    Traffic,
+)
 from server.nats.connection import NatsConnection
 from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess

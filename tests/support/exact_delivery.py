@@ -1,6 +1,7 @@
 """Computes exact delivery statistics. The server's own may lag, because it visits only a few dispatchers at a time."""
 
-from server.broker.delivery.router import DeliveryRouter, DeliveryStatistics
+from server.broker.delivery.router import DeliveryRouter
+from server.monitoring.source import DeliveryStatistics
 
 
 def exact_statistics(delivery: DeliveryRouter) -> DeliveryStatistics:

@@ -19,10 +19,10 @@ from google.protobuf.message import Message
 from raft.errors import NotLeaderError
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
-from server.broker.delivery.router import DeliveryStatistics
 from server.broker.ingest.parser import IngestParser
 from server.config.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
+from server.monitoring.source import DeliveryStatistics
 from server.node.extensions import build_extensions
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership

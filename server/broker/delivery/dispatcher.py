@@ -117,11 +117,6 @@ class Dispatcher(ABC):
 
     # ---- subscribers
 
-    @property
-    def counts(self) -> dict[int, int]:
-        """The redelivery counts of pending messages, by sequence (B271)."""
-        return self.window.counts
-
     def held(self, subscriber: Subscriber) -> int:
         return self.window.held_by(subscriber.record.slot)
 

@@ -121,19 +121,17 @@ class PendingMessages:
 
     def lost(self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int = 0) -> None:
         """Make a message DUE in `slot`, after its delivery or its subscriber was lost."""
-        history = self.histories[seq]
-        self._add_to_totals(history, -1)
-        history.slot, history.passed_from = slot, 0
-        self._add_to_totals(history, 1)
-        self.count(seq, is_attempt=is_attempt, interruptions=interruptions)
+        self.histories[seq].passed_from = 0
+        self.count(seq, slot, is_attempt=is_attempt, interruptions=interruptions)
 
-    def count(self, seq: int, *, is_attempt: bool = False, interruptions: int) -> None:
-        """Make a message DUE, and add to its counts. One delivery is at most one attempt."""
+    def count(self, seq: int, slot: int | None = None, *, is_attempt: bool = False, interruptions: int = 0) -> None:
+        """Make a message DUE, in a new `slot` if given, and add to its counts. One delivery is at most one attempt."""
         history = self.histories[seq]
         self._add_to_totals(history, -1)
         before = (history.attempts, history.interruptions)
         history.attempts += is_attempt and not history.is_counted
         history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
+        history.slot = history.slot if slot is None else slot
         history.state, history.is_counted = State.DUE, history.is_counted or is_attempt
         self._add_to_totals(history, 1)
         if (history.attempts, history.interruptions) != before:

@@ -1,8 +1,9 @@
 """Tracks how far the Raft log lags behind the dispatchers, and whose progress goes into the next entry (B253)."""
 
 from dataclasses import dataclass, field
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Generic
 
+from server.broker.delivery.scheduler import S
 from server.broker.ingest.batches import Batches
 from store.entries.operations import GroupProgress, Progress
 from store.machine.state import Group, Subscription
@@ -35,35 +36,26 @@ class LogPosition:
     """The number of pending messages that were dropped or reassigned since progress was last applied."""
 
 
-class Reporter(Protocol):
-    """A dispatcher, as the queue of progress reports sees it."""
-
-    key: int
-
-
-R = TypeVar("R", bound=Reporter)
-
-
 @dataclass(slots=True)
-class ProgressQueue(Generic[R]):
+class ProgressQueue(Generic[S]):
     """The dispatchers with progress that is not in a log entry yet, by subscription or queue group ID."""
 
     batches: Batches
-    changed: dict[int, R] = field(default_factory=dict)
+    changed: dict[int, S] = field(default_factory=dict)
     """Those that wait for their turn. A dispatcher adds itself directly, which saves a call per delivery."""
-    _next: list[R] = field(default_factory=list)
+    _next: list[S] = field(default_factory=list)
     """Those whose turn it is. They are taken from the end of the list."""
-    _urgent: dict[int, R] = field(default_factory=dict)
+    _urgent: dict[int, S] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self.changed or self._next or self._urgent)
 
-    def hurry(self, dispatcher: R) -> None:
+    def hurry(self, dispatcher: S) -> None:
         """Put the dispatcher's progress into the next entry, ahead of every operation that is not proposed yet."""
         self._urgent[dispatcher.key] = dispatcher
         self.batches.want_progress(at_once=True)
 
-    def take(self, max_count: int) -> list[R]:
+    def take(self, max_count: int) -> list[S]:
         """Remove and return the urgent dispatchers, and the `max_count` others that have waited longest."""
         if not self._next:
             self._next, self.changed = list(self.changed.values())[::-1], {}

@@ -96,16 +96,14 @@ class Retries:
         return history.state is State.DUE
 
     def _inherit(self, seq: int, slot: int) -> None:
+        subscribers = self._dispatcher.subscribers
         if self._is_rejected(seq):  # its subscriber had finished with it
             self.pending.failed(seq, is_attempt=False)
-        elif seq < self._inherited.highest_acked and (holder := self._only_subscriber(slot)) is not None:
-            self._buffer_of(holder).note_passed(self._inherited.highest_acked)
-            self.pending.count(seq, interruptions=0)
+        elif seq < self._inherited.highest_acked and subscribers.keys() == {slot}:
+            self._buffer_of(subscribers[slot]).note_earlier_ack(self._inherited.highest_acked)
+            self.pending.count(seq)
         else:
             self._interrupt(seq, slot, interruptions=self._inherited.interruptions)
-
-    def _only_subscriber(self, slot: int) -> Subscriber | None:
-        return self._dispatcher.subscribers.get(slot) if len(self._dispatcher.subscribers) == 1 else None
 
     def note_inherited_ack(self, seq: int) -> None:
         """Note the highest sequence that was acknowledged before this leader took over the same subscribers."""

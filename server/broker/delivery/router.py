@@ -5,7 +5,6 @@ never sends a message directly, but queues work for `scheduler`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass
 
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
@@ -20,19 +19,6 @@ from server.broker.ingest.open_batch import LiveChannel
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import GroupProgress, Subscribe
 from store.machine.state import Channel, GroupKey, Subscription, group_key
-
-
-@dataclass(frozen=True, slots=True)
-class DeliveryStatistics:
-    """Delivery statistics, summed over all online subscriptions."""
-
-    subscriptions: int
-    pending: int
-    delivered: int
-    redelivered: int
-    stalled: int
-    waiting: int
-    """The number of dispatchers that could send messages but are not scheduled to. It is 0 in a healthy server."""
 
 
 class DeliveryRouter:

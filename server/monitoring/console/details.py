@@ -118,7 +118,10 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Bui
     key, connection = consumers.id_of(record), connection_options(source.options(), source.cluster_tag())
     dispatcher = source.dispatchers().get(key)
     members = record.members if isinstance(record, Group) else {0: record} if record.is_online else {}
-    counts, now_ns = source.offline_counts().get(key) if dispatcher is None else dispatcher.counts, source.now_ns()
+    counts, now_ns = (
+        source.offline_counts().get(key) if dispatcher is None else dispatcher.window.counts,
+        source.now_ns(),
+    )
     promises = {seq: consumers.promise_in_force(record, dispatcher, seq, now_ns) for seq, _ in oldest}
     return {
         "id": key,

@@ -317,7 +317,7 @@ class _Subscriptions:
         if (seqs := unsettled(record)) and (dispatcher := self._dispatchers.get(id_of(record))) is not None:
             seq, now_ns = seqs.start, self._now_ns
             postponed_s = remaining_s(promise_in_force(record, dispatcher, seq, now_ns), now_ns)
-            self.oldest_rows.add(labels, age_s(dispatcher, seq), dispatcher.counts.get(seq, 0), postponed_s)
+            self.oldest_rows.add(labels, age_s(dispatcher, seq), dispatcher.window.counts.get(seq, 0), postponed_s)
 
     def _add_group(self, group: Group) -> Iterator[float]:
         name, channel = self._channels[group.channel_id]

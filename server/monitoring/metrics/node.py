@@ -9,11 +9,10 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from raft.node.statistics import NodeStatistics
-from server.broker.delivery.router import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
 from server.monitoring.node_status import NodeStatus, ready
-from server.monitoring.source import Internals, StorageStatistics, Traffic
+from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics, Traffic
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 
 from .exposition import Metric, MetricReader, MetricType

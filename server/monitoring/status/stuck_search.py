@@ -118,6 +118,6 @@ class StuckSearch:
             if promise is not None and promise.reason is Reason.IN_PROGRESS:
                 excuse = Excuse.IN_PROGRESS
                 working.add(holder)
-            counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.counts
+            counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
             deliveries = counts.get(seq, 0) + 1
             yield Pending(seq, deliveries, None if holder is None else holder.ack_wait_ns, excuse), holder

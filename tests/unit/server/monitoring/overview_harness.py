@@ -5,10 +5,9 @@ from dataclasses import replace
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics, PeerStatistics
-from server.broker.delivery.router import DeliveryStatistics
 from server.config.model import Options
 from server.monitoring.console.statistics import Overview
-from server.monitoring.source import StorageStatistics
+from server.monitoring.source import DeliveryStatistics, StorageStatistics
 from server.monitoring.status.view import StatusView
 from tests.support.monitoring_source import CLUSTERED, NO_INTERNALS, MonitoringSource
 from tests.unit.server.monitoring.page_harness import busy

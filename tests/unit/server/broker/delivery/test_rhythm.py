@@ -420,7 +420,7 @@ def test_count_wraps_to_one(leader):
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
     leader.take()
-    leader.leadership.components.delivery.dispatchers[sub.subscription_id].counts[1] = 2**32 - 2
+    leader.leadership.components.delivery.dispatchers[sub.subscription_id].window.counts[1] = 2**32 - 2
     leader.loop.move(3)
     assert leader.seqs("in") == [f"1r{2**32 - 1}", "1r1", "1r2"]
 

@@ -9,14 +9,13 @@ import pytest
 from raft.engine import Role
 from raft.membership import Member
 from raft.node.statistics import NodeStatistics, PeerStatistics
-from server.broker.delivery.router import DeliveryStatistics
 from server.cluster.feature_level import FeatureLevel
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.process import ProcessStatistics
 from server.monitoring.metrics.prometheus import METRICS, metrics
 from server.monitoring.node_status import ServerState
-from server.monitoring.source import Internals, StorageStatistics
+from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.protocol.copy_status import CopyStatus
 from server.storage.streams.usage import StreamSize

@@ -219,7 +219,7 @@ def test_largest_message_can_be_sent_again(leader):
     assert 0 < accepted < 150
     assert len(leader.take("in")) == accepted
     sub = next(iter(leader.store.state.subscriptions.values()))
-    counts = leader.leadership.components.delivery.dispatchers[sub.subscription_id].counts
+    counts = leader.leadership.components.delivery.dispatchers[sub.subscription_id].window.counts
     counts.update(dict.fromkeys(range(1, accepted + 1), 2**32 - 2))
     leader.loop.move(1)
     frames = leader.take("in")
