@@ -116,8 +116,8 @@ class Tally:
 class Attempts:
     """The attempts of every subscription and queue group. `advance` must precede the events of each moment."""
 
-    def __init__(self, max_deliveries: int) -> None:
-        self._limit = max_deliveries
+    def __init__(self, max_deliveries: int, *, is_enabled: bool = True) -> None:
+        self._limit, self._is_enabled = max_deliveries, is_enabled
         self._now_ns = self._restarted_ns = 0
         self._numbers = count()
         self._tallies: dict[Place, dict[int, Tally]] = defaultdict(lambda: defaultdict(Tally))
@@ -162,7 +162,7 @@ class Attempts:
         self._tallies.pop(place, None)
 
     def subscribed(self, inbox: str, listener: Listener) -> None:
-        if self._limit:
+        if self._is_enabled:
             self._listeners[inbox] = listener
 
     def ended(self, inbox: str) -> None:
@@ -211,7 +211,7 @@ class Attempts:
 
     def sent(self, inbox: str, seq: int, condition: Condition, backoff_ns: int = 0) -> None:
         """Record a delivery to a client in this condition. Raises if the message has had its last attempt."""
-        if not self._limit:
+        if not self._is_enabled:
             return
         listener, now_ns = self._listeners[inbox], self._now_ns
         tally = self._tallies[listener.place][seq]

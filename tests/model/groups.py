@@ -41,7 +41,8 @@ class Group:
     """
     max_in_flight: int = 10**9
     """The limit for all queue members together. It is so high that the check never fails."""
-    max_deliveries: int = 0
+    is_judged: bool = False
+    """See `Rules.judges_expiry`."""
     disturbed_ns: int = 0
     """See `Model.disturb`."""
     paused_ns: int = 0
@@ -87,7 +88,7 @@ class Group:
             self.is_resuming = bool(member.pending)
             for pending in member.pending.values():
                 pending.resume(now_ns, member.ack_wait_ns)
-            member.first_pass = [] if self.max_deliveries else member.overdue(now_ns)
+            member.first_pass = [] if self.is_judged else member.overdue(now_ns)
         self.members.append(member)
 
     def leave(self, member: Subscription, now_ns: int) -> None:
@@ -161,7 +162,7 @@ class Group:
                 self._check_choice("B309", member, clients, now_ns, shown)
         if self.paused_ns >= pending.sent_ns:  # the rhythm may restart
             pending.high = max(pending.high, now_ns)
-        if self.max_deliveries or member is not holder:  # one ack wait counts from now
+        if self.is_judged or member is not holder:  # one ack wait counts from now
             pending.low = pending.high = now_ns
         if member is not holder:
             member.pending[seq] = holder.pending.pop(seq)
@@ -244,4 +245,4 @@ class Group:
         for one in self.members:
             own = {seq: pending[seq] for seq, inbox in held.items() if inbox == one.inbox}
             one.recover(own, certain_ns, now_ns, timeout_ns)
-            one.first_pass = [] if self.max_deliveries else one.overdue(now_ns)
+            one.first_pass = [] if self.is_judged else one.overdue(now_ns)

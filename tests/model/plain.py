@@ -20,9 +20,9 @@ def saw_new(subscription: Subscription, seq: int, now_ns: int, shown: str) -> No
 
 
 def saw_again(
-    subscription: Subscription, seq: int, client: Client, now_ns: int, shown: str, *, has_limit: bool
+    subscription: Subscription, seq: int, client: Client, now_ns: int, shown: str, *, is_judged: bool
 ) -> None:
-    """Check the time and order of a redelivery. `has_limit` is whether the channel has `max_deliveries`."""
+    """Check the time and order of a redelivery. `is_judged` is `Rules.judges_expiry`."""
     pending = subscription.pending[seq]
     if subscription.is_overtaking(seq, now_ns):
         raise DisagreementError(f"B284 B363 {shown}: it must first get {subscription.waiting_first()}")
@@ -33,11 +33,11 @@ def saw_again(
             raise DisagreementError(f"B422 {shown}: due from {pending.low - now_ns} ns on")
         if client.is_failing(now_ns):
             raise DisagreementError(f"B268 {shown}: the client is failing")
-        if not has_limit:  # otherwise all that waited for one probe are due together (B453)
+        if not is_judged:  # otherwise all that waited for one probe are due together (B453)
             subscription.check_round(pending, seq, now_ns, shown)
     if client.reachable_since(now_ns) >= pending.sent_ns:  # B268: the rhythm may restart
         pending.high = max(pending.high, now_ns)
-    if has_limit:  # B453
+    if is_judged:  # B453
         pending.low = pending.high = now_ns
 
 

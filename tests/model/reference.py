@@ -5,7 +5,7 @@ order, each with its wall-clock time in nanoseconds. A forbidden event, or a req
 DisagreementError with the number of the rule.
 
 Deadlines are intervals `low..high` that cover every choice the rules allow, plus SLACK_NS. Only a disturbed
-subscription on a channel with `max_deliveries` has no deadlines: see `Model.disturb`.
+subscription with `max_deliveries` or a backoff has no deadlines: see `Model.disturb`.
 """
 
 from collections.abc import Iterable
@@ -55,7 +55,7 @@ class Model:
     attempts: Attempts = field(init=False)
 
     def __post_init__(self) -> None:
-        self.attempts = Attempts(self.rules.max_deliveries)
+        self.attempts = Attempts(self.rules.max_deliveries, is_enabled=self.rules.judges_expiry)
         self.attempts.advance(self.now_ns)
 
     # ---- clients (B340 to B345)
@@ -162,7 +162,7 @@ class Model:
         for group in self.groups.values():
             if all(one.may_be_absent(self.clients[one.client_id], self.now_ns) for one in group.members):
                 group.paused_ns = self.now_ns
-        online = [(one.client_id, self.place(one)) for one in self.online() if self.rules.max_deliveries]
+        online = [(one.client_id, self.place(one)) for one in self.online() if self.rules.judges_expiry]
         latest_ns = dict.fromkeys(self.clients, 0)
         for client_id, place in online:
             client = self.clients[client_id]
@@ -178,10 +178,10 @@ class Model:
     def disturb(self, place: Subscription | Group) -> None:
         """Record that deliveries may have been lost or interrupted, which permits suspects and trials (B453 to B456).
 
-        On a channel with `max_deliveries`, the order and time of redeliveries are then unconstrained until nothing is
+        With `max_deliveries` or a backoff, the order and time of redeliveries are then unconstrained until nothing is
         pending. `attempts` still checks the dead letters, and `_settle_disturbed` checks that there is progress.
         """
-        if self.rules.max_deliveries:
+        if self.rules.judges_expiry:
             place.disturbed_ns = self.now_ns
 
     # ---- the channel log (B200 to B203, B326 to B339)
@@ -290,7 +290,7 @@ class Model:
         resumed.traced, resumed.bounces, resumed.bounced_ns = [], 0, 0
         for pending in resumed.pending.values():
             pending.resume(self.now_ns, resumed.ack_wait_ns)
-        resumed.first_pass = [] if self.rules.max_deliveries else resumed.overdue(self.now_ns)  # B284
+        resumed.first_pass = [] if self.rules.judges_expiry else resumed.overdue(self.now_ns)  # B284
         self.disturb(resumed)
         return resumed
 
@@ -301,7 +301,7 @@ class Model:
             self.attempts.created(key)
             next_seq = member.channel.start(start, value, self.now_ns)
             self.groups[key] = Group(
-                member.channel, member.durable, member.group_name, next_seq, max_deliveries=self.rules.max_deliveries
+                member.channel, member.durable, member.group_name, next_seq, is_judged=self.rules.judges_expiry
             )
         if not self.groups[key].members:
             self.disturb(self.groups[key])
@@ -430,8 +430,7 @@ class Model:
         else:
             if not (one.disturbed_ns or seq in one.first_pass):
                 self._pass_deadlines(one, seq)
-            has_limit = bool(self.rules.max_deliveries)
-            plain.saw_again(one, seq, self.clients[one.client_id], now_ns, shown, has_limit=has_limit)
+            plain.saw_again(one, seq, self.clients[one.client_id], now_ns, shown, is_judged=self.rules.judges_expiry)
         pending.take_count(count, self.rules.max_deliveries, shown)
         self._redelivered(one, seq, shown)
 
@@ -590,5 +589,5 @@ class Model:
         known = subscription.unlogged | subscription.pending
         pending = {seq: known[seq] for seq in progress.pending}
         subscription.recover(pending, certain_ns, self.now_ns, self.rules.heartbeat_timeout_ns)
-        if subscription.is_online and not self.rules.max_deliveries:
+        if subscription.is_online and not self.rules.judges_expiry:
             subscription.first_pass = subscription.overdue(self.now_ns)

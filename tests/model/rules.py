@@ -83,6 +83,11 @@ class Rules:
     max_deliveries: int = 0
     """The number of deliveries after which a message becomes a dead letter."""
 
+    @property
+    def judges_expiry(self) -> bool:
+        """Whether an expired ack wait is a failure only if the subscriber is alive and has reached the message."""
+        return bool(self.max_deliveries or self.backoff_ns)
+
     def backoff(self, count: int) -> int:
         """Return the backoff that may follow the delivery with this redelivery count, or 0 (B275)."""
         return self.backoff_ns[min(count, len(self.backoff_ns)) - 1] if count and self.backoff_ns else 0
