@@ -531,11 +531,13 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
             backend = database
         else:
             path = None if directory is None else directory.store_path
-            if path is None:
+            if directory is None:
                 with private_directory() as private:
                     environment = open_environment(private, identity, is_synced=False, operator_key=operator_key)
             else:
-                environment = open_environment(path, identity, is_synced=True, operator_key=operator_key)
+                environment = open_environment(
+                    directory.store_path, identity, is_synced=True, operator_key=operator_key, fence=directory.fence
+                )
             on_failure.callback(environment.close)
             backend = LmdbBackend(environment, path, archiver)
         store = Store(

@@ -11,6 +11,7 @@ Rules:
 - Recovery and live readers treat the zeros after the last frame like preallocated space. A live reader sees every
   completed write, because a direct write evicts its pages from the page cache before it returns.
 - Direct I/O is used only for synchronous writes. Without fsync (O418), the page cache is what makes writes fast.
+- It is not used on NFS, where a direct write can outlive the lock that fences it (see `store.files.fence`).
 - If the file system refuses direct I/O, either for the file or for a write, the segment uses the page cache instead.
 """
 
@@ -33,12 +34,12 @@ _ZEROS: Final = bytes(PAGE_BYTES)
 class Appender:
     """Writes consecutive frames to one segment file at a time. The caller owns the file's descriptor."""
 
-    __slots__ = ("_descriptor", "_end", "_is_synced", "_staging", "is_direct")
+    __slots__ = ("_descriptor", "_end", "_may_be_direct", "_staging", "is_direct")
 
-    def __init__(self, *, is_synced: bool) -> None:
+    def __init__(self, *, may_be_direct: bool) -> None:
         self.is_direct = False
         """Whether writes to the current segment bypass the page cache."""
-        self._is_synced = is_synced
+        self._may_be_direct = may_be_direct
         self._descriptor = -1
         self._end = 0
         self._staging = memoryview(mmap.mmap(-1, STAGING_BYTES, access=mmap.ACCESS_COPY))
@@ -49,7 +50,7 @@ class Appender:
         self._descriptor, self._end = descriptor, end
         kept = end % PAGE_BYTES
         self._staging[:kept] = read_at(descriptor, kept, end - kept)
-        self.is_direct = self._is_synced and set_direct(descriptor, is_direct=True)
+        self.is_direct = self._may_be_direct and set_direct(descriptor, is_direct=True)
 
     def append(self, buffers: Sequence[bytes], size: int) -> None:
         """Write a frame of `size` bytes after the previous one. After an OSError, no more frames may be appended."""

@@ -20,6 +20,7 @@ Rules:
   election, subscriptions and deletes.
 - A segment is removed only after a durable trim or reset has made all of it obsolete. Segments are removed oldest
   first, and the directory is fsynced after each removal, so that the numbers never have a gap.
+- Files are written, created, renamed and removed only through the data directory's fence (see `store.files.fence`).
 - After a write has failed, nothing more is written.
 """
 
@@ -35,6 +36,7 @@ from typing import Final
 
 from raft.constants import BALLAST_BYTES, PREPARE_STEP_BYTES, SEGMENT_MIN_BYTES, SPARE_SEGMENTS_MAX
 from raft.errors import CorruptionError, SyncFailedError
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import open_file, read_at, start_writeback, sync_data, sync_directory, write_at
 from store.files.volume import read_volume
 from store.memory_budget import scaled
@@ -88,6 +90,7 @@ def open_journal(
     segment_bytes: int | None = None,
     is_synced: bool = True,
     cipher: EntryCipher | None = None,
+    fence: Fence = NO_FENCE,
 ) -> OpenJournal:
     """Open and recover the journal in `directory`, or create one with `new_incarnation` if there is none.
 
@@ -107,16 +110,18 @@ def open_journal(
         identity = read_identity(directory)
         is_new = identity is None
         if identity is None:
-            _create(directory, new_identity)
+            _create(directory, new_identity, fence)
             identity = new_identity
         check_identity(directory, identity, cluster_id=cluster_id, node_id=node_id)
         was_synced = not (directory / UNSYNCED_FILE).exists()
         recovery = recover(directory, journal_seed(identity.incarnation), cipher)
         if not was_synced:
-            _finalize_unsynced(directory, recovery)
+            _finalize_unsynced(directory, recovery, fence)
         if is_synced != was_synced:
-            _record_sync_mode(directory, is_synced=is_synced)
-        files = JournalFiles(directory, recovery, lock=lock, segment_bytes=segment_bytes, is_synced=is_synced)
+            _record_sync_mode(directory, fence, is_synced=is_synced)
+        files = JournalFiles(
+            directory, recovery, lock=lock, segment_bytes=segment_bytes, is_synced=is_synced, fence=fence
+        )
     except BaseException:
         os.close(lock)
         raise
@@ -146,8 +151,16 @@ class JournalFiles:
     """
 
     def __init__(
-        self, directory: Path, recovery: JournalRecovery, *, lock: int, segment_bytes: int, is_synced: bool = True
+        self,
+        directory: Path,
+        recovery: JournalRecovery,
+        *,
+        lock: int,
+        segment_bytes: int,
+        is_synced: bool = True,
+        fence: Fence = NO_FENCE,
     ) -> None:
+        self._fence = fence
         self._is_synced = is_synced
         self._unsynced: list[Path] = []
         """The finished segments that still need an fsync. Used only when per-write fsync is disabled."""
@@ -164,7 +177,7 @@ class JournalFiles:
             if self._is_worth_keeping(spare):
                 self._spares.append(spare)
             else:
-                spare.unlink()
+                fence.remove(spare)
         self._is_usable = True
         self._should_prepare = True
         self._is_growing = True
@@ -172,10 +185,11 @@ class JournalFiles:
 
         Freeing disk space turns this off until the next segment starts, so that new spares do not take the space again.
         """
-        self._appender = Appender(is_synced=is_synced)
+        self._appender = Appender(may_be_direct=is_synced and fence.allows_direct_io)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
         self._lock = lock
         try:
+            fence.hold(self._descriptor)
             needed = max(self._active.end, segment_bytes)
             if os.fstat(self._descriptor).st_size > needed:  # it was preallocated for a larger volume
                 os.ftruncate(self._descriptor, needed)
@@ -235,9 +249,9 @@ class JournalFiles:
             segment = self._segments.pop(0)
             with self._durably(segment.file):
                 if self._is_growing and self._is_worth_keeping(segment.file):
-                    self._spares.append(segment.file.rename(_free_spare_file(self._directory)))
+                    self._spares.append(self._make_spare(segment.file))
                 else:
-                    segment.file.unlink()
+                    self._fence.remove(segment.file)
                 sync_directory(self._directory)
 
     @property
@@ -251,9 +265,9 @@ class JournalFiles:
         self._is_growing = False
         with self._durably(self._directory):
             while len(self._spares) > 1:
-                self._spares.pop().unlink()
+                self._fence.remove(self._spares.pop())
             if self._spares and self._spares[0].stat().st_size > BALLAST_BYTES:
-                os.truncate(self._spares[0], BALLAST_BYTES)
+                self._fence.truncate(self._spares[0], BALLAST_BYTES)
 
     def _is_worth_keeping(self, file: Path) -> bool:
         """Return whether to keep an unused file as a spare. An oversized one would waste its extra space forever."""
@@ -319,12 +333,13 @@ class JournalFiles:
         file = segment_file(self._directory, number)
         with self._durably(file):
             spare = self._spares.pop(0) if self._spares else self._new_spare()
-            spare.rename(file)
+            self._fence.rename(spare, file)
             sync_directory(self._directory)
             os.close(self._descriptor)
             if not self._is_synced:
                 self._unsynced.append(self._active.file)
             self._descriptor = open_file(file, os.O_RDWR, is_synced=self._is_synced)
+            self._fence.hold(self._descriptor)
             self._appender.start(self._descriptor, 0)
         self._segments.append(LiveSegment(number, file))
         self._should_prepare = self._is_growing = True
@@ -342,6 +357,7 @@ class JournalFiles:
         with self._durably(file):
             descriptor = open_file(file, os.O_WRONLY, is_synced=self._is_synced)
             try:
+                self._fence.hold(descriptor)
                 size = os.fstat(descriptor).st_size
                 if size < wanted_bytes:
                     size += write_at(descriptor, [_ZEROS[: self._segment_bytes - size]], size)
@@ -353,8 +369,13 @@ class JournalFiles:
 
     def _new_spare(self) -> Path:
         file = _free_spare_file(self._directory)
-        file.touch(mode=0o600, exist_ok=False)
+        self._fence.touch(file, exist_ok=False)
         return file
+
+    def _make_spare(self, segment: Path) -> Path:
+        spare = _free_spare_file(self._directory)
+        self._fence.rename(segment, spare)
+        return spare
 
     def _retire_unused(self) -> None:
         """Turn the segment files after the active one into spares. Recovery found no complete frame in them.
@@ -364,7 +385,7 @@ class JournalFiles:
         for number in sorted(segment_numbers(self._directory), reverse=True):
             if number <= self._active.number:
                 break
-            segment_file(self._directory, number).rename(_free_spare_file(self._directory))
+            self._make_spare(segment_file(self._directory, number))
             sync_directory(self._directory)
 
     def _rewrite_last_frame(self) -> None:
@@ -415,7 +436,7 @@ def _size(entry: os.DirEntry[str]) -> int:
         return 0
 
 
-def _create(directory: Path, identity: JournalIdentity) -> None:
+def _create(directory: Path, identity: JournalIdentity, fence: Fence) -> None:
     """Create an empty journal: first its initial segment, then its identity file.
 
     An interrupted creation leaves at most an empty first segment. Any other segment or spare raises CorruptionError.
@@ -426,12 +447,12 @@ def _create(directory: Path, identity: JournalIdentity) -> None:
             raise CorruptionError(
                 directory / IDENTITY_FILE, 0, expected="an identity file for the existing segments", found="no file"
             )
-    first.touch(mode=0o600)
+    fence.touch(first)
     sync_directory(directory)
-    write_identity(directory, identity)
+    write_identity(directory, identity, fence)
 
 
-def _finalize_unsynced(directory: Path, recovery: JournalRecovery) -> None:
+def _finalize_unsynced(directory: Path, recovery: JournalRecovery, fence: Fence) -> None:
     """Fsync the recovered part of a journal that was written without fsync, and remove all data after it.
 
     A later recovery would otherwise mistake that data for newer frames.
@@ -439,20 +460,20 @@ def _finalize_unsynced(directory: Path, recovery: JournalRecovery) -> None:
     last = recovery.segments[-1] if recovery.segments else LiveSegment(1, segment_file(directory, 1))
     for number in sorted(segment_numbers(directory), reverse=True):
         if number > last.number:
-            segment_file(directory, number).unlink()
+            fence.remove(segment_file(directory, number))
             sync_directory(directory)
-    os.truncate(last.file, last.end)
+    fence.truncate(last.file, last.end)
     for segment in recovery.segments or [last]:
         _sync(segment.file)
 
 
-def _record_sync_mode(directory: Path, *, is_synced: bool) -> None:
+def _record_sync_mode(directory: Path, fence: Fence, *, is_synced: bool) -> None:
     """Create or remove the marker file which records that frames are written without fsync."""
     mark = directory / UNSYNCED_FILE
     if is_synced:
-        mark.unlink()
+        fence.remove(mark)
     else:
-        mark.touch(mode=0o600)
+        fence.touch(mark)
     sync_directory(directory)
 
 

@@ -14,6 +14,7 @@ import google_crc32c
 
 from raft.constants import JOURNAL_FORMAT_VERSION, NODE_ID_MAX_BYTES
 from raft.errors import CorruptionError, IdentityError, JournalInUseError, VersionError
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import open_file, sync_directory, try_lock
 
 IDENTITY_FILE: Final = "identity.json"
@@ -74,16 +75,16 @@ def read_identity(directory: Path) -> JournalIdentity | None:
     return JournalIdentity(**fields)
 
 
-def write_identity(directory: Path, identity: JournalIdentity) -> None:
+def write_identity(directory: Path, identity: JournalIdentity, fence: Fence = NO_FENCE) -> None:
     """Write the identity file to `directory`, atomically and durably."""
     line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
     file = directory / IDENTITY_FILE
     temporary = file.with_suffix(".tmp")
-    with temporary.open("wb") as output:
+    with fence.creating(temporary) as place, place.open("wb") as output:
         output.write(line + b"\n" + _checksum_line(line))
         output.flush()
         os.fsync(output.fileno())
-    temporary.replace(file)
+    fence.rename(temporary, file)
     sync_directory(directory)
 
 

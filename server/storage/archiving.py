@@ -13,6 +13,7 @@ from server.storage.archive_scripts import ArchiveScripts
 from server.storage.disk_watch import StorageSpace
 from store.archive.files import DIRECTORY, archived_bytes, part_bytes, unfinished_slices
 from store.archive.slices import BoundsOf
+from store.files.fence import NO_FENCE, Fence
 from store.lmdb.archiver import Archiver
 from store.store import Store
 
@@ -46,14 +47,14 @@ class Archiving:
     directory: Path
 
     @classmethod
-    def of(cls, options: Options, directory: Path, *, is_encrypted: bool) -> Self | None:
+    def of(cls, options: Options, directory: Path, *, is_encrypted: bool, fence: Fence = NO_FENCE) -> Self | None:
         """Set up archiving (O553) for the data in `directory`. Return None if it is not configured. Raises OSError."""
         script = options.file.slice_archive_script
         if options.store != "FILE" or not script:
             return None
-        scripts = ArchiveScripts(script, os.environ, unfinished_slices(directory))
+        scripts = ArchiveScripts(script, os.environ, unfinished_slices(directory, fence))
         payloads = options.encryption.payload_cipher() if is_encrypted else None
-        return cls(Archiver(directory, _bounds_of(options), scripts.call, payloads), scripts, directory)
+        return cls(Archiver(directory, _bounds_of(options), scripts.call, payloads, fence), scripts, directory)
 
     def adopt_limits(self, options: Options) -> None:
         self.archiver.bounds_of = _bounds_of(options)

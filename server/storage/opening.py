@@ -183,13 +183,16 @@ def _open_files(
         create_directory(data_path)
         directory = DataDirectory(data_path, lock)
         undo.callback(directory.unlock)
+        if options.cluster is None:  # only the servers of an FT group, or a restarted one, share a directory
+            directory.fence_off(_journal_directory(data_path))
+        fence = directory.fence
         check_files(directory.store_path)
         repair = Repair(
             directory.path, is_enabled=tables is None and options.file.truncate_bad_eof, operator_key=operator_key
         )
         repair.repair_store(directory.store_path, was_clustered=read_record(directory.path) is not None)
         location = find_location(
-            directory, options, read_store_identity(directory.store_path) if tables is None else tables.stored
+            directory, options, read_store_identity(directory.store_path, fence) if tables is None else tables.stored
         )
         if tables is not None:
             store_keys = tables.keys
@@ -198,7 +201,7 @@ def _open_files(
         repair.repair_keys(location.journal_directory)
         _check_key(operator_key, store_keys, read_key_file(location.journal_directory))
         create_directory(location.journal_directory)
-        keyring = open_key_file(location.journal_directory, operator_key)
+        keyring = open_key_file(location.journal_directory, operator_key, fence)
         repair.repair_journal(location.journal_directory, keyring)
         journal = open_journal(
             location.journal_directory,
@@ -207,6 +210,7 @@ def _open_files(
             new_incarnation=secrets.token_hex(16),
             is_synced=is_synced(options),
             cipher=keyring,
+            fence=fence,
         )
         writer = FileWriter(
             journal.files,
@@ -218,7 +222,7 @@ def _open_files(
         if location.record is not None:
             write_record(directory.path, location.record)
         is_encrypted = keyring is not None and keyring.is_sealing
-        archiving = Archiving.of(options, directory.path, is_encrypted=is_encrypted)
+        archiving = Archiving.of(options, directory.path, is_encrypted=is_encrypted, fence=fence)
         identity = StoreIdentity(journal.identity.cluster_id, journal.identity.node_id, journal.identity.incarnation)
         backend = None if tables is None else tables.backend(identity, operator_key)
         store = open_store(
@@ -255,6 +259,12 @@ def _open_files(
     return data
 
 
+def _journal_directory(directory: Path) -> Path:
+    """Return where the journal of the data in `directory` was at the last start."""
+    record = read_record(directory)
+    return directory / JOURNAL_DIRECTORY if record is None else record.journal_directory
+
+
 def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
     """Log that the data directory was empty, if it was, because the operator may have failed to mount its volume."""
     if is_new:
@@ -282,9 +292,7 @@ def check_stored_key(options: Options, operator_key: OperatorKey | None) -> None
 
         wrapped = read_keys(options.sql)
     elif options.store == "FILE":
-        directory = own_directory(Path(options.dir))
-        record = read_record(directory)
-        wrapped = read_key_file(directory / JOURNAL_DIRECTORY if record is None else record.journal_directory)
+        wrapped = read_key_file(_journal_directory(own_directory(Path(options.dir))))
     _check_key(operator_key, wrapped)
 
 

@@ -25,6 +25,7 @@ from typing import BinaryIO, Final, Self
 
 from store.archive.slices import ArchiveSlice
 from store.entries.message import timestamp_ns
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 from store.files.volume import check_free_space, read_volume
 
@@ -62,6 +63,7 @@ class ArchivedSlice:
     index_file: Path
     mark: Path
     is_part: bool = field(default=False, compare=False)
+    fence: Fence = field(default=NO_FENCE, compare=False, repr=False)
 
     @property
     def is_due(self) -> bool:
@@ -70,7 +72,7 @@ class ArchivedSlice:
 
     def done(self) -> None:
         """Record that the archive script has exited, so that it is not run for these files again. Raises OSError."""
-        self.mark.unlink(missing_ok=True)
+        self.fence.remove(self.mark, missing_ok=True)
 
 
 class SliceWriter:
@@ -80,7 +82,8 @@ class SliceWriter:
     writer as a context manager: leaving the block waits for outstanding fsyncs.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, fence: Fence = NO_FENCE) -> None:
+        self._fence = fence
         self._directory = directory
         self._due = directory / DIRECTORY / DUE_DIRECTORY
         self._syncs = ThreadPoolExecutor(SYNCS_MAX, "archive-sync")
@@ -118,10 +121,10 @@ class SliceWriter:
         taken = {other.data_file for other in self._unsynced}
         names = (_names(subdirectory, number) for number in count(archive_slice.first_seq))
         files = next(files for files in names if files[0] not in taken and not any(map(Path.exists, files)))
-        archived = ArchivedSlice(archive_slice.channel, *files, mark, archive_slice.is_part)
+        archived = ArchivedSlice(archive_slice.channel, *files, mark, archive_slice.is_part, self._fence)
         try:
             with ExitStack() as opened:
-                data, index = (opened.enter_context(_temporary_path(file).open("wb")) for file in files)
+                data, index = (self._create(_temporary_path(file), opened) for file in files)
                 offset = 0
                 for first_seq, messages in blocks:
                     records, indexes = _encoded(first_seq, messages, offset)
@@ -138,6 +141,11 @@ class SliceWriter:
         self._unsynced[archived] = [self._syncs.submit(_sync, file) for file in (data, index)]
         return size
 
+    def _create(self, file: Path, opened: ExitStack) -> BinaryIO:
+        """Create `file` for writing. Its writes need no fence, because a successor reads it only if it has a marker."""
+        with self._fence.creating(file) as place:
+            return opened.enter_context(place.open("wb"))
+
     def finish(self) -> list[ArchivedSlice]:
         """Fsync the archive files added since the last call, give them their final names, and return them.
 
@@ -153,9 +161,9 @@ class SliceWriter:
             for subdirectory in {archive_slice.data_file.parent for archive_slice in slices}:
                 sync_directory(subdirectory)
             for archive_slice in slices:
-                archive_slice.mark.symlink_to(
-                    Path("..", archive_slice.channel, archive_slice.data_file.name.removesuffix(DATA_SUFFIX))
-                )
+                name = archive_slice.data_file.name.removesuffix(DATA_SUFFIX)
+                with self._fence.creating(archive_slice.mark) as place:
+                    place.symlink_to(Path("..", archive_slice.channel, name))
             sync_directory(self._due)
         except OSError:
             for archive_slice in slices:
@@ -190,7 +198,7 @@ def archived_bytes(directory: Path) -> int:
     return total
 
 
-def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
+def unfinished_slices(directory: Path, fence: Fence = NO_FENCE) -> list[ArchivedSlice]:
     """Return the slices that the archive script has yet to process, ordered by channel ID and sequence.
 
     Those whose data file the script has already removed are omitted. Raises OSError.
@@ -201,7 +209,7 @@ def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
     for mark in sorted(marks, key=lambda mark: [int(number) for number in mark.name.split("-")]):
         _, channel, name = mark.readlink().parts
         data_file, index_file = _names(directory / DIRECTORY / channel, int(name.rpartition(".")[2]))
-        archive_slice = ArchivedSlice(channel, data_file, index_file, mark)
+        archive_slice = ArchivedSlice(channel, data_file, index_file, mark, fence=fence)
         _rename_files(archive_slice)
         if data_file.exists():
             found.append(archive_slice)
@@ -214,9 +222,12 @@ def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
 
 
 def _rename_files(archive_slice: ArchivedSlice) -> None:
-    """Rename the slice's temporary files. This needs no fsync, as recovery repeats a rename that a crash undid."""
+    """Rename the slice's temporary files. This needs no fsync, as recovery repeats a rename that a crash undid.
+
+    It needs no fence either. At worst, a former owner renames a file that its successor would rename next.
+    """
     for file in (archive_slice.data_file, archive_slice.index_file):
-        if _temporary_path(file).exists():
+        with suppress(FileNotFoundError):
             _temporary_path(file).rename(file)
 
 
@@ -226,7 +237,7 @@ def _remove(archive_slice: ArchivedSlice) -> None:
         _temporary_path(archive_slice.data_file),
         _temporary_path(archive_slice.index_file),
     ):
-        path.unlink(missing_ok=True)
+        archive_slice.fence.remove(path, missing_ok=True)
 
 
 def _sync(file: BinaryIO) -> None:

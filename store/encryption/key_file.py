@@ -13,6 +13,7 @@ import google_crc32c
 from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import open_file, sync_directory
 
 KEY_FILE: Final = "encryption.keys"
@@ -20,7 +21,7 @@ MAGIC: Final = b"SKF\x01"
 _HEADER_BYTES: Final = len(MAGIC) + 4
 
 
-def open_key_file(directory: Path, operator_key: OperatorKey | None) -> Keyring | None:
+def open_key_file(directory: Path, operator_key: OperatorKey | None, fence: Fence = NO_FENCE) -> Keyring | None:
     """Return the keyring of the journal in `directory`, or None if the journal is not encrypted.
 
     A new or rewrapped keyring is written durably first. Raises EncryptionKeyError, CorruptionError or OSError, in which
@@ -29,7 +30,7 @@ def open_key_file(directory: Path, operator_key: OperatorKey | None) -> Keyring 
     wrapped = read_key_file(directory)
     keyring = open_keyring(wrapped, operator_key)
     if keyring is not None and must_store(wrapped, keyring):
-        write_key_file(directory, keyring)
+        write_key_file(directory, keyring, fence)
     return keyring
 
 
@@ -47,20 +48,21 @@ def read_key_file(directory: Path) -> bytes | None:
     return wrapped
 
 
-def write_key_file(directory: Path, keyring: Keyring | None) -> None:
+def write_key_file(directory: Path, keyring: Keyring | None, fence: Fence = NO_FENCE) -> None:
     """Atomically and durably replace the key file, or delete it if `keyring` is None. Raises OSError."""
     file = directory / KEY_FILE
     if keyring is None:
-        file.unlink(missing_ok=True)
+        fence.remove(file, missing_ok=True)
     else:
         temporary = file.with_suffix(".tmp")
         wrapped = keyring.wrapped()
-        descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        with fence.creating(temporary) as place:
+            descriptor = open_file(place, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         with os.fdopen(descriptor, "wb") as output:
             output.write(_header(wrapped) + wrapped)
             output.flush()
             os.fsync(output.fileno())
-        temporary.replace(file)
+        fence.rename(temporary, file)
     sync_directory(directory)
 
 

@@ -17,7 +17,8 @@ from typing import Final
 
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, LockLostError
-from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, try_lock, uptime_ns, write_at
+from store.files.fence import NO_FENCE, Fence, NfsFence
+from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, set_direct, try_lock, uptime_ns, write_at
 from store.files.temporary import SHARED_MEMORY, TemporaryDirectory, default_parent
 from store.files.volume import mount_of, read_volume
 from store.memory_budget import LIMIT_BYTES
@@ -92,13 +93,27 @@ class DirectoryLock:
         """
         with self._confirming:
             begin_ns = uptime_ns()
-            try:
-                is_same = os.path.samestat((self.directory / LOCK_FILE).stat(), os.fstat(self._descriptor))
-            except FileNotFoundError:
-                is_same = False
-            if not is_same or not has_lock(self._descriptor) or read_at(self._descriptor, MARK_BYTES, 0) != self._mark:
-                raise LockLostError(str(self.directory))
+            self._check()
             self._confirmed_ns = begin_ns
+
+    def _check(self) -> None:
+        try:
+            is_same = os.path.samestat((self.directory / LOCK_FILE).stat(), os.fstat(self._descriptor))
+        except FileNotFoundError:
+            is_same = False
+        if not is_same or not has_lock(self._descriptor) or read_at(self._descriptor, MARK_BYTES, 0) != self._mark:
+            raise LockLostError(str(self.directory))
+
+    def fence(self) -> Fence:
+        """Return the fence for the directory's file system. Call this only once. Raises LockLostError or OSError."""
+        try:
+            mount = mount_of(self.directory)
+        except OSError:
+            return NO_FENCE
+        if mount is None or not mount.is_nfs:
+            return NO_FENCE
+        set_direct(self._descriptor, is_direct=True)  # with a delegation, the token would be read from the cache
+        return NfsFence(self.directory, self._check)
 
     def guard(self) -> None:
         """Check before a write that this process still holds the directory lock, unless that was checked recently.
@@ -124,9 +139,21 @@ class DataDirectory:
         self._lock = DirectoryLock(directory) if lock is None else lock
         self.guard = self._lock.guard
         """A function to call before each write. It raises LockLostError if it finds that the lock was lost."""
+        self.fence = NO_FENCE
+        """The operations with which the files of the store, the journal and the archive must be changed."""
         self.store_path.mkdir(mode=0o700, exist_ok=True)
 
+    def fence_off(self, journal_directory: Path) -> None:
+        """Keep earlier owners from changing the store and the journal, and set `fence`. Call this before reading them.
+
+        Raises LockLostError or OSError.
+        """
+        self.fence = self._lock.fence()
+        self.fence.take_over(self.store_path)
+        self.fence.take_over(journal_directory)
+
     def unlock(self) -> None:
+        self.fence.close()
         self._lock.release()
 
 

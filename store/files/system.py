@@ -129,10 +129,18 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
             return False
         return True
 
+    def try_lock_range(descriptor: int, offsets: range) -> bool:
+        raise NotImplementedError  # only used on NFS mounts of Linux
+
+    def descriptors_writing(path: Path) -> list[int]:
+        raise NotImplementedError  # only used on NFS mounts of Linux
+
 else:
     import errno
     import fcntl
     import resource
+    import struct
+    from contextlib import suppress
 
     MOVES_OPEN_FILES: Final = True
 
@@ -144,6 +152,9 @@ else:
 
     _PUNCH_HOLE: Final = 3
     """FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE: the fallocate(2) mode that frees a range within a file."""
+
+    _FLOCK: Final = struct.Struct("hhqqi0q")
+    """Linux's `struct flock`: type, whence, start, length and process ID."""
 
     _UPTIME_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     """A clock that includes time in suspend, unlike CLOCK_MONOTONIC on Linux and `time.monotonic` on macOS."""
@@ -274,3 +285,25 @@ else:
         except BlockingIOError:
             return False
         return True
+
+    def try_lock_range(descriptor: int, offsets: range) -> bool:
+        """Lock a byte range exclusively until the descriptor is closed. Return False on a conflict. Linux only.
+
+        The lock belongs to the open file description, so closing another descriptor of the file does not release it.
+        """
+        request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offsets.start, offsets.stop - offsets.start, 0)
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, request)
+        except BlockingIOError:
+            return False
+        return True
+
+    def descriptors_writing(path: Path) -> list[int]:
+        """Return the descriptors with which this process has `path` open for writing. Linux only."""
+        wanted, found = path.stat(), []
+        for descriptor in (int(entry.name) for entry in Path("/proc/self/fd").iterdir()):
+            with suppress(OSError):  # it has been closed since it was listed
+                is_writing = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+                if is_writing and os.path.samestat(os.fstat(descriptor), wanted):
+                    found.append(descriptor)
+        return found

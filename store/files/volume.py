@@ -89,6 +89,10 @@ class Mount:
         return self.file_system in _NETWORK or (self.file_system.startswith("fuse") and self.file_system not in _LOCAL)
 
     @property
+    def is_nfs(self) -> bool:
+        return self.file_system in ("nfs", "nfs4")
+
+    @property
     def local_lock_option(self) -> str:
         """The mount option that hides locks from other machines, or an empty string if there is none."""
         return next((option for option in self.options if self.is_network and option in _LOCAL_LOCKS), "")

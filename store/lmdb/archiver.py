@@ -32,6 +32,7 @@ from store.encryption.payloads import PayloadCipher
 from store.entries import block
 from store.entries.message import with_data
 from store.errors import CorruptionError
+from store.files.fence import NO_FENCE, Fence
 from store.lmdb import layout, records, stored
 from store.lmdb.batch import ChannelEnd
 from store.lmdb.environment import decode_block
@@ -56,9 +57,11 @@ class Archiver:
         bounds_of: BoundsOf,
         on_archived: Callable[[ArchivedSlice], None],
         payloads: PayloadCipher | None = None,
+        fence: Fence = NO_FENCE,
     ) -> None:
         """Archive into `directory`. `on_archived` runs on the writer thread. `payloads` encrypts payloads, if given."""
         self._payloads = payloads
+        self._fence = fence
         self.bounds_of = bounds_of
         """Returns a channel's slice limits, given its name. The function may be replaced at any time."""
         self._directory = directory
@@ -155,7 +158,7 @@ class Archiver:
         has_time = True
         first_seqs = {}
         self._budget_bytes = -1
-        with SliceWriter(self._directory) as writer:
+        with SliceWriter(self._directory, self._fence) as writer:
             for end in ends:
                 if not has_time and not end.is_deleted:
                     self._deferred.add(end.channel_id)

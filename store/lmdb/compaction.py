@@ -77,6 +77,7 @@ class Compaction:
         self.peak_bytes = 0
         """The highest number of bytes in use in the copy so far. Deletions can make the current number lower."""
         self._source = source
+        self._fence = source.fence
         self._directory = directory
         self._reserve_bytes = reserve_bytes
         self._step_bytes = step_bytes
@@ -116,7 +117,8 @@ class Compaction:
         with ExitStack() as undo:
             descriptor = open_file(self._directory / DATA_FILE, os.O_RDWR)
             undo.callback(os.close, descriptor)
-            replace_store_files(self._directory / COMPACT_FILE, self._directory / COMPACT_LOCK_FILE, self._directory)
+            workspace = self._fence.workspace(self._directory)
+            replace_store_files(workspace / COMPACT_FILE, workspace / COMPACT_LOCK_FILE, self._directory, self._fence)
             undo.pop_all()
         return descriptor
 
@@ -127,7 +129,7 @@ class Compaction:
             target.close()
         if self._directory is not None:
             try:
-                remove_compact_files(self._directory)
+                remove_compact_files(self._fence.workspace(self._directory))
             except OSError as error:
                 logger.warning(
                     "cannot remove the incomplete compaction file; it is removed at the next start: %s", error
@@ -165,10 +167,12 @@ class Compaction:
             with private_directory(Path(self._source.data_path).parents[1]) as directory:
                 handle = open_handle(directory, is_synced=False)
         else:
-            remove_compact_files(self._directory)
-            handle = open_handle(self._directory / COMPACT_FILE, is_synced=self._source.is_synced)
+            directory = self._fence.workspace(self._directory)
+            remove_compact_files(directory)
+            handle = open_handle(directory / COMPACT_FILE, is_synced=self._source.is_synced)
         with ExitStack() as undo:
             undo.callback(handle.close)
+            self._fence.hold_all(directory / COMPACT_FILE)
             # Where address space is limited the second map is smaller. It must still let the store grow.
             needed_bytes = min(self._source.handle.info()["map_size"], 2 * self._source.usage().file_bytes)
             if handle.info()["map_size"] < needed_bytes:

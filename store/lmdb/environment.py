@@ -10,7 +10,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -22,6 +22,7 @@ from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, sync_directory
 from store.files.volume import read_volume
 from store.lmdb import layout, records, stored
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 DATA_FILE: Final = "data.mdb"
+
+LOCK_FILE: Final = "lock.mdb"
+"""Name of LMDB's lock file. It holds no data: the first process to open the store recreates or resets it."""
 
 COMPACT_FILE: Final = "compact.mdb"
 """Name of the copy that compaction writes. If it exists when the store is opened, it is left over from a crash."""
@@ -86,6 +90,7 @@ class Environment:
     is_synced: bool
     keyring: Keyring | None = None
     """The keys that encrypt and decrypt blocks, or None if the store is not encrypted."""
+    fence: Fence = NO_FENCE
 
     def usage(self) -> Usage:
         """Return the data file's total and used bytes as of the last commit, in constant time."""
@@ -112,6 +117,7 @@ def open_environment(
     is_synced: bool,
     operator_key: OperatorKey | None = None,
     keyring: Keyring | None = None,
+    fence: Fence = NO_FENCE,
 ) -> Environment:
     """Open or create the environment in the existing `directory`. Pass `keyring` if the store's keys are known.
 
@@ -122,11 +128,12 @@ def open_environment(
 
     """
     data_path = directory / DATA_FILE
-    remove_compact_files(directory)
+    remove_compact_files(directory, fence)
     with translate_errors(str(data_path)):
-        handle = open_handle(directory, is_synced=is_synced)
+        handle = _open_for_writing(directory, fence, is_synced=is_synced)
         try:
-            with extend_if_short(handle, data_path) as is_extended:
+            fence.hold_all(data_path)
+            with extend_if_short(handle, data_path, fence) as is_extended:
                 databases = _open_databases(handle, identity, str(data_path))
                 if is_extended:
                     with handle.begin() as transaction:
@@ -139,13 +146,37 @@ def open_environment(
         logger.warning(
             "%s can grow to only %d MiB because the address space is limited (ulimit -v)", data_path, map_bytes >> 20
         )
-    return Environment(handle, databases, str(data_path), identity, is_synced, keyring)
+    return Environment(handle, databases, str(data_path), identity, is_synced, keyring, fence)
 
 
-def remove_compact_files(directory: Path) -> None:
+def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool) -> lmdb.Environment:
+    """Open or create the data file in `directory`. With a workspace, LMDB gets a new lock file.
+
+    LMDB writes its lock file, and the first pages of a new data file, before their descriptors can be fenced. Both are
+    therefore created in the workspace. An earlier owner's late writes go to a lock file that is no longer used.
+    """
+    workspace = fence.workspace(directory)
+    if workspace == directory:
+        return open_handle(directory, is_synced=is_synced)
+    data_path, link, lock = directory / DATA_FILE, workspace / DATA_FILE, workspace / LOCK_FILE
+    if not data_path.exists() or not data_path.stat().st_size:
+        open_handle(workspace).close()
+        fence.rename(link, data_path)
+    with ExitStack() as undo:
+        link.symlink_to(data_path.absolute())
+        handle = open_handle(workspace, is_synced=is_synced)
+        undo.callback(handle.close)
+        link.unlink()
+        fence.remove(directory / LOCK_FILE, missing_ok=True)
+        fence.rename(lock, directory / LOCK_FILE)
+        undo.pop_all()
+    return handle
+
+
+def remove_compact_files(directory: Path, fence: Fence = NO_FENCE) -> None:
     """Remove the files that an unfinished compaction left in `directory`. Raises OSError."""
     for name in (COMPACT_FILE, COMPACT_LOCK_FILE):
-        (directory / name).unlink(missing_ok=True)
+        fence.remove(directory / name, missing_ok=True)
 
 
 def _open_keyring(
@@ -190,7 +221,7 @@ def put_keys(transaction: "lmdb.Transaction[bytes]", meta: "_Database", keyring:
         transaction.put(layout.KEYS_KEY, records.seal(layout.KEYS_KEY, keyring.wrapped()), db=meta)
 
 
-def read_store_identity(directory: Path) -> StoreIdentity | None:
+def read_store_identity(directory: Path, fence: Fence = NO_FENCE) -> StoreIdentity | None:
     """Return the identity of the store in `directory`, or None if there is no store or it was never initialised.
 
     The file must not be open in this process, and is closed again on return. It is not modified unless it is too short.
@@ -206,7 +237,7 @@ def read_store_identity(directory: Path) -> StoreIdentity | None:
     with (
         translate_errors(str(data_path)),
         open_handle(directory, is_read_only=True) as handle,
-        extend_if_short(handle, data_path) as is_extended,
+        extend_if_short(handle, data_path, fence) as is_extended,
         handle.begin() as transaction,
     ):
         if transaction.stat()["entries"] == 0:
@@ -296,7 +327,7 @@ def open_handle(
 
 
 @contextmanager
-def extend_if_short(handle: lmdb.Environment, data_path: Path) -> "Iterator[bool]":
+def extend_if_short(handle: lmdb.Environment, data_path: Path, fence: Fence = NO_FENCE) -> "Iterator[bool]":
     """Extend the file if it ends before the last page of the newest transaction, and yield whether it was extended.
 
     If the `with` block raises, the original length is restored so that the next start detects the same problem.
@@ -312,11 +343,11 @@ def extend_if_short(handle: lmdb.Environment, data_path: Path) -> "Iterator[bool
         found,
         expected,
     )
-    os.truncate(data_path, expected)
+    fence.truncate(data_path, expected)
     try:
         yield True
     except BaseException:
-        os.truncate(data_path, found)
+        fence.truncate(data_path, found)
         raise
 
 

@@ -19,6 +19,7 @@ from store.errors import StoreError
 from store.lmdb import layout, records
 from store.lmdb.environment import (
     DATA_FILE,
+    LOCK_FILE,
     Environment,
     StoreIdentity,
     checked_identity,
@@ -26,7 +27,7 @@ from store.lmdb.environment import (
     open_handle,
     translate_errors,
 )
-from store.lmdb.snapshot import LOCK_FILE, copy_environment
+from store.lmdb.snapshot import copy_environment
 
 COPY_TRIES: Final = 5
 """Maximum number of attempts to read the store while its files are being replaced, which is rare."""

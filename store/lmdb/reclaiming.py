@@ -109,6 +109,7 @@ class Reclaiming:
         """Rewrite one step of data from `offset` on. Return the offset of the next step, or -1 at the file's end."""
         descriptor, budget = open_file(self._path, os.O_RDWR), REWRITE_STEP_BYTES
         try:
+            self._environment.fence.hold(descriptor)
             while budget and (data := next_data(descriptor, offset)):
                 if data.start > offset:
                     self._hole_end = data.start
@@ -161,6 +162,7 @@ class FreePages:
         oldest_id = min([info["last_txnid"], *_reader_ids(handle.readers())])
         descriptor = open_file(Path(path), os.O_RDWR)
         try:
+            self._environment.fence.hold(descriptor)
             with mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ) as file:
                 pages = _Tree(file, page_bytes, path).pages(info["last_txnid"], oldest_id, range(self._end, end))
             is_supported = all(

@@ -21,12 +21,14 @@ import lmdb
 from store.constants import NEW_STORE_INDEX
 from store.encryption.keyring import Keyring, open_keyring
 from store.errors import EncryptionKeyError, IdentityError, StoreError, WriteError
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import MOVES_OPEN_FILES, open_file, sync_directory
 from store.lmdb import layout, records, stored
 from store.lmdb.check import check_blocks, check_structure
 from store.lmdb.conversion import compact, convert, data_key_ids
 from store.lmdb.environment import (
     DATA_FILE,
+    LOCK_FILE,
     Environment,
     StoreIdentity,
     meta_content,
@@ -41,9 +43,6 @@ from store.lmdb.load import load
 from store.machine.state import State
 
 logger = logging.getLogger(__name__)
-
-LOCK_FILE: Final = "lock.mdb"
-"""Name of LMDB's lock file. It holds no data: the first process to open the store recreates or resets it."""
 
 
 @dataclass(slots=True)
@@ -120,7 +119,7 @@ class PreparedCopy:
         return environment
 
 
-def replace_store_files(data: Path, lock: Path, store_directory: Path) -> None:
+def replace_store_files(data: Path, lock: Path, store_directory: Path, fence: Fence = NO_FENCE) -> None:
     """Durably rename the files `data` and `lock` over the store's data file and lock file.
 
     Raises WriteError, after which the data file is either the old one or the new one.
@@ -128,9 +127,9 @@ def replace_store_files(data: Path, lock: Path, store_directory: Path) -> None:
     try:
         # Remove the old lock file first. While a backup holds it open, it records the last transaction of the old
         # data file, so a server that restarted between the renames would resume the new file from the wrong commit.
-        (store_directory / LOCK_FILE).unlink(missing_ok=True)
-        data.replace(store_directory / DATA_FILE)
-        lock.replace(store_directory / LOCK_FILE)
+        fence.remove(store_directory / LOCK_FILE, missing_ok=True)
+        fence.replace(data, store_directory / DATA_FILE)
+        fence.rename(lock, store_directory / LOCK_FILE)
         sync_directory(store_directory)
     except OSError as error:
         raise WriteError(str(store_directory / DATA_FILE), error) from error

@@ -14,9 +14,9 @@ from store.entries.message import is_lost
 from store.errors import CorruptionError, StoreError
 from store.lmdb import batch as lmdb_batch
 from store.lmdb import layout, stored
-from store.lmdb.environment import DATA_FILE, Environment, StoreIdentity, decode_block, open_environment
+from store.lmdb.environment import DATA_FILE, LOCK_FILE, Environment, StoreIdentity, decode_block, open_environment
 from store.lmdb.records import DECODE_ERRORS
-from store.lmdb.snapshot import LOCK_FILE, PreparedCopy
+from store.lmdb.snapshot import PreparedCopy
 from store.lmdb.transaction import write as write_lmdb
 from store.machine.channel_parts import mark_all
 from store.machine.state import State

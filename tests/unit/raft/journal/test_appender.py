@@ -49,7 +49,7 @@ def test_earlier_frames_are_only_rewritten_with_their_own_bytes(tmp_path, monkey
     expected = chance.randbytes(PAGE_BYTES + 512)
     file.write_bytes(expected)
     with file.open("r+b") as opened:
-        writer = Appender(is_synced=True)
+        writer = Appender(may_be_direct=True)
         writer.start(opened.fileno(), len(expected))
         for sectors in (1, 70, 1, 31, 32, 8, 33, *(chance.randrange(1, 12) for _ in range(30))):
             frame = chance.randbytes(512 * sectors)
@@ -66,7 +66,7 @@ def test_earlier_frames_are_only_rewritten_with_their_own_bytes(tmp_path, monkey
 def test_other_errors_are_not_retried(tmp_path, monkeypatch):
     Disk(monkeypatch, accepted_writes=0, error=errno.EIO)
     with (tmp_path / "segment").open("w+b") as opened:
-        writer = Appender(is_synced=True)
+        writer = Appender(may_be_direct=True)
         writer.start(opened.fileno(), 0)
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):
             writer.append([b"x" * 512], 512)

@@ -1,0 +1,192 @@
+"""The fence for NFS, on a local disk. Only a real file server revokes locks: `tests/machines` covers that."""
+
+import errno
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from store.errors import LockLostError
+from store.files import fence as module
+from store.files.fence import LOCKED_BYTES, WORKSPACES_DIRECTORY, NfsFence
+from store.files.system import try_lock_range
+from store.files.volume import Mount
+
+DEADLINE_S = 20
+
+
+def owner(directory):
+    """An owner whose lock checks always pass, like one that is suspended right after each of them."""
+    return NfsFence(directory, lambda: None)
+
+
+def lost():
+    raise LockLostError("data")
+
+
+def contents(directory):
+    return {path.name: path.read_text() for path in directory.iterdir() if path.is_file()}
+
+
+def workspaces(directory):
+    return list((directory / WORKSPACES_DIRECTORY).iterdir())
+
+
+@pytest.fixture
+def data(tmp_path):
+    (tmp_path / "a").write_text("old")
+    (tmp_path / "b").write_text("new")
+    return tmp_path
+
+
+CHANGES = {
+    "touch": (lambda fence, data: fence.touch(data / "c"), {"a": "old", "b": "new", "c": ""}),
+    "rename": (lambda fence, data: fence.rename(data / "b", data / "c"), {"a": "old", "c": "new"}),
+    "replace": (lambda fence, data: fence.replace(data / "b", data / "a"), {"a": "new"}),
+    "remove": (lambda fence, data: fence.remove(data / "b"), {"a": "old"}),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+@pytest.mark.parametrize("is_same_mount", [True, False])
+def test_owner_changes_files(data, monkeypatch, name, is_same_mount):
+    """O462: also in a subdirectory that is another mount. A clean shutdown leaves no workspace."""
+    change, expected = CHANGES[name]
+    fence = owner(data)
+    if not is_same_mount:
+        monkeypatch.setattr(module, "mount_of", lambda directory: Mount(directory, "ext4", ()))
+        assert fence.workspace(data) == data
+    change(fence, data)
+    fence.close()
+    assert (contents(data), workspaces(data)) == (expected, [])
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_late_change_fails(data, name):
+    """O462: the file system refuses it, although the former owner's check has passed."""
+    former = owner(data)
+    owner(data)
+    with pytest.raises(FileNotFoundError):
+        CHANGES[name][0](former, data)
+    assert contents(data) == {"a": "old", "b": "new"}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_change_checks_the_lock(data, name):
+    """O462: a successor of an older release does not remove the workspace."""
+    fence = owner(data)
+    fence._check_lock = lost
+    with pytest.raises(LockLostError):
+        CHANGES[name][0](fence, data)
+    assert contents(data) == {"a": "old", "b": "new"}
+
+
+def test_former_owner_does_not_revoke_its_successor(data):
+    """O462: it was suspended between taking the lock and creating its workspace."""
+    successor = owner(data)
+    with pytest.raises(LockLostError):
+        NfsFence(data, lost)
+    successor.remove(data / "b")
+    assert contents(data) == {"a": "old"}
+
+
+def interrupt_replace(data, monkeypatch, renames, interruption):
+    """Replace `a` by `b`, and call `interruption` when that many renames are done."""
+    former, replace, done = owner(data), Path.replace, []
+
+    def counted(source, target):
+        result = replace(source, target)
+        done.append(target)
+        if len(done) == renames:
+            interruption()
+        return result
+
+    monkeypatch.setattr(Path, "replace", counted)
+    with suppress(FileNotFoundError):
+        former.replace(data / "b", data / "a")
+
+
+@pytest.mark.parametrize(("renames", "expected"), [(1, "old"), (2, "old"), (3, "new")])
+def test_takeover_during_replace(data, monkeypatch, renames, expected):
+    """O462: the successor finds one of the two files, and the former owner does not change it when it continues."""
+    found = []
+
+    def take_over():
+        owner(data)
+        found.append(contents(data))
+
+    interrupt_replace(data, monkeypatch, renames, take_over)
+    assert found == [contents(data)] == [{"a": expected}]
+    assert len(workspaces(data)) == 1
+
+
+def test_displaced_file_is_kept_if_an_older_release_recreated_it(data, monkeypatch, caplog):
+    """O462: either file may be the one with the messages."""
+
+    def take_over():
+        (data / "a").write_text("recreated")
+        owner(data)
+
+    interrupt_replace(data, monkeypatch, 2, take_over)
+    assert contents(data) == {"a": "recreated", "a.displaced": "old"}
+    assert "a.displaced" in caplog.text
+
+
+def test_rename_that_arrives_during_the_takeover(data, monkeypatch):
+    """O462: the former owner displaces the file after the successor has listed its workspace."""
+    workspace, rmdir = owner(data).workspace(data), Path.rmdir
+
+    def late(directory):
+        monkeypatch.setattr(Path, "rmdir", rmdir)
+        (data / "a").rename(workspace / f"{module.DISPLACED_PREFIX}a")
+        rmdir(directory)
+
+    monkeypatch.setattr(Path, "rmdir", late)
+    owner(data)
+    assert contents(data) == {"a": "old", "b": "new"}
+    assert not workspace.exists()
+
+
+def test_workspace_with_a_file_that_a_backup_reads(data, monkeypatch):
+    """NFS cannot remove a file that is open on the same machine. That does not prevent the start."""
+    busy, unlink = owner(data).workspace(data) / ".nfs0001", Path.unlink
+    busy.touch()
+
+    def refusing(file, **options):
+        if file == busy:
+            raise OSError(errno.EBUSY, "busy")
+        unlink(file, **options)
+
+    monkeypatch.setattr(Path, "unlink", refusing)
+    owner(data)
+    assert busy.exists()
+
+
+def test_successor_waits_for_writers(data, monkeypatch):
+    """O462: a process that exits can release the directory lock before its writes have reached the file server."""
+    former, is_waiting = owner(data), threading.Event()
+    monkeypatch.setattr(module.logger, "info", lambda *_: is_waiting.set())
+    with (data / "a").open("r+b") as first, (data / "a").open("ab"):
+        former.hold_all(data / "a")
+        first.close()
+        (data / "a").read_bytes()  # closing this descriptor would release a POSIX lock
+        successor = threading.Thread(target=owner(data).take_over, args=(data,))
+        successor.start()
+        assert is_waiting.wait(DEADLINE_S)
+        assert successor.is_alive()
+    successor.join(DEADLINE_S)
+    assert not successor.is_alive()
+
+
+def test_lock_is_checked_after_the_file_is_locked(data):
+    """O462: in the other order, a former owner could pass the check and then lock the file under a new NFS lease."""
+    fence, seen = owner(data), []
+    with (data / "a").open("r+b") as file, (data / "a").open("r+b") as other:
+        fence._check_lock = lambda: seen.append(try_lock_range(other.fileno(), LOCKED_BYTES))
+        fence.hold(file.fileno())
+    assert seen == [False]
+    fence._check_lock = lost
+    with pytest.raises(LockLostError):
+        fence.truncate(data / "a", 0)
+    assert contents(data)["a"] == "old"
