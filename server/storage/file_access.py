@@ -17,7 +17,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, own_directory
-from store.files.volume import mount_of
+from store.files.volume import fencing_obstacle, mount_of
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +77,8 @@ def _blocking_path(file: Path) -> Path:
 def check_shared_storage(options: Options) -> None:
     """Log a warning if the data directory is on a network file system.
 
-    In an FT group, raise DataError if the mount's locks are not visible to other machines.
+    In an FT group, raise DataError if the mount's locks are not visible to other machines, and warn if the mount
+    cannot fence a former active server (O463).
     """
     if options.store != "FILE":
         return
@@ -98,6 +99,12 @@ def check_shared_storage(options: Options) -> None:
         quote(str(directory)),
         mount.file_system,
     )
+    if options.ft_group and (obstacle := fencing_obstacle(mount)):
+        logger.warning(
+            "ft: a former active server can corrupt the store on %s, because %s: use a hard NFS 4 mount or a database",
+            quote(str(mount.point)),
+            obstacle,
+        )
 
 
 def check_relative_paths(options: Options, root: Path = Path("/")) -> None:

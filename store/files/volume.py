@@ -4,6 +4,7 @@ import errno
 import os
 import re
 import shutil
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,9 @@ SIZE_MIN_BYTES: Final = 1024 * 1024
 """The smallest plausible volume size. If a file system reports less, its size is treated as unknown."""
 
 MOUNTS: Final = Path("/proc/self/mounts")
+
+RECOVER_LOST_LOCKS: Final = Path("/sys/module/nfs/parameters/recover_lost_locks")
+"""The kernel parameter with which the NFS client takes a lost lock again, and then sends the writes that it holds."""
 
 _NETWORK: Final = frozenset(
     "9p afs beegfs ceph cifs gfs2 gpfs lustre nfs nfs4 ocfs2 smb3 smbfs virtiofs".split()  # noqa: SIM905  shorter
@@ -96,6 +100,21 @@ class Mount:
     def local_lock_option(self) -> str:
         """The mount option that hides locks from other machines, or an empty string if there is none."""
         return next((option for option in self.options if self.is_network and option in _LOCAL_LOCKS), "")
+
+
+def fencing_obstacle(mount: Mount) -> str:
+    """Return why a network `mount` may accept writes from a machine that has lost its locks, or "" if it does not."""
+    if not mount.is_nfs:
+        return f"the server cannot fence files on {mount.file_system}"
+    version = next((option.removeprefix("vers=") for option in mount.options if option.startswith("vers=")), "")
+    if mount.file_system == "nfs" and not version.startswith("4"):
+        return f"NFS {version or 3} accepts writes from a machine that has lost its locks"
+    if option := next((option for option in mount.options if option in ("soft", "softerr")), ""):
+        return f"with the mount option {option}, a write that has timed out can still arrive later"
+    with suppress(OSError):
+        if RECOVER_LOST_LOCKS.read_text().strip() == "Y":
+            return "the kernel parameter nfs.recover_lost_locks lets a machine write after it has lost its locks"
+    return ""
 
 
 def mount_of(directory: Path) -> Mount | None:

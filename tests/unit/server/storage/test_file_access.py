@@ -21,6 +21,7 @@ def mounted(tmp_path, monkeypatch):
     def mount(file_system, options="rw"):
         (tmp_path / "mounts").write_text(f"x / ext4 rw 0 0\ny {tmp_path} {file_system} {options} 0 0\n")
         monkeypatch.setattr(volume, "MOUNTS", tmp_path / "mounts")
+        monkeypatch.setattr(volume, "RECOVER_LOST_LOCKS", tmp_path / "recover_lost_locks")
         return tmp_path / "data"
 
     return mount
@@ -39,6 +40,29 @@ def test_network_file_system(mounted, caplog):
             ),
         )
     ]
+
+
+@pytest.mark.parametrize(
+    ("file_system", "mount_options", "recover_lost_locks", "reason"),
+    [
+        ("nfs4", "rw,vers=4.1,hard", "N", ""),
+        ("nfs", "rw,vers=4.0,hard", "N", ""),
+        ("nfs", "rw,vers=3,hard,mountvers=3", "N", "NFS 3 accepts writes"),
+        ("nfs4", "rw,vers=4.2,soft", "N", "the mount option soft,"),
+        ("nfs4", "rw,vers=4.2,softerr", "N", "the mount option softerr,"),
+        ("nfs4", "rw,vers=4.1,hard", "Y", "nfs.recover_lost_locks"),
+        ("cifs", "rw,vers=3.1.1", "N", "cannot fence files on cifs"),
+    ],
+)
+def test_mount_that_cannot_fence(mounted, caplog, file_system, mount_options, recover_lost_locks, reason):
+    """O463: an FT group gets a warning with the mount and the reason, and still starts."""
+    directory = mounted(file_system, mount_options)
+    volume.RECOVER_LOST_LOCKS.write_text(f"{recover_lost_locks}\n")
+    check_shared_storage(options(directory))
+    check_shared_storage(options(directory, ft_group="g"))
+    warnings = [message for message in caplog.messages if "former active server" in message]
+    assert len(warnings) == bool(reason)
+    assert all(reason in message and f'"{directory.parent}"' in message for message in warnings)
 
 
 def test_disk(mounted, caplog):
