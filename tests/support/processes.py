@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from tests.support.log_reader import Line, LogReader, WaitError
 from tests.support.warm_python import Host, WarmProcess
@@ -196,8 +196,18 @@ class LoggedProcess:
             return 0  # it has just exited
 
 
+class HasLog(Protocol):
+    """A process on this machine or in a guest."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def lines(self) -> list[str]: ...
+
+
 def wait_until(
-    condition: Callable[[], object], what: str, *processes: LoggedProcess, timeout_s: float = START_TIMEOUT_S
+    condition: Callable[[], object], what: str, *processes: HasLog, timeout_s: float = START_TIMEOUT_S
 ) -> None:
     """Poll until `condition` holds. At the deadline, raise WaitError with the end of the logs of `processes`.
 

@@ -30,6 +30,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "sanitizers": lambda n: f"tools/checks/sanitizers --seed {n * 2000} --rounds 2000",
     "kills": lambda n: f"python tools/kill_rounds.py --store {STORES[n % len(STORES)]} --rounds 10 --seed {n}",
     "jetstream": lambda n: f"python tools/jetstream_rounds.py --rounds 1 --episodes 5 --seed {n}",
+    "nfs": lambda n: f"python tools/nfs_rounds.py --rounds 1 --seed {n}",
     "campaign": lambda n: (
         f"python tools/cluster_campaign.py --rounds 1 --classes F{n % 16 + 1} --seed {n}" + " --groups" * (n // 16 % 2)
     ),
