@@ -4,6 +4,7 @@ import errno
 import os
 import re
 import shutil
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -77,6 +78,17 @@ def check_free_space(directory: Path, size: int = 0, *, reserve_share: float = 0
     if volume.free_bytes < needed:
         text = f"{os.strerror(errno.ENOSPC)} ({needed} bytes are needed, {volume.free_bytes} are free)"
         raise OSError(errno.ENOSPC, text, str(directory))
+
+
+def wait_until_thawed(path: str) -> None:
+    """Block, without the GIL, while the volume of `path` is frozen or is being frozen.
+
+    Linux freezes system calls some milliseconds before it freezes writes to mapped files, so such a write that follows
+    at once is very unlikely to block. The call itself fails without effect, because no attribute has that name.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):
+            os.removexattr(path, "none")
 
 
 @dataclass(frozen=True, slots=True)

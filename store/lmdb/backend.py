@@ -3,10 +3,12 @@
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
+
+import lmdb
 
 from store.encryption.keyring import received_keyring
 from store.entries import block
@@ -23,9 +25,6 @@ from store.lmdb.transaction import write
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 
-if TYPE_CHECKING:
-    import lmdb
-
 Data = TypeVar("Data", bytes, memoryview)
 
 logger = logging.getLogger(__name__)
@@ -34,22 +33,34 @@ logger = logging.getLogger(__name__)
 class LmdbReader:
     """Reads stored blocks and their message sizes from LMDB. The `BlockReader` protocol documents the methods.
 
-    Each call uses its own short read transaction, because a long-lived one would prevent LMDB from reusing old pages.
+    All calls share one read transaction, the *view*, which the writer thread replaces after each commit. Beginning one
+    would block the event loop while the volume is frozen.
     """
 
     def __init__(self, environment: Environment) -> None:
-        self._switch_to(environment)
+        self._renewing = threading.Lock()
+        self._switch_to(environment, environment.view())
 
-    def _switch_to(self, environment: Environment) -> None:
-        self._environment = environment
+    def _switch_to(self, environment: Environment, view: "lmdb.Transaction[memoryview]") -> None:
+        self._environment, self._view = environment, view
         self._messages = environment.databases[layout.MESSAGES]
 
+    def _renew_view(self) -> None:
+        with self._renewing:  # so that an older view cannot replace a newer one
+            self._view = self._environment.view()  # the old one ends with its last reference
+
+    @contextmanager
+    def _cursor(self) -> "Iterator[lmdb.Cursor[memoryview]]":
+        try:
+            with self._view.cursor(self._messages) as cursor:
+                yield cursor
+        except lmdb.Error:
+            self._renew_view()  # after a damaged page, LMDB refuses every further read in that transaction
+            raise
+
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        with (
-            translate_errors(self._environment.data_path),
-            self._environment.handle.begin(db=self._messages) as transaction,
-        ):
-            key, value = _find(transaction.cursor(), channel_id, seq)
+        with translate_errors(self._environment.data_path), self._cursor() as cursor:
+            key, value = map(bytes, _find(cursor, channel_id, seq))
         found_channel_id, first_seq = layout.MESSAGE_KEY.unpack(key) if key else (0, 0)
         where = f"channel {channel_id}, sequence {seq}"
         if found_channel_id != channel_id:
@@ -64,18 +75,13 @@ class LmdbReader:
         return first_seq, data
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        with (
-            translate_errors(self._environment.data_path),
-            self._environment.handle.begin(db=self._messages) as transaction,
-        ):
-            cursor = transaction.cursor()
-            key = cursor.key() if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, seq + 1)) else b""
+        with translate_errors(self._environment.data_path), self._cursor() as cursor:
+            key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, seq + 1)) else b""
         found_channel_id, first_seq = layout.MESSAGE_KEY.unpack(key) if key else (0, 0)
         return first_seq if found_channel_id == channel_id else 0
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        with self._environment.handle.begin(db=self._messages, buffers=True) as transaction:
-            cursor = transaction.cursor()
+        with self._cursor() as cursor:
             if not cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, seq)):
                 return
             for key, value in cursor:
@@ -91,11 +97,8 @@ class LmdbReader:
         Enforcing limits calls this for each old block that it removes. For an unencrypted block, only the lengths are
         read, and they are validated by their sum instead of the block's checksum.
         """
-        with (
-            translate_errors(self._environment.data_path),
-            self._environment.handle.begin(db=self._messages, buffers=True) as transaction,
-        ):
-            key, value = _find(transaction.cursor(), channel_id, seq)
+        with translate_errors(self._environment.data_path), self._cursor() as cursor:
+            key, value = _find(cursor, channel_id, seq)
             if key and (message_bytes := block.message_bytes(value)) >= 0:
                 found_channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
                 lengths = block.lengths(value).tolist()
@@ -151,7 +154,8 @@ class LmdbBackend(LmdbReader):
         """Keeps a snapshot thread from picking up the LMDB environment while compaction is replacing it."""
         self._compaction: Compaction | None = None
         self._has_failed = self._is_withheld = False
-        self._peak_bytes = environment.usage().file_bytes
+        self._peak_bytes = environment.usage(self._view).file_bytes
+        self._compacted_view: lmdb.Transaction[memoryview] | None = None
 
     @property
     def place(self) -> str:
@@ -174,16 +178,19 @@ class LmdbBackend(LmdbReader):
 
         replace_file = self._end_compaction()
         environment, compaction = self._environment, self._compaction
-        self._peak_bytes = max(self._peak_bytes, environment.usage().live_bytes)
+        self._peak_bytes = max(self._peak_bytes, environment.usage(self._view).live_bytes)
 
         def commit() -> None:
             if replace_file is not None:
                 replace_file()
             message_keys = write(environment, batch, archiver)
+            self._renew_view()
             if archiver is not None:
                 archiver.committed()
             if compaction is not None:
                 compaction.step(batch, message_keys)
+                if compaction.result is not None:
+                    self._compacted_view = compaction.result.view()
 
         return Transaction(index, batch.block_bytes, commit)
 
@@ -193,7 +200,7 @@ class LmdbBackend(LmdbReader):
         About `step_bytes` are copied after each transaction. `reserve_bytes` is the disk space to leave free.
         """
         if self._compaction is None and MOVES_OPEN_FILES:
-            usage = self._environment.usage()
+            usage = self._environment.usage(self._view)
             logger.info("compacting the store: file_bytes=%d live_bytes=%d", usage.file_bytes, usage.live_bytes)
             self._compaction = Compaction(
                 self._environment, self._store_directory, reserve_bytes, step_bytes, is_withheld=self._is_withheld
@@ -213,15 +220,18 @@ class LmdbBackend(LmdbReader):
             return None
         with self._switching:
             replaced, self._shared = self._shared, SharedEnvironment(compaction.result)
-        self._switch_to(compaction.result)
+        assert self._compacted_view is not None
+        old_views, view, self._compacted_view = [self._view], self._compacted_view, None
+        self._switch_to(compaction.result, view)
         self._peak_bytes = compaction.peak_bytes
-        file_bytes = compaction.result.usage().file_bytes
+        file_bytes = compaction.result.usage(view).file_bytes
 
         def replace_file() -> None:
             descriptor = None
             try:
                 descriptor = compaction.install()
             finally:
+                old_views.clear()
                 threading.Thread(
                     target=_free, args=(replaced, descriptor), name=CLOSER_THREAD_NAME, daemon=True
                 ).start()
@@ -236,7 +246,7 @@ class LmdbBackend(LmdbReader):
             self._compaction = None
 
     def space(self) -> Space:
-        usage = self._environment.usage()
+        usage = self._environment.usage(self._view)
         return Space(
             file_bytes=usage.file_bytes,
             live_bytes=usage.live_bytes,
@@ -254,7 +264,7 @@ class LmdbBackend(LmdbReader):
     def free_bytes(self) -> int:
         """Return the bytes available for new data: the possible growth of the file plus its free pages."""
         with self._shared.in_use() as environment:
-            usage = environment.usage()
+            usage = environment.usage(self._view)
             growth = environment.handle.info()["map_size"] - usage.file_bytes
         if self._store_directory is None:  # no other component monitors the MEMORY store's disk space
             growth = min(growth, self._environment.disk_free_bytes())
@@ -263,7 +273,7 @@ class LmdbBackend(LmdbReader):
     def reusable_bytes(self) -> int:
         """Return the bytes in the file's free pages, except pages that compaction has returned to the file system."""
         with self._shared.in_use() as environment:
-            usage = environment.usage()
+            usage = environment.usage(self._view)
         occupied = usage.file_bytes
         if self._store_directory is not None:
             with suppress(FileNotFoundError):  # the file may have been unlinked while it is open

@@ -25,6 +25,7 @@ import lmdb
 from store.errors import StoreError
 from store.files.directory import private_directory
 from store.files.system import allocated_bytes, is_only_user, open_file, sync_data
+from store.files.volume import wait_until_thawed
 from store.lmdb import layout
 from store.lmdb.batch import Batch
 from store.lmdb.environment import (
@@ -189,12 +190,13 @@ class Compaction:
         # Each step copies more than the transaction added, so the copy catches up at any publish rate.
         budget = self._step_bytes + added_bytes * 5 // 4 + KEY_COST_BYTES * sum(map(len, changed.values()))
         self._check_space(min(budget, max(self._source.usage().live_bytes - target.usage().live_bytes, 0)))
-        with self._source.handle.begin(buffers=True) as reading, target.handle.begin(write=True) as writing:
+        with target.handle.begin(write=True) as writing, self._source.view() as reading:
             self._replay_changes(reading, writing, target, changed)
             while budget > 0 and not self._is_at_end:
                 budget -= self._append(reading, writing, target, budget)
             if self._is_at_end:
                 self._compare_counts(reading, writing, target)
+            wait_until_thawed(self._source.data_path)  # ending a view writes to the lock file too
         self.peak_bytes = max(self.peak_bytes, target.usage().live_bytes)
         if self._is_at_end:
             self.result = target

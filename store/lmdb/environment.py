@@ -10,7 +10,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -24,7 +24,7 @@ from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, sync_directory
-from store.files.volume import read_volume
+from store.files.volume import read_volume, wait_until_thawed
 from store.lmdb import layout, records, stored
 from store.machine.state import State
 
@@ -92,9 +92,14 @@ class Environment:
     """The keys that encrypt and decrypt blocks, or None if the store is not encrypted."""
     fence: Fence = NO_FENCE
 
-    def usage(self) -> Usage:
-        """Return the data file's total and used bytes as of the last commit, in constant time."""
-        with self.handle.begin() as transaction:
+    def view(self) -> "lmdb.Transaction[memoryview]":
+        """Begin a read transaction. That writes to the mapped lock file with the GIL held, which must not block."""
+        wait_until_thawed(self.data_path)
+        return self.handle.begin(buffers=True)
+
+    def usage(self, view: "lmdb.Transaction[memoryview] | None" = None) -> Usage:
+        """Return the data file's total and used bytes as of `view` or the last commit, in constant time."""
+        with nullcontext(view) if view else self.view() as transaction:
             found = [transaction.stat(database) for database in self.databases.values()]
         live_pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in found)
         page_bytes = found[0]["psize"]

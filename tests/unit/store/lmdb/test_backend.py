@@ -5,8 +5,9 @@ import pytest
 from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout
-from store.lmdb.backend import LmdbReader
+from store.lmdb.backend import LmdbBackend, LmdbReader
 from store.lmdb.environment import StoreIdentity, open_environment
+from store.machine.state import State
 from tests.unit.store.builders import messages
 
 
@@ -78,23 +79,24 @@ def test_damaged_block_names_channel_and_sequence(environment, change):
 
 def test_lengths_of_a_block(environment):
     """Message lengths can be read for any block. Damage is detected by their sum, and then by the checksum."""
-    reader = LmdbReader(environment)
     expected = [len(encoded) for encoded in messages(5, 5)]
-    assert reader.lengths_at(2, 7) == (5, expected)
+    assert LmdbReader(environment).lengths_at(2, 7) == (5, expected)
     damage(environment, layout.MESSAGE_KEY.pack(2, 5), lambda data: data[:9] + bytes([data[9] ^ 1]) + data[10:])
     for seq in (7, 4):
         with pytest.raises(CorruptionError, match=rf"^channel 2, sequence {seq} is damaged: expected"):
-            reader.lengths_at(2, seq)
+            LmdbReader(environment).lengths_at(2, seq)
 
 
-def test_no_read_transaction_stays_open(environment):
-    """An open one would keep old pages from being reused."""
-    reader = LmdbReader(environment)
-    reader.block_at(2, 5)
-    with pytest.raises(CorruptionError):
-        reader.block_at(9, 9)
-    environment.handle.reader_check()
-    assert all(line.split()[-1] == "-" for line in environment.handle.readers().splitlines()[1:])
+def test_only_the_latest_commit_has_a_reader(environment):
+    """An older one would keep pages from being reused."""
+    backend = LmdbBackend(environment, None)
+    for index in range(1, 4):
+        backend.block_at(2, 5)
+        with pytest.raises(CorruptionError):
+            backend.block_at(9, 9)
+        backend.collect(State(), index, 1).commit()
+        readers = {line.split()[-1] for line in environment.handle.readers().splitlines()[1:]}
+        assert readers - {"-"} == {str(environment.handle.info()["last_txnid"])}
 
 
 def test_sizes_of_consecutive_blocks(environment):
