@@ -1,7 +1,7 @@
 """Decides whether a batch of journal records is written inline, on the event loop, or by the writer thread. Pure.
 
 Handing a batch to the thread and back costs about a third of the CPU time of a synchronous publish. A slow fsync,
-however, would block the event loop. Only small batches are therefore written inline, and only while recent writes, on
+however, would delay the event loop. Only small batches are therefore written inline, and only while recent writes, on
 either thread, have been fast.
 """
 
@@ -12,7 +12,7 @@ FAST_SYNC_S: Final = 0.001
 """The longest duration of a write, with its fsync, that counts as fast."""
 
 STALL_S: Final = 0.05
-"""One write slower than this suspends inline writing, because a blocked event loop cannot answer other nodes."""
+"""One write slower than this suspends inline writing, because it delays the replies to other nodes."""
 
 RECENT_WRITES: Final = 64
 """Number of recent journal writes whose durations decide whether the event loop may do the next write itself."""

@@ -9,7 +9,9 @@ Rules:
 """
 
 import threading
+from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
@@ -32,6 +34,13 @@ class Post(Protocol):
 
     def __call__(self, callback: Callable[[_T], object], argument: _T, /) -> object:
         """Schedule the callback. This may be called from another thread."""
+
+
+class CallBlocking(Protocol):
+    """A function that runs `work` on the event loop's thread without stopping the loop for long, and then `done`."""
+
+    def __call__(self, work: Callable[[], _T], done: Callable[[_T], object], /) -> None:
+        """Schedule the work. It may run concurrently with the loop's callbacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +68,7 @@ class JournalWriter(Protocol):
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
         """Write and fsync a batch of records. Return True if it is already durable, in which case `done` is not called.
 
-        Otherwise `done(group)` is scheduled on the event loop once it is. Only if `may_block` is true may the caller's
+        Otherwise `done(group)` is scheduled on the event loop once it is. Only if `may_block` is true may the loop's
         thread wait for the disk.
         """
 
@@ -89,7 +98,7 @@ class MemoryWriter:
 class FileWriter:
     """Writes the journal in a daemon thread, which owns `files` and closes them when it exits.
 
-    On a fast disk, small batches are written inline on the caller's thread. `post` must be thread-safe.
+    On a fast disk, small batches are written *inline*, with `call_blocking` if given. `post` must be thread-safe.
     """
 
     def __init__(
@@ -98,6 +107,7 @@ class FileWriter:
         *,
         post: Post,
         on_failure: Callable[[BaseException], object],
+        call_blocking: CallBlocking | None = None,
         rule: InlineRule | None = None,
         guard: Callable[[], None] | None = None,
     ) -> None:
@@ -105,6 +115,9 @@ class FileWriter:
         self._files = files
         self._post = post
         self._on_failure = on_failure
+        self._call_blocking = call_blocking
+        self._inline: deque[tuple[WriteGroup, Done]] = deque()
+        """The write that waits for `call_blocking`. Whoever removes it is responsible for it."""
         self._rule = InlineRule() if rule is None else rule
         self._guard = guard
         self._files_lock = threading.Lock()
@@ -117,40 +130,52 @@ class FileWriter:
         self._thread.start()
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
-        """Write `group` inline and return True, or queue it for the thread, which posts `done` once it is durable.
-
-        An inline write needs `may_block`. After a failure or `close`, nothing is written or reported as durable.
-        """
+        """Queue `group` for writing, and return False. After a failure or `close`, `done` is never called."""
         if (
             may_block
+            and self._call_blocking is not None
             and self._rule.allows(group.record_bytes)
-            and not self._files.has_obsolete_segments
-            and self._files_lock.acquire(blocking=False)
+            and not (self._files.has_obsolete_segments or self._files_lock.locked())
         ):
+            self._inline.append((group, done))
+            self._call_blocking(self._write_inline, _report)
+        else:
+            self._queue((group, done))
+        return False
+
+    def _write_inline(self) -> tuple[WriteGroup, Done] | None:
+        with self._files_lock:
             try:
-                return self._write(group)
+                job = self._inline.popleft()
+            except IndexError:
+                return None
+            try:
+                return job if self._write(job[0]) else None
             except BaseException as error:  # noqa: BLE001  # as in the thread: the owner must stop
                 self._post(self._on_failure, error)
-            finally:
-                self._files_lock.release()
-        else:
-            self._jobs.put((group, done))
-        return False
+                return None
+
+    def _queue(self, job: "_Job | None") -> None:
+        """Queue a job for the thread, after the inline write if that has not started."""
+        if self._inline:
+            with suppress(IndexError):
+                self._jobs.put(self._inline.popleft())
+        self._jobs.put(job)
 
     def sync(self) -> None:
         """Queue an fsync of everything written so far for the writer thread. A failure stops the writer."""
-        self._jobs.put(_Maintenance.SYNC)
+        self._queue(_Maintenance.SYNC)
 
     def shrink(self) -> None:
         """Queue the deletion of obsolete and spare segments for the writer thread. A failure stops the writer."""
-        self._jobs.put(_Maintenance.SHRINK)
+        self._queue(_Maintenance.SHRINK)
 
     def statistics(self) -> WriterStatistics:
         return WriterStatistics(self._writes, self._write_s, self._files.disk_bytes())
 
     def close(self) -> None:
         """Finish the submitted writes, stop the thread and close the files. Blocks until the thread has exited."""
-        self._jobs.put(None)  # stops the thread
+        self._queue(None)  # stops the thread
         self._thread.join()
 
     def _run(self) -> None:
@@ -212,6 +237,11 @@ class FileWriter:
                             self._guard()
                         self._files.prepare()
         return self._jobs.get()
+
+
+def _report(written: tuple[WriteGroup, Done] | None) -> None:
+    if written is not None:
+        written[1](written[0])
 
 
 class _Maintenance(Enum):

@@ -30,7 +30,8 @@ from server.nats.embedded.command import PORT_OFF, ChildConfig
 from server.nats.lobby import Lobby
 from server.node.listeners import HOLD_MAX_S, Listeners
 from server.runtime import systemd
-from server.runtime.loop_timing import EventLoop, TimedSelector
+from server.runtime.event_loop import EventLoop
+from server.runtime.loop_timing import TimedSelector
 
 from . import typed_values
 from .flag_table import BY_NAME

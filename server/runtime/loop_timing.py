@@ -7,7 +7,6 @@ nodes' replies within its lease. Work that grows with the number of channels, su
 in time slices (`server/runtime/time_slices.py`).
 """
 
-import asyncio
 import logging
 import selectors
 import time
@@ -42,12 +41,6 @@ STALLED_TEXT: Final = "The event loop stalled while waiting for the CPU or the d
 
 LOAD_SPAN_S: Final = 60.0
 """The window over which the load is averaged, in seconds. In a shorter one, every burst would look like overload."""
-
-
-class EventLoop(asyncio.SelectorEventLoop):
-    """An event loop whose `time` is `time.monotonic` itself, which saves about 20 Python calls per log entry."""
-
-    time = staticmethod(time.monotonic)
 
 
 class TimedSelector(selectors.DefaultSelector):

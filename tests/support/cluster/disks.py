@@ -9,6 +9,8 @@ import os
 import shutil
 import struct
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -103,6 +105,15 @@ class ImageDisk:
             fcntl.ioctl(descriptor, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_LOG_FLUSH))
         finally:
             os.close(descriptor)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Block all writes, as a snapshot tool does."""
+        run("fsfreeze", "--freeze", str(self.path))
+        try:
+            yield
+        finally:
+            run("fsfreeze", "--unfreeze", str(self.path))
 
     def restore_power(self) -> None:
         """See Disk."""

@@ -37,6 +37,14 @@ async def written(writer, log) -> None:
     log.done(group)
 
 
+def soon(work, done):
+    asyncio.get_running_loop().call_soon(lambda: done(work()))
+
+
+def at_once(work, done):
+    done(work())
+
+
 async def prepared(files) -> None:
     """Wait until the thread has written all zeros ahead: it leaves the files alone then."""
     async with asyncio.timeout(DEADLINE_S):
@@ -176,7 +184,9 @@ async def test_caller_and_thread_write_one_journal(tmp_path):
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
     rule = Alternating()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, rule=rule)
+    writer = FileWriter(
+        journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, rule=rule, call_blocking=soon
+    )
     for index in range(1, 200):
         journal.log.add(command(index), index, 1)
         await written(writer, journal.log)
@@ -199,6 +209,7 @@ async def test_caller_that_may_not_block_does_not_write(tmp_path):
         post=asyncio.get_running_loop().call_soon_threadsafe,
         on_failure=pytest.fail,
         rule=AlwaysInline(),
+        call_blocking=pytest.fail,
     )
     journal.log.add(command(1), 1, 1)
     writer.submit(journal.log.take(), done.set_result, may_block=False)
@@ -223,7 +234,9 @@ async def test_failure_of_the_caller_is_the_last_word_too(tmp_path):
     loop = asyncio.get_running_loop()
     failed = loop.create_future()
     rule = AlwaysInline()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=failed.set_result, rule=rule)
+    writer = FileWriter(
+        journal.files, post=loop.call_soon_threadsafe, on_failure=failed.set_result, rule=rule, call_blocking=soon
+    )
     journal.log.add(command(1), 1, 1)
     await written(writer, journal.log)
     before = contents(tmp_path)
@@ -268,6 +281,23 @@ def reuse(descriptor, file):
         os.close(opened)
 
 
+def test_close_finishes_an_inline_write_that_has_not_started(tmp_path):
+    journal, posted, waiting = open_small(tmp_path), [], []
+    writer = FileWriter(
+        journal.files,
+        post=lambda _, group: posted.append(group),
+        on_failure=pytest.fail,
+        rule=AlwaysInline(),
+        call_blocking=lambda *calls: waiting.append(calls),
+    )
+    journal.log.add(command(1), 1, 1)
+    writer.submit(group := journal.log.take(), pytest.fail, may_block=True)
+    writer.close()
+    for calls in waiting:
+        at_once(*calls)
+    assert posted == [group]
+
+
 def test_nothing_is_written_after_close(tmp_path):
     """A small group submitted after `close` is discarded. It must not reach a file that reuses the descriptor."""
     journal = open_small(tmp_path / "j")
@@ -276,7 +306,7 @@ def test_nothing_is_written_after_close(tmp_path):
     def post(*call):
         told.append(call)
 
-    writer = FileWriter(journal.files, post=post, on_failure=print, rule=AlwaysInline())
+    writer = FileWriter(journal.files, post=post, on_failure=print, rule=AlwaysInline(), call_blocking=at_once)
     descriptor = journal.files._descriptor
     writer.close()
     reuse(descriptor, tmp_path / "other")
@@ -299,7 +329,9 @@ def test_nothing_is_written_after_the_thread_has_ended(tmp_path):
             raise RuntimeError("the loop is closed")
         call(argument)
 
-    writer = FileWriter(journal.files, post=post, on_failure=failures.put, rule=Scripted(first=1))
+    writer = FileWriter(
+        journal.files, post=post, on_failure=failures.put, rule=Scripted(first=1), call_blocking=at_once
+    )
     descriptor = journal.files._descriptor
     journal.log.add(command(1), 1, 1)
     writer.submit(journal.log.take(), print, may_block=True)
@@ -323,6 +355,7 @@ def test_guard_is_asked_before_each_write(tmp_path, may_block):
         post=lambda call, argument: call(argument),
         on_failure=failures.put,
         rule=AlwaysInline(),
+        call_blocking=at_once,
         guard=(tmp_path / "nothing").stat,
     )
     journal.log.add(command(1), 1, 1)

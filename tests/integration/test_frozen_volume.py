@@ -1,0 +1,75 @@
+"""The volume is frozen, as for a snapshot, and the server keeps doing what needs no disk."""
+
+import asyncio
+import urllib.request
+from contextlib import closing
+
+import pytest
+
+from raft.journal.inline_rule import RECENT_WRITES
+from server.protocol import stan_pb2 as pb
+from server.storage.disk_watch import MEASURE_INTERVAL_S
+from tests.support.cluster import capabilities
+from tests.support.cluster.capabilities import Capability
+from tests.support.cluster.disks import ImageDisk, run_directory
+from tests.support.raw_client import RawClient
+from tests.support.server_process import READY_TEXT, ServerProcess
+
+pytestmark = pytest.mark.skipif(
+    Capability.IMAGE_DISKS in capabilities.missing(), reason="no disk images can be mounted"
+)
+
+DEADLINE_S = 30
+ENDPOINTS = (
+    "/healthz?kind=live",
+    "/streaming/serverz",
+    "/streaming/channelsz?subs=1",
+    "/streaming/statusz",
+    "/metrics",
+)
+
+
+@pytest.fixture
+def disk():
+    with closing(ImageDisk(run_directory())) as image:
+        yield image
+
+
+async def keep_asking(server, client):
+    """Ping the server and query it for longer than the interval of its periodic work."""
+    for _ in range(5):
+        await asyncio.sleep(MEASURE_INTERVAL_S / 2)
+        assert (await client.ping(timeout_s=DEADLINE_S)).error == ""
+        for path in ENDPOINTS:
+            with urllib.request.urlopen(server.monitoring_url + path, timeout=DEADLINE_S) as response:
+                assert response.status == 200
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_publishing", [False, True])
+async def test_pings_probes_and_stored_messages_are_served(disk, is_publishing):
+    """O885: the messages are read from LMDB, the server logs to the volume, and a publish blocks in the journal."""
+    with ServerProcess(directory=disk.path / "data") as server:
+        async with await RawClient.connect(server.port, "filler") as client:
+            for _ in range(20):
+                await client.publish("old", bytes(100_000))
+    log = disk.path / "stan.log"
+    with ServerProcess(
+        directory=disk.path / "data", monitoring=True, options=("-SV", "-l", str(log))
+    ).spawned() as server:
+        async with asyncio.timeout(DEADLINE_S):
+            while not (log.exists() and READY_TEXT in log.read_text()):
+                await asyncio.sleep(0.05)
+        async with await RawClient.connect(server.port, "app") as client:
+            old = await client.subscribe("old", start=pb.First, max_in_flight=1, auto_ack=False)
+            await old.wait_count(1)
+            for _ in range(2 * RECENT_WRITES):
+                await client.publish("new", b"x")
+            with disk.frozen():
+                waiting = [client.publish_nowait(name, b"x") for name in ("new", "newer")] if is_publishing else []
+                await keep_asking(server, client)
+                for seq in range(1, 20):
+                    old.ack(seq)
+                    await old.wait_count(seq + 1, timeout_s=DEADLINE_S)
+                assert not any(answer.done() for answer in waiting)
+            assert [answer.error for answer in await asyncio.gather(*waiting)] == [""] * len(waiting)
