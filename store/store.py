@@ -17,7 +17,7 @@ The writer thread reports back to that thread through `Callbacks.post`.
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
@@ -296,6 +296,15 @@ class Store:
         It is empty beyond the end of the channel. Raises CorruptionError, naming the channel and the sequence.
         """
         return self._reading.messages(channel, seq, max_count, max_bytes)
+
+    @property
+    def unreadable(self) -> Mapping[int, int]:
+        """By channel ID, a sequence that could not be read. An entry remains until `recheck_unreadable` removes it."""
+        return self._reading.unreadable
+
+    def recheck_unreadable(self) -> None:
+        """Forget the unreadable messages that have been removed or can be read again."""
+        self._reading.recheck_unreadable(self.state.channels_by_id)
 
     def next_block(self, channel: Channel, seq: int) -> int:
         """Return the first sequence of the next block after the unreadable message `seq`, so that it can be skipped.

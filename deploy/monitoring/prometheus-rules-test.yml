@@ -521,7 +521,18 @@ tests:
         values: "5x60"
       - series: stan_journal_sync_seconds_count{job="stan", instance="b"}
         values: "9x60"
+      - series: stan_unreadable_channels{job="stan", instance="a"}
+        values: "0x60"
+      - series: stan_unreadable_channels{job="stan", instance="b"}
+        values: "2x60"
     alert_rule_test:
+      - alertname: StanStoreUnreadable
+        eval_time: 15s
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, instance: b}
+            exp_annotations:
+              summary: "b cannot read messages from its store"
+              description: "Subscribers that reach an unreadable message receive nothing further. In a cluster, replace the node. Otherwise restore a backup, or drop the unreadable messages. See `stan-admin status` and `stan-admin manual repair damaged-data`."
       - alertname: StanDiskLow
         eval_time: 15s
         exp_alerts:

@@ -206,6 +206,14 @@ groups:
 
   - name: nats-streaming-storage
     rules:
+      - alert: StanStoreUnreadable
+        expr: stan_unreadable_channels > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot read messages from its store"
+          description: "Subscribers that reach an unreadable message receive nothing further. In a cluster, replace the node. Otherwise restore a backup, or drop the unreadable messages. See `stan-admin status` and `stan-admin manual repair damaged-data`."
+
       - alert: StanDiskLow
         expr: stan_disk_low == 1
         labels:

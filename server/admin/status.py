@@ -16,7 +16,7 @@ from server.admin import original
 from server.admin.columns import ALARMING, Column, Columns, short, uptime
 from server.admin.monitoring_client import DEFAULT_URLS, SERVER_PATH, Entry, Monitor, MonitorError, Urls, open_monitors
 from server.admin.output import AsJson, clean, show
-from server.monitoring.node_status import NO_LEADER
+from server.monitoring.node_status import NO_LEADER, UNREADABLE
 from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
 from server.monitoring.status.problems import (
     SERVER,
@@ -44,7 +44,7 @@ HAS_LEADER: Final = "stan_leader_known"
 PEER_UP: Final = "stan_raft_peer_up"
 LEVEL_AWAITED: Final = "stan_feature_level_awaited"
 
-HEALTH_KINDS: Final = ("not_ready", "publishes_refused", "disk_low")
+HEALTH_KINDS: Final = ("not_ready", "store_unreadable", "publishes_refused", "disk_low")
 """The kinds of problems that already appear in a node's `error` field, and so are left out of its `warning`."""
 
 GROUP: Final = Column("GROUP")
@@ -90,7 +90,10 @@ class NodeRow:
 
     url: str
     health: str
-    """`ready`, `degraded` (low on disk space, or a channel has no owner), `no leader`, `not ready` or `unreachable`."""
+    """`ready`, `degraded`, `no leader`, `not ready` or `unreachable`.
+
+    A degraded node is low on disk space, cannot read some messages, or knows of a channel without an owner.
+    """
     error: str = ""
     """The reason why `health` is not `ready`."""
     warning: str = ""
@@ -305,13 +308,15 @@ def read_problems(
     status = monitor.get_optional_json(STATUS_PATH)
     peers = monitor.series(PEER_UP) if status is None and role == "leader" else []
     unowned, stale = serverz.get("unowned_channels", ()), serverz.get("stale_channels", ())
+    damage = health[1] if health[1].startswith(UNREADABLE) else ""
     facts = Facts(
         own=NodeFacts(
             id=serverz.get("node_id", ""),
             version=serverz["version"],
             is_serving=role in SERVING_ROLES,
             unready=health[1] if health[0] == "not ready" else "",
-            shortage=health[1] if health[0] == "degraded" else "",
+            damage=damage,
+            shortage=health[1] if health[0] == "degraded" and not damage else "",
             load=metrics.get(LOAD),
         ),
         has_leader=metrics.get(HAS_LEADER) != 0 or role in ("ft_active", "standalone"),

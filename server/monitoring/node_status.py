@@ -10,9 +10,13 @@ nothing.
 
 A node that is short of disk space is degraded, but stays ready while it is in sync: subscribers and operators must
 reach it to drain and delete data (O602).
+
+A node that cannot read some messages is not ready, unless it is the one that serves clients. That node is degraded,
+because clients have no other server for the undamaged channels (O857).
 """
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
@@ -28,6 +32,9 @@ takes well under a second.
 
 NOT_A_MEMBER: Final = "this node is not a member of the cluster: it was removed, or has not finished joining"
 NOT_IN_SYNC: Final = "this node has not caught up with the leader"
+
+UNREADABLE: Final = "the store is damaged or unreadable"
+"""The beginning of the reason for unreadable messages, by which `stan-admin` recognises it."""
 
 
 class ServerState(StrEnum):
@@ -81,6 +88,8 @@ class NodeStatus:
     """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
     store_error: str = ""
     """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
+    unreadable: Mapping[str, int] = field(default_factory=dict)
+    """By channel name, the sequence of a message that this node has failed to read from its store."""
     space_shortage: str = ""
     """A message that names the nearly full disk or store and the consequence (O602); empty if there is enough space."""
     is_backlog_full: bool = False
@@ -95,9 +104,23 @@ class SnapshotSpace:
     room_bytes: int
 
 
+def damage(node: NodeStatus) -> str:
+    """Describe the node's unreadable messages, or return an empty string if it has found none."""
+    if not node.unreadable:
+        return ""
+    name, others = min(node.unreadable), len(node.unreadable) - 1
+    more = f", nor can messages of {others} more {'channel' if others == 1 else 'channels'}" if others else ""
+    return f'{UNREADABLE}: message {node.unreadable[name]} of channel "{name}" cannot be read{more}'
+
+
+def degradation(node: NodeStatus) -> str:
+    """Return the faults that a node can have while it is ready, or an empty string."""
+    return "; ".join(filter(None, (damage(node), node.space_shortage)))
+
+
 def is_degraded(node: NodeStatus) -> bool:
-    """Return whether the node is ready to serve but reports low disk space."""
-    return bool(node.space_shortage) and not ready(node, needs_leader=False)
+    """Return whether the node is ready to serve but reports unreadable messages or low disk space."""
+    return bool(degradation(node)) and not ready(node, needs_leader=False)
 
 
 def live(node: NodeStatus) -> str:
@@ -125,6 +148,8 @@ def _dependency_error(node: NodeStatus) -> str:
     """Return the current problem with the store or the NATS server, or an empty string."""
     if node.store_error:
         return node.store_error
+    if node.unreadable and not node.is_serving:
+        return damage(node)
     if not node.is_nats_connected:
         return "not connected to the NATS server"
     if node.nats_refusal:

@@ -156,6 +156,7 @@ class NodeMonitoringSource:
             is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),
             snapshot_status="" if raft is None else raft.snapshot_status,
             store_error="" if self.data is None else self.data.store.write_error,
+            unreadable=self._unreadable(),
             space_shortage="" if self.router is None else self.router.shortage,
             is_backlog_full=self._leadership is not None and self._leadership.components.publish_gate.is_full,
         )
@@ -206,6 +207,12 @@ class NodeMonitoringSource:
     @property
     def _leadership(self) -> Leadership | None:
         return None if self.router is None else self.router.leadership
+
+    def _unreadable(self) -> dict[str, int]:
+        if self.data is None:
+            return {}
+        channels, unreadable = self.data.store.state.channels_by_id, self.data.store.unreadable
+        return {channels[key].name: seq for key, seq in unreadable.items() if key in channels}
 
     def _is_standby(self) -> bool:
         return self.takeover is not None or (self.ft_group is not None and self.data is None)
@@ -262,6 +269,8 @@ class NodeMonitoringSource:
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
+        if (store := self.store()) is not None:
+            store.recheck_unreadable()
 
 
 def _delivery(leadership: Leadership) -> DeliveryStatistics:

@@ -6,7 +6,7 @@ messages. The cache is limited in bytes and evicts the least recently used block
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 from typing import Final, Protocol
@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from store.constants import READ_CACHE_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
-from store.errors import CorruptionError, InvariantError, NotLoadedError
+from store.errors import CorruptionError, InvariantError, NotLoadedError, StoreError, UnreadableError
 from store.machine.state import Channel
 
 SPLIT_OVERHEAD_BYTES: Final = 64
@@ -71,6 +71,8 @@ class ChannelReader:
     def __init__(self, reader: BlockSource, cache_max_bytes: int = READ_CACHE_MAX_BYTES) -> None:
         self.has_missed = False
         """Whether `messages` has been asked for a message that is older than the recent blocks in memory."""
+        self.unreadable: dict[int, int] = {}
+        """By channel ID, the highest sequence that could not be read. An unreachable database does not count."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
@@ -163,10 +165,35 @@ class ChannelReader:
         if recent is not None:
             first_seq, data = recent.first_seq, recent.data
         else:
-            first_seq, data = self._reader.block_at(channel.channel_id, seq)
+            first_seq, data = self._stored_block(channel.channel_id, seq)
         messages = block.split(data)
         self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
         return first_seq, messages
+
+    def _stored_block(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        try:
+            return self._reader.block_at(channel_id, seq)
+        except (NotLoadedError, UnreadableError):
+            raise
+        except StoreError:
+            self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
+            raise
+
+    def recheck_unreadable(self, channels: Mapping[int, Channel]) -> None:
+        """Forget the unreadable messages that have been removed or can be read again. `channels` is keyed by ID.
+
+        A call ends at the first read that fails, and the next call continues with another channel.
+        """
+        for channel_id, seq in list(self.unreadable.items()):
+            if channel_id not in channels or seq < channels[channel_id].first_seq:
+                del self.unreadable[channel_id]
+        for channel_id in list(self.unreadable):
+            seq = self.unreadable.pop(channel_id)
+            try:
+                self._reader.block_at(channel_id, seq)
+            except StoreError:
+                self.unreadable[channel_id] = seq
+                return
 
     def _add_to_cache(self, channel_id: int, split: Split) -> None:
         replaced = self._cache.pop(channel_id, None)

@@ -5,9 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from server.monitoring.node_status import UNREADABLE
 from server.protocol import stan_pb2 as pb
 from tests.conformance.cluster_steps import leader_of, make_lead
 from tests.conformance.steps import Clients, publish_numbered
+from tests.support.pages import fetch, wait_page
+from tests.support.ports import free_port
 from tests.support.server_process import SIGTERM_STATUS
 from tests.support.three_nodes import ThreeNodes
 
@@ -18,7 +21,10 @@ PAYLOAD = b"this one is damaged on one disk"
 
 @pytest.mark.asyncio
 async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None:
-    """B238: another node delivers that message and the following ones. The damaged node continues as a follower."""
+    """B238: another node delivers that message and the following ones. The damaged node continues as a follower.
+
+    O857: it is not ready, and is listed with the remedy.
+    """
     with ThreeNodes() as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=nodes.cluster_id)
@@ -28,6 +34,7 @@ async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None
             damaged = (await asyncio.to_thread(nodes.followers))[0]
             assert await asyncio.to_thread(damaged.stop) == SIGTERM_STATUS
             assert damage(damaged.directory) >= 1
+            damaged.monitoring_port = free_port()
             damaged.spawn()
             await asyncio.to_thread(damaged.wait_for_log, "Store location")
             await make_lead(nodes, client, damaged, b"taken")
@@ -44,6 +51,14 @@ async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None
             await subscription.wait_count(10)
             assert damaged.is_running
             assert (await leader_of(nodes)).leads_in > term
+            health = fetch(f"{damaged.monitoring_url}/healthz?kind=ready")
+            assert (health.status, UNREADABLE in health.text) == (503, True)
+            listed = await asyncio.to_thread(
+                wait_page,
+                f"{damaged.monitoring_url}/streaming/statusz",
+                lambda status: [problem["kind"] for problem in status["problems"]] == ["store_unreadable"],
+            )
+            assert listed["problems"][0]["advice"].startswith("Replace this node")
 
 
 def damage(directory: Path) -> int:

@@ -13,6 +13,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, publish_numbered, publish_unless_lost
 from tests.conformance.test_start_and_stop import fatal_line, refused_start
+from tests.support.admin_process import in_process
+from tests.support.pages import fetch, wait_page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -132,6 +134,35 @@ async def test_damaged_messages_are_dropped_on_request(tmp_path: Path) -> None:
         first, last = int(lost[1]), int(lost[2])
         assert first <= 20 <= last
         assert await stored_payloads(server, MESSAGES - (last + 1 - first)) == contents[: first - 1] + contents[last:]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("-ft_group", "ft")], ids=["standalone", "ft"])
+@pytest.mark.asyncio
+async def test_unreadable_store_is_reported_until_it_is_readable(tmp_path: Path, options: tuple[str, ...]) -> None:
+    """O857: the only server stays ready for its other channels. The report does not depend on a waiting subscriber."""
+    content = b"damaged" * 1000
+    with ServerProcess(directory=tmp_path, options=options) as server:
+        async with Clients(server.url) as clients:
+            await (await clients.connect()).publish("c", content)
+    data = tmp_path / "store" / "data.mdb"
+    offset = data.read_bytes().index(content)
+    flip(data, offset)
+    with ServerProcess(directory=tmp_path, options=options, monitoring=True) as server:
+        url = server.monitoring_url
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            await client.unsubscribe(await client.subscribe("c", start=pb.First))
+            health = wait_page(f"{url}/healthz", lambda health: health["status"] == "degraded")
+            assert 'message 1 of channel "c" cannot be read' in health["error"]
+            assert "\nstan_unreadable_channels 1\n" in fetch(f"{url}/metrics").text
+            status = in_process("status", "--monitor", url, "--json")
+            assert status.status == 1
+            assert re.findall(r'"kind": *"(\w+)"', status.out) == ["store_unreadable"]
+            assert "stan-admin manual repair damaged-data" in in_process("status", "--monitor", url).out
+            await publish_numbered(client, "other", 1)
+        flip(data, offset)
+        wait_page(f"{url}/healthz?kind=ready", lambda health: health == {"status": "ok"})
 
 
 @pytest.mark.asyncio

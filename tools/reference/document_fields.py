@@ -497,7 +497,7 @@ DOCUMENTS: Final = (
         "",
         _health,
         {
-            "status": "`ok`, `degraded` (ready, but low on space) or `unavailable`",
+            "status": "`ok`, `degraded` (ready, but low on space or unable to read some messages) or `unavailable`",
             "error": "the reason, unless `ok`",
         },
     ),

@@ -15,7 +15,7 @@ from typing import Final
 from server.config.units import SECOND_NS
 from server.monitoring.counts import SLICE_SIZE, Totals, totals
 from server.monitoring.json_text import uptime
-from server.monitoring.node_status import ready
+from server.monitoring.node_status import degradation, ready
 from server.monitoring.response import CHUNK_US, Fragment, Fragments, into_chunks
 from server.monitoring.source import Internals, MonitoringSource, Traffic
 from server.monitoring.status.view import NON_MEMBER, StatusView
@@ -86,7 +86,7 @@ class Overview:
             "role": server.role if server.is_member else NON_MEMBER,
             "node_id": server.node_id,
             "uptime": uptime(source.now_ns() - server.started_ns),
-            "problem": ready(server, needs_leader=True) or server.space_shortage,
+            "problem": ready(server, needs_leader=True) or degradation(server),
             "clients": len(state.clients),
             "subscriptions": len(state.subscriptions) + sums.offline_groups,
             "channels": len(state.channels),

@@ -8,7 +8,7 @@ import json
 from enum import StrEnum
 from typing import Final
 
-from server.monitoring.node_status import NodeStatus, live, ready
+from server.monitoring.node_status import NodeStatus, degradation, live, ready
 from server.monitoring.response import EndpointResponse, text_response
 from server.monitoring.routes import KIND, parameters
 
@@ -35,7 +35,7 @@ def respond(query: str, status: NodeStatus) -> EndpointResponse:
     document = {"status": "ok"}
     if reason:
         document = {"status": "unavailable", "error": reason}
-    elif status.space_shortage and kind != ProbeKind.LIVE:
-        document = {"status": "degraded", "error": status.space_shortage}
+    elif kind != ProbeKind.LIVE and (faults := degradation(status)):
+        document = {"status": "degraded", "error": faults}
     body = json.dumps(document, separators=(",", ":"))
     return EndpointResponse(503 if reason else 200, "application/json", [body], (("Access-Control-Allow-Origin", "*"),))

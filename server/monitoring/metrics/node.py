@@ -114,6 +114,12 @@ HEALTH: Final[tuple[MetricReader[NodeStatus], ...]] = (
         lambda node: not ready(node, needs_leader=False),
     ),
     _gauge(
+        "stan_unreadable_channels",
+        "Number of channels with a message that this node has failed to read from its store.",
+        lambda node: len(node.unreadable),
+        "channels",
+    ),
+    _gauge(
         "stan_serving",
         "1 if this node is serving clients as the leader, confirmed by a quorum.",
         lambda node: node.is_serving,

@@ -31,6 +31,8 @@ class NodeFacts:
     """Whether the node serves clients, as a leader, an active server of an FT group or a standalone server."""
     unready: str = ""
     """The reason why the node fails its readiness check."""
+    damage: str = ""
+    """A message that names the unreadable messages in the node's store; empty if it has found none."""
     shortage: str = ""
     """A message that names the nearly full disk or store and the consequence; empty if there is enough space."""
     stream_advice: str = ""

@@ -167,7 +167,13 @@ def _unchecked(facts: Facts) -> Problem:
 
 
 def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
-    if node.unready:
+    if node.damage:
+        remedy = "Restore a backup, or drop the unreadable messages"
+        if node.id:
+            remedy = "Replace this node if another member is intact, and otherwise restore a backup"
+        advice = f"{remedy}: `stan-admin manual repair damaged-data`"
+        yield _at_node(node.id, "store_unreadable", ERROR, node.damage, advice)
+    if node.unready not in ("", node.damage):
         yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
     space = node.snapshot_space
     if space is not None and not node.shortage and space.size_bytes > SNAPSHOT_SHARE_MAX * space.room_bytes:

@@ -7,7 +7,7 @@ from typing import Final
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
 from server.monitoring.commands import connection_options
-from server.monitoring.node_status import NodeStatus, ready
+from server.monitoring.node_status import NodeStatus, damage, ready
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import ROLES, Internals, MonitoringSource
 from server.storage.streams.usage import describe_streams
@@ -88,6 +88,7 @@ class StatusView:
             version=VERSION,
             is_serving=status.is_serving,
             unready=ready(status, needs_leader=False),
+            damage=damage(status),
             shortage=status.space_shortage,
             stream_advice="" if internals.storage is None else describe_streams(internals.storage.stream_sizes),
             is_backlog_full=status.is_backlog_full,

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from store.entries import block
 from store.entries.operations import Limits
-from store.errors import CorruptionError, InvariantError
+from store.errors import CorruptionError, InvariantError, StoreError, UnreadableError
 from store.machine.reading import SPLIT_OVERHEAD_BYTES, ChannelReader
 from store.machine.state import Channel
 from store.machine.tail import Block, Tail
@@ -139,3 +139,58 @@ def test_what_is_before_an_unreadable_block_is_read():
     with pytest.raises(CorruptionError):
         reading.messages(channel, 3, 10, 10_000)
     assert reading.messages(channel, 5, 10, 10_000)[0] == 5
+
+
+class FailingDisk(Disk):
+    """Raises `error` for the channels in `failing`."""
+
+    def __init__(self, error: StoreError, *failing: int) -> None:
+        super().__init__()
+        self.blocks = make([3, 3])[1].blocks
+        self.error, self.failing = error, set(failing)
+
+    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        found = super().block_at(channel_id, seq)
+        if channel_id in self.failing:
+            raise self.error
+        return found
+
+
+def fail_to_read(reader: ChannelReader, channel_id: int, *seqs: int) -> Channel:
+    channel = Channel(channel_id, f"c{channel_id}", Limits(0, 0, 0))
+    channel.first_seq, channel.last_seq = 1, 6
+    for seq in seqs:
+        with pytest.raises(StoreError):
+            reader.messages(channel, seq, 1, SIZE)
+    return channel
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (CorruptionError("data.mdb", "a store", "MDB_CORRUPTED"), {1: 5}),
+        (StoreError("data.mdb: Input/output error"), {1: 5}),
+        (UnreadableError("the database", "connection refused"), {}),
+    ],
+)
+def test_failed_reads_are_recorded(error: StoreError, expected: dict[int, int]) -> None:
+    """O857: the highest sequence is kept, because limits remove it last."""
+    reader = ChannelReader(FailingDisk(error, 1))
+    fail_to_read(reader, 1, 5, 2)
+    assert reader.unreadable == expected
+
+
+def test_unreadable_messages_are_forgotten_when_removed_or_readable() -> None:
+    """O857: a check makes at most one read that fails, and a damaged channel does not keep the others listed."""
+    disk = FailingDisk(CorruptionError("block", "a checksum", "another"), 1, 2, 3, 4)
+    reader = ChannelReader(disk)
+    channels = {channel_id: fail_to_read(reader, channel_id, 2) for channel_id in (1, 2, 3, 4)}
+    channels[1].first_seq, disk.reads = 2, 0
+    reader.recheck_unreadable(channels)
+    assert (sorted(reader.unreadable), disk.reads) == ([1, 2, 3, 4], 1)
+    channels[1].first_seq = 3
+    del channels[2]
+    disk.failing.remove(4)
+    for _ in range(2):
+        reader.recheck_unreadable(channels)
+    assert reader.unreadable == {3: 2}

@@ -6,7 +6,15 @@ from dataclasses import replace
 import pytest
 
 from server.monitoring.endpoints.health import respond
-from server.monitoring.node_status import LAG_MAX_ENTRIES, NOT_A_MEMBER, NOT_IN_SYNC, NodeStatus, live, ready
+from server.monitoring.node_status import (
+    LAG_MAX_ENTRIES,
+    NOT_A_MEMBER,
+    NOT_IN_SYNC,
+    UNREADABLE,
+    NodeStatus,
+    live,
+    ready,
+)
 from tests.support.monitoring_source import STANDALONE
 
 FOLLOWER = replace(STANDALONE, is_clustered=True, is_serving=False)
@@ -125,6 +133,23 @@ def test_node_without_space_is_degraded_but_ready(query: str, status: int, docum
     """O602: a readiness probe must not cut off the clients that can free the space."""
     found, body = asked(query, replace(STANDALONE, space_shortage="no room"))
     assert (found, json.loads(body)) == (status, document)
+
+
+@pytest.mark.parametrize(
+    ("node", "status", "word"),
+    [
+        (STANDALONE, 200, "degraded"),
+        (replace(FOLLOWER, is_serving=True), 200, "degraded"),
+        (FOLLOWER, 503, "unavailable"),
+    ],
+)
+def test_node_with_unreadable_messages_is_ready_only_while_it_serves(node: NodeStatus, status: int, word: str) -> None:
+    """O857: a restart would not repair the store, so the node stays live."""
+    node = replace(node, unreadable={"b": 1, "a": 7})
+    reason = 'message 7 of channel "a" cannot be read, nor can messages of 1 more channel'
+    found, body = asked("kind=ready", node)
+    assert (found, json.loads(body)) == (status, {"status": word, "error": f"{UNREADABLE}: {reason}"})
+    assert asked("kind=live", node) == (200, '{"status":"ok"}')
 
 
 def test_writable_includes_ready() -> None:

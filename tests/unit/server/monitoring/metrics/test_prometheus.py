@@ -322,6 +322,7 @@ def test_figures_without_labels(source):
     """Each with the figure that its name says."""
     assert plain(source) == {
         "stan_ready": 1,
+        "stan_unreadable_channels": 0,
         "stan_serving": 1,
         "stan_leader_known": 1,
         "stan_channels": 4,
