@@ -19,7 +19,7 @@ from tests.support import log_allowances
 EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "no kubectl on", "no systemd on", "the programs of Kubernetes")
 """Parts of the reasons for skips that remain after `tools/setup all` has run as root on Debian."""
 
-SLOW_DIRECTORIES = ("tests/integration/", "tests/deploy/", "tests/containers/")
+SLOW_DIRECTORIES = ("tests/integration/", "tests/deploy/", "tests/containers/", "tests/machines/")
 
 settings.register_profile("seeded", settings.get_profile("ci"), derandomize=False)  # for tools/soak
 settings.load_profile("ci")  # random tests draw the same inputs everywhere, each time

@@ -25,7 +25,7 @@ STATIC: Final = (
     Step("types", (*PYTHON, "mypy")),
 )
 
-OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers")
+OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines")
 """The directories without quick tests."""
 
 QUICK_GROUPS: Final = (
@@ -89,6 +89,7 @@ def remaining_steps() -> list[Step]:
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,fuzz")),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
+        Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
         Step("deploy", ("tools/checks/deploy",), slots=2),
         Step("versions", ("tools/checks/versions",), slots=2, is_optional=True),
     ]

@@ -1,0 +1,16 @@
+"""An FT group on NFS. `tools/nfs_rounds.py` covers further faults and NFS versions."""
+
+import pytest
+
+from tests.support.machines.nfs_faults import Episode, Fault, run_episode
+from tests.support.machines.nfs_group import NfsGroup
+from tests.support.machines.site import Site
+
+pytestmark = pytest.mark.timeout(600)
+
+
+def test_former_active_server_cannot_damage_the_store(site: Site) -> None:
+    """O462: the cable is cut until the standby serves. When it is back, the old kernel sends the writes it held."""
+    group = NfsGroup(site, "4.1", compact_interval_s=300)
+    run_episode(group, Episode((Fault.CABLE,), None))
+    assert group.check_from_fresh_kernel() == []
