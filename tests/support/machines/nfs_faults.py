@@ -65,7 +65,10 @@ def _draw_episode(chance: random.Random, version: str) -> Episode:
     if fault is Fault.KILL:
         return Episode((fault,), 0)
     is_machine_silent = fault in (Fault.CABLE, Fault.SUSPEND, Fault.POWER)
-    faults = (fault, Fault.NFS_RESTART) if is_machine_silent and chance.random() < 0.25 else (fault,)
+    has_restart = is_machine_silent and chance.random() < 0.25
+    if version == "3" and fault is not Fault.POWER:  # the restart would release the lock, and NFS 3 cannot fence
+        has_restart = False
+    faults = (fault, Fault.NFS_RESTART) if has_restart else (fault,)
     if is_machine_silent and version != "3" and chance.random() < 0.7:  # the locks of NFS 3 do not expire
         return Episode(faults, None)
     return Episode(faults, chance.randint(1, 2 * nfs.LEASE_S))
