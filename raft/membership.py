@@ -14,7 +14,7 @@ Rules (Raft dissertation, section 4.1):
 
 import struct
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 import google_crc32c
@@ -23,6 +23,7 @@ from google.protobuf.message import DecodeError
 from raft import membership_pb2 as pb
 from raft.constants import MEMBERS_MAX, NODE_ID_MAX_BYTES
 from raft.errors import WireError
+from raft.history import History, decode_history, encode_history
 from raft.journal.identity import INCARNATION_DIGITS, is_incarnation
 
 GENESIS_BYTES: Final = 16
@@ -46,13 +47,15 @@ class Configuration:
 
     genesis: bytes
     members: tuple[Member, ...]
+    history: History = field(default=(), compare=False)
+    """The latest leaderships of the log. Earlier releases ignore them, but store the encoded configuration as it is."""
 
     @classmethod
-    def of(cls, genesis: bytes, members: Iterable[Member]) -> "Configuration":
+    def of(cls, genesis: bytes, members: Iterable[Member], history: History = ()) -> "Configuration":
         """Create a configuration from `members`, given in any order. Their node IDs must be unique."""
         ordered = tuple(sorted(members))
         assert len({member.node_id for member in ordered}) == len(ordered), ordered
-        return cls(genesis, ordered)
+        return cls(genesis, ordered, history)
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -69,14 +72,15 @@ class Configuration:
     def with_member(self, member: Member) -> "Configuration":
         """Return a copy that includes `member`, in place of any existing member with the same node ID."""
         others = [other for other in self.members if other.node_id != member.node_id]
-        return Configuration.of(self.genesis, [*others, member])
+        return Configuration.of(self.genesis, [*others, member], self.history)
 
     def without(self, node_id: str) -> "Configuration":
-        return Configuration.of(self.genesis, [member for member in self.members if member.node_id != node_id])
+        others = [member for member in self.members if member.node_id != node_id]
+        return Configuration.of(self.genesis, others, self.history)
 
     def encode(self) -> bytes:
         """Serialize the configuration as the command of a log entry, without the type byte."""
-        record = pb.Configuration(genesis=self.genesis)
+        record = pb.Configuration(genesis=self.genesis, history=encode_history(self.history))
         for member in self.members:
             record.members.add(node_id=member.node_id, incarnation=member.incarnation)
         return record.SerializeToString(deterministic=True)
@@ -97,7 +101,7 @@ def decode_configuration(data: bytes | memoryview) -> Configuration:
         check_member(member)
     if len({member.node_id for member in members}) != len(members):
         raise WireError(f"configuration names a node twice: {[member.node_id for member in members]}")
-    return Configuration.of(record.genesis, members)
+    return Configuration.of(record.genesis, members, decode_history(record.history))
 
 
 def decode_optional_configuration(data: bytes) -> Configuration | None:

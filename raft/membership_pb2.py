@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15raft/membership.proto\x12\x0estreaming.raft\".\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\"I\n\rConfiguration\x12\x0f\n\x07genesis\x18\x01 \x01(\x0c\x12\'\n\x07members\x18\x02 \x03(\x0b\x32\x16.streaming.raft.Memberb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15raft/membership.proto\x12\x0estreaming.raft\".\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\"Z\n\rConfiguration\x12\x0f\n\x07genesis\x18\x01 \x01(\x0c\x12\'\n\x07members\x18\x02 \x03(\x0b\x32\x16.streaming.raft.Member\x12\x0f\n\x07history\x18\x03 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,5 +34,5 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_MEMBER']._serialized_start=41
   _globals['_MEMBER']._serialized_end=87
   _globals['_CONFIGURATION']._serialized_start=89
-  _globals['_CONFIGURATION']._serialized_end=162
+  _globals['_CONFIGURATION']._serialized_end=179
 # @@protoc_insertion_point(module_scope)

@@ -16,9 +16,11 @@ class Member(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., incarnation: _Optional[str] = ...) -> None: ...
 
 class Configuration(_message.Message):
-    __slots__ = ("genesis", "members")
+    __slots__ = ("genesis", "members", "history")
     GENESIS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     genesis: bytes
     members: _containers.RepeatedCompositeFieldContainer[Member]
-    def __init__(self, genesis: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+    history: bytes
+    def __init__(self, genesis: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., history: _Optional[bytes] = ...) -> None: ...

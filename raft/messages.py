@@ -2,6 +2,8 @@
 
 `round` is a number that increases with each append or snapshot offer that a leader sends within a term. The response
 echoes it, so that the leader can tell which message is being answered and when that message was sent.
+
+`history` is the sender's encoded history (`raft.history`). Release 0.6.0 and earlier send none.
 """
 
 from dataclasses import dataclass, field
@@ -27,6 +29,10 @@ class AppendEntries:
     previous_term: int
     round: int
     entries: list[LogEntry]
+    leadership: int = 0
+    """The leader's leadership ID, or 0 if it has none."""
+    history: bytes = b""
+    """Sent only while the leader probes the follower."""
 
 
 @dataclass(slots=True)
@@ -57,6 +63,7 @@ class VoteRequest:
     last_index: int
     last_term: int
     is_forced: bool
+    history: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +83,7 @@ class PreVoteRequest:
     term: int
     last_index: int
     last_term: int
+    history: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +118,22 @@ class SnapshotOffer:
     round: int
     base_index: int
     base_term: int
+    leadership: int = 0
+    history: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Dispute:
+    """A node's reply to a leader whose history lacks an entry that the node has committed."""
+
+    leadership: int
+
+
+@dataclass(frozen=True, slots=True)
+class Overruled:
+    """The leader's reply to `Dispute` once a quorum has followed it in spite of the dispute."""
+
+    leadership: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,5 +184,7 @@ Message: TypeAlias = (
     | TermNotice
     | TimeoutNow
     | SnapshotOffer
+    | Dispute
+    | Overruled
     | SnapshotMessage
 )

@@ -4,6 +4,7 @@
 - An append response counts only in the term and leadership that it belongs to. Each member's vote counts once.
 - An append or a vote request from an earlier term is answered with the current term, so a deposed leader steps down.
 - An append truncates only the entries that conflict with it. If any of those was committed, the node stops.
+- A node neither follows nor votes for one that lacks an entry that it has committed (`history_check`).
 - No snapshot is fetched if the local log or state already covers it. A snapshot offer commits only entries known to
   match.
 - A node does not start an election if it is not in the configuration, has no configuration, or needs a snapshot. It
@@ -22,12 +23,15 @@ from typing import Final
 from raft.engine import CONFIGURATION, Consensus, ConsensusPorts, RandomSource, Role, Timing
 from raft.engine.ports import Clock
 from raft.errors import InvariantError
+from raft.history import decode_history
 from raft.journal.log import Log, LogEntry
 from raft.membership import Configuration, Configurations, Member, decode_configuration
 from raft.messages import (
     AppendEntries,
     AppendResponse,
+    Dispute,
     Message,
+    Overruled,
     PreVoteRequest,
     PreVoteResponse,
     SnapshotOffer,
@@ -41,6 +45,7 @@ from store.memory_budget import scaled
 
 from .catch_up import LAG_MAX_TIMEOUTS, CatchUp
 from .election import Ballot, Stickiness, is_up_to_date
+from .history_check import HistoryCheck
 from .lease import confirmed_until
 from .sender import LogSender
 
@@ -55,7 +60,7 @@ _COMMAND: Final = attrgetter("command")
 class Replica:
     """The Raft logic of one member: it combines `Consensus`, log replication, pre-voting and membership."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # keyword-only collaborators
         self,
         *,
         me: Member,
@@ -66,6 +71,7 @@ class Replica:
         clock: Clock,
         random: RandomSource,
         timing: Timing,
+        records_history: bool = False,
     ) -> None:
         """`applied` is the cluster membership that `store` holds, or None if it has none or an outdated one."""
         self.me = me
@@ -78,6 +84,7 @@ class Replica:
         self._ports = ports
         self._clock = clock
         self._timing = timing
+        self.history_check = HistoryCheck(log, store, random if records_history else None)
         self._configurations = Configurations(applied)
         self._pre_votes = Ballot()
         self._votes = Ballot()
@@ -230,23 +237,23 @@ class Replica:
 
     @property
     def _may_stand(self) -> bool:
-        return self.is_voter and self._ports.may_apply()
+        return self.is_voter and self._ports.may_apply() and not self.history_check.is_diverged
 
     def _election_due(self) -> None:
         consensus, configuration = self.consensus, self.configuration
         if not self._may_stand or configuration is None:
             consensus.postpone_election()
         elif self.is_alone or consensus.is_taking_over:
-            consensus.elect()
+            consensus.elect(self.history_check.encode(configuration))
         elif self._clock() < self._defers_until_s:
             consensus.postpone_election()
         else:
             consensus.postpone_election()
             self._pre_votes.open(consensus.term, self.me)
-            last = self._log[-1]
+            last, history = self._log[-1], self.history_check.encode(configuration)
             for member in configuration.members:
                 if member != self.me and self._ports.is_up(member):
-                    self._ports.send(member, PreVoteRequest(consensus.term, last.index, last.term))
+                    self._ports.send(member, PreVoteRequest(consensus.term, last.index, last.term, history))
 
     # ---- links
 
@@ -307,7 +314,7 @@ class Replica:
 
     # ---- messages
 
-    def receive(self, member: Member, message: Message) -> None:  # noqa: C901  one case per message type
+    def receive(self, member: Member, message: Message) -> None:  # noqa: C901, PLR0912  one case per type
         """Handle a message from another node. Raises InvariantError if it shows that a committed entry was lost."""
         match message:
             case AppendEntries():
@@ -327,6 +334,12 @@ class Replica:
             case TermNotice():
                 if message.term > self.consensus.term and self._is_known_peer(member):
                     self.consensus.term_seen(member, message.term)
+            case Dispute():
+                if self.sender is not None:
+                    self.sender.disputed(member, message, self.lease_until_s - self._timing.lease_s)
+            case Overruled():
+                if message.leadership == self.history_check.disputed != self.history_check.followed:
+                    self.diverge()
             case TimeoutNow():
                 if message.term == self.consensus.term and member == self.consensus.leader and self._may_stand:
                     self.consensus.timeout_now(member, message)
@@ -344,18 +357,46 @@ class Replica:
         is_counted = self.configuration is None or member in self.configuration.members
         return is_counted or (self.sender is not None and self.sender.find(member) is not None)
 
-    def _accepts_leader(self, member: Member, term: int) -> bool:
-        """Return whether to handle a message from a leader of `term`. An outdated leader is sent the current term."""
+    def _accepts_leader(self, member: Member, message: AppendEntries | SnapshotOffer) -> bool:
+        """Return whether to handle a message from a leader. An outdated leader is sent the current term."""
+        term = message.term
         if term < self.consensus.term:
             self._ports.send(member, TermNotice(self.consensus.term))
             return False
         if self.consensus.is_leader and term == self.consensus.term:
             logger.error("another node claims to be the leader in the same term node=%s term=%d", member.key, term)
             return False
+        if message.leadership != self.history_check.followed and not self._accepts_history(member, message):
+            return False
         self._included(term)
         self._stickiness.heard_s = self._clock()
         self._pre_votes.close()
         return True
+
+    def _accepts_history(self, member: Member, message: AppendEntries | SnapshotOffer) -> bool:
+        """Dispute a new leader that lacks a committed entry. Otherwise drop the entries it lacks, and follow it."""
+        history, committed = decode_history(message.history), self.consensus.commit_index
+        if message.leadership and not history:  # the rejection makes the leader probe
+            self._ports.send(member, AppendResponse(self.consensus.term, committed + 1, message.round, False, True))
+            return False
+        conflict = self.history_check.first_conflict(history, committed)
+        if conflict is not None and conflict <= committed:
+            self.history_check.disputed = message.leadership
+            self._ports.send(member, Dispute(message.leadership))
+            return False
+        if conflict is not None:
+            self.consensus.heartbeat(member, message.term)  # a leader must step down before its log is truncated
+            self._log.deleteEntriesFrom(conflict - self._log.first_index)
+            self._track_configurations([], conflict)
+        self.history_check.follow(history)
+        return True
+
+    def diverge(self) -> None:
+        """Stop taking part in Raft, because a quorum has continued without entries that this node has committed."""
+        self.history_check.is_diverged = True
+        if self.consensus.role is not Role.FOLLOWER:
+            self.consensus.term_seen(self.me, self.consensus.term + 1)
+        self._ports.on_diverged()
 
     def fragment_received(self, member: Member) -> bool:
         """Handle part of a large message. If it is from the leader, restart the election timeout and return True (F6).
@@ -370,7 +411,7 @@ class Replica:
         return True
 
     def _append(self, member: Member, message: AppendEntries) -> None:
-        if not self._accepts_leader(member, message.term):
+        if not self._accepts_leader(member, message):
             return
         if (now := self._stickiness.heard_s) >= self._sample_due_s:
             # After a gap, this process may have been paused, and the message may have waited in its socket.
@@ -407,7 +448,9 @@ class Replica:
 
     def _track_configurations(self, entries: list[LogEntry], truncated: int | None) -> None:
         """Adopt the membership changes in the appended `entries`, and undo any from index `truncated` onwards."""
-        is_changed = truncated is not None and self._configurations.truncated(truncated)
+        before = self._configurations.current
+        if truncated is not None:
+            self._configurations.truncated(truncated)
         for command, index, term in entries:
             if (
                 command[:1] == CONFIGURATION
@@ -415,8 +458,7 @@ class Replica:
                 and self.log_has(index, term)
             ):
                 self._configurations.added(index, decode_configuration(command[1:]))
-                is_changed = True
-        if is_changed:
+        if before is not self._configurations.current and before != self._configurations.current:
             self._configuration_changed()
 
     def _append_response(self, member: Member, message: AppendResponse) -> None:
@@ -433,7 +475,7 @@ class Replica:
             sender.send_to(member)
 
     def _snapshot_offer(self, member: Member, message: SnapshotOffer) -> None:
-        if not self._accepts_leader(member, message.term):
+        if not self._accepts_leader(member, message):
             return
         consensus = self.consensus
         consensus.heartbeat(member, message.term)
@@ -477,7 +519,8 @@ class Replica:
             return
         if not message.is_forced and not consensus.is_leader and self._stickiness.holds(self._clock()):
             return
-        consensus.vote_request(member, message)
+        if not self.history_check.refuses(member, message, consensus.commit_index):
+            consensus.vote_request(member, message)
 
     def _vote_response(self, member: Member, message: VoteResponse) -> None:
         consensus = self.consensus
@@ -497,6 +540,7 @@ class Replica:
             not consensus.is_leader
             and not self._stickiness.holds(self._clock())
             and is_up_to_date(message.last_term, message.last_index, last.term, last.index)
+            and not self.history_check.refuses(member, message, consensus.commit_index)
         ):
             self._ports.send(member, PreVoteResponse(message.term))
 
@@ -507,7 +551,7 @@ class Replica:
         if self._pre_votes.count(member, message.term, configuration) and self._pre_votes.is_won(configuration):
             self._pre_votes.close()
             if self._may_stand:
-                consensus.elect()
+                consensus.elect(self.history_check.encode(configuration))
 
     # ---- events of `Consensus`, which the node must pass on before it handles them itself
 
@@ -526,6 +570,7 @@ class Replica:
                 is_up=self._ports.is_up,
                 commit_index=lambda: self.consensus.commit_index,
                 clock=self._clock,
+                history=self.history_check.followed_history,
             )
             self._set_sender_members()
         self.sender.send(is_heartbeat=True)
@@ -537,3 +582,5 @@ class Replica:
             self._learners = ()
         if new is Role.LEADER:
             self._included(self.consensus.term)
+            if (configuration := self.history_check.begin_leadership(self.configuration)) is not None:
+                self._configurations.added(configuration.history[-1].index, configuration)

@@ -9,19 +9,22 @@ converges:
 - Otherwise appends are pipelined, within a window of messages and bytes. Nothing is sent to an unreachable follower.
 - A follower that needs trimmed entries receives a snapshot offer in place of each heartbeat.
 - The placeholder entries of a reset log are never sent, because their content exists only in a snapshot.
+- Probes and snapshot offers carry the leader's history, which a follower checks before it accepts anything.
 
 The state in this module lasts for one leadership.
 """
 
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from raft.history import History, encode_history
 from raft.journal.log import BASE_COMMAND, Log, LogEntry
 from raft.membership import Member
-from raft.messages import AppendEntries, AppendResponse, SnapshotOffer
+from raft.messages import AppendEntries, AppendResponse, Dispute, Overruled, SnapshotOffer
 from store.memory_budget import scaled
 
 logger = logging.getLogger(__name__)
@@ -89,6 +92,8 @@ class MemberProgress:
     """The clock time of the follower's last response of any kind, or initially the time this record was created."""
     confirmed_s: float = -1.0
     """The send time of the latest message that the follower has answered, or -1 if none. The lease is based on it."""
+    disputed_s: float = math.inf
+    """The clock time of the follower's first `Dispute` since it connected, or infinity."""
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     """The round and size in bytes of each non-empty append that the follower has yet to accept or reject.
 
@@ -128,11 +133,15 @@ class LogSender:
         *,
         log: Log,
         term: int,
-        send: Callable[[Member, AppendEntries | SnapshotOffer], None],
+        send: Callable[[Member, AppendEntries | SnapshotOffer | Overruled], None],
         is_up: Callable[[Member], bool],
         commit_index: Callable[[], int],
         clock: Callable[[], float],
+        history: History = (),
     ) -> None:
+        """`history` ends with this leadership, or is empty if the leader records none."""
+        self._first_index, _, self._leadership = history[-1] if history else (0, 0, 0)
+        self._history = encode_history(history)
         self._log = log
         self.term = term
         self._send = send
@@ -168,6 +177,7 @@ class LogSender:
         progress = self._progress.get(member)
         if progress is not None:
             progress.probe()
+            progress.disputed_s = math.inf
             progress.next_index = progress.match_index + 1 if progress.match_index else self._log[-1].index
 
     def send(self, *, is_heartbeat: bool) -> None:
@@ -225,6 +235,19 @@ class LogSender:
             progress.probe()
         return progress
 
+    def disputed(self, member: Member, message: Dispute, confirmed_s: float) -> None:
+        """Overrule a follower that has another history, if this leader's is that of a quorum.
+
+        That is proven once the leader has committed an entry, and a quorum has answered a message that was sent after
+        the first dispute. `confirmed_s` is the send time of the latest message that a quorum has answered.
+        """
+        progress = self._progress.get(member)
+        if progress is None or message.leadership != self._leadership:
+            return
+        if confirmed_s > progress.disputed_s and self._commit_index() >= self._first_index:
+            self._send(member, Overruled(self._leadership))
+        progress.disputed_s = min(progress.disputed_s, self._clock())
+
     def _send_to(self, progress: MemberProgress, now: float, *, is_heartbeat: bool) -> None:
         log = self._log
         last = log[-1].index
@@ -235,7 +258,8 @@ class LogSender:
         if progress.next_index <= base.index:
             if is_heartbeat:
                 self._start_round(progress, now)
-                self._send(progress.member, SnapshotOffer(self.term, progress.round, base.index, base.term))
+                offer = SnapshotOffer(self.term, progress.round, base.index, base.term, self._leadership, self._history)
+                self._send(progress.member, offer)
             return
         if is_heartbeat and progress.in_flight and now - progress.heard_s > IN_FLIGHT_TIMEOUT_S:
             progress.probe()
@@ -251,10 +275,18 @@ class LogSender:
             self._start_round(progress, now)
             if progress.is_probing and not progress.probe_round:
                 progress.probe_round, progress.probe_index = progress.round, previous.index
-            self._send(
-                progress.member,
-                AppendEntries(self.term, self._commit_index(), previous.index, previous.term, progress.round, entries),
+            message = AppendEntries(
+                self.term,
+                self._commit_index(),
+                previous.index,
+                previous.term,
+                progress.round,
+                entries,
+                self._leadership,
             )
+            if progress.is_probing:
+                message.history = self._history
+            self._send(progress.member, message)
             must_send = False
 
     def _entries_from(self, position: int) -> tuple[list[LogEntry], int]:

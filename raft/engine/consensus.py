@@ -150,6 +150,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         Once it is applied, all entries committed in earlier terms are too.
         """
         self._round = 0
+        self._history = b""
         self._is_forced = False
         self._transport = PortTransport(self)
         self._hooks = syncobj.monotonicTime, syncobj.random = clock, random
@@ -264,8 +265,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     # Elections.
 
-    def elect(self) -> None:
-        """Start an election now: after a won pre-vote, in a leadership transfer, or as the only member."""
+    def elect(self, history: bytes = b"") -> None:
+        """Start an election now: after a won pre-vote, in a leadership transfer, or as the only member.
+
+        The vote requests carry `history`.
+        """
+        self._history = history
         self._is_forced = self.is_taking_over  # PySyncObj clears the flag before it requests votes
         self._set_election_deadline(-math.inf)
         self._transport.allow_election(is_allowed=True)
@@ -397,7 +402,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
                 self._ports.send(member, AppendResponse(self.term, index, self._round, message["success"], reset))
             case "request_vote":
                 last = message["last_log_index"], message["last_log_term"]
-                self._ports.send(member, VoteRequest(message["term"], *last, is_forced=self._is_forced))
+                self._ports.send(member, VoteRequest(message["term"], *last, self._is_forced, self._history))
             case "response_vote":
                 self._ports.send(member, VoteResponse(message["term"]))
             case _:

@@ -90,5 +90,8 @@ class ConsensusPorts(Protocol):
     def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
         """Called when this node must fetch a snapshot from `leader` that reaches at least `base_index`."""
 
+    def on_diverged(self) -> None:
+        """Called once, when this node learns that a quorum has continued without entries that it has committed."""
+
     def on_configuration_changed(self) -> None:
         """Called when a different cluster configuration has taken effect."""

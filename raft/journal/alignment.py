@@ -25,6 +25,8 @@ def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch:
     Return the index up to which a snapshot must first be fetched from the leader, or 0 if no entries are missing.
     Raises RecoveryError if entries are missing and `can_fetch` is false.
     """
+    if log.getCurrentTerm() < applied_term:  # the journal is older than the store
+        log.setCurrentTerm(applied_term, None)
     if len(log) == 0:
         if applied_index > 1:  # entry 1 is the same in every log and is simply written again
             _reset_log(log, applied_index, applied_term, "is empty")

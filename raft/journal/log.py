@@ -93,6 +93,7 @@ class Log(list[LogEntry]):
         self._term = term
         self._voted_for = voted_for
 
+        self._substitute = b""  # the command that replaces that of the next entry
         self._is_appending = False
         self._truncated_index: int | None = None  # lowest index truncated by the current append
         self._detached: list[LogEntry] = []  # the tail that the current append has detached
@@ -115,6 +116,8 @@ class Log(list[LogEntry]):
         """
         if self._detached and self._restore_if_same(index, term):
             return
+        if self._substitute:
+            command, self._substitute = self._substitute, b""
         if self:
             last = self[-1]
             if index != last.index + 1 or term < last.term:
@@ -130,6 +133,10 @@ class Log(list[LogEntry]):
         self.bytes_in_memory += len(command) + ENTRY_OVERHEAD_BYTES
         self._pending += (encode_entry_header(command, index, term), command)
         self.lsn += 1
+
+    def substitute_next(self, command: bytes) -> None:
+        """Give the next entry this command. A new leader replaces the no-op that PySyncObj is about to add."""
+        self._substitute = command
 
     def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802
         """Delete the entries from `position` onwards. Between `begin_append` and `end_append`, only detach them."""

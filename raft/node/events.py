@@ -24,5 +24,8 @@ class NodeEvents(Protocol):
     def on_removed(self) -> None:
         """Called when this leader has removed itself from the cluster. The process should shut down (O433)."""
 
+    def on_diverged(self) -> None:
+        """Called when this node's history is found to differ from the quorum's. The owner must record that (O656)."""
+
     def on_link_changed(self) -> None:
         """Called when another node connects, disconnects or announces a new status."""

@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
 
 from raft.consensus.admission import Admission, MembershipCallback
+from raft.consensus.history_check import align_history
 from raft.consensus.replica import Replica
 from raft.engine import CONFIGURATION, RandomSource, Role, Timing
 from raft.errors import NotLeaderError
@@ -52,7 +53,8 @@ class RaftNode:
 
     All calls and callbacks run on the event loop's thread. The journal writer must report completion on that thread,
     and never call `done` inside `submit`. `loop` defaults to the running loop, and `random` to a generator that the
-    system seeds. Without `network`, the node is standalone.
+    system seeds. Without `network`, the node is standalone. Pass `is_diverged` if an earlier run has reported
+    `NodeEvents.on_diverged`.
 
     The constructor reconciles the Raft log with the last entry that the store has applied. It raises RecoveryError if
     the journal does not continue from the store's last entry, and SelfCheckError if PySyncObj is not the tested
@@ -73,6 +75,7 @@ class RaftNode:
         loop: Scheduler | None = None,
         random: RandomSource | None = None,
         timing: Timing | None = None,
+        is_diverged: bool = False,
     ) -> None:
         self.member = member
         self._log = log
@@ -86,6 +89,8 @@ class RaftNode:
         self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
         # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot.
         self._missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
+        if not self._missing_up_to:
+            align_history(log, state_machine)
         self._trailing = TrailingEntries(log, self.last_applied)
         self._peers = None if network is None else Peers(member, network, self, self._loop.time)
         self._gate = FsyncGate(log)
@@ -100,7 +105,10 @@ class RaftNode:
             clock=self._loop.time,
             random=Random(SystemRandom().getrandbits(64)) if random is None else random,  # noqa: S311  only for jitter
             timing=self._timing,
+            records_history=network is not None,
         )
+        self._history_check = self._replica.history_check
+        self._history_check.is_diverged = is_diverged
         if self._replica.is_alone:
             # There is no member to fetch a snapshot from, so missing entries raise RecoveryError.
             align_journal(log, *state_machine.last_applied(), can_fetch=False)
@@ -134,6 +142,8 @@ class RaftNode:
         )
         self.receive = self._driver.receive
         """Handles frames from other nodes. Responses that need no fsync are sent before it returns."""
+        if is_diverged and self._peers is not None:
+            self._peers.set_diverged()
         self.configure_peers()
 
     # ---- state
@@ -204,6 +214,7 @@ class RaftNode:
             leader_id=None if (leader := self._replica.live_leader) is None else leader.node_id,
             is_member=self._replica.is_member,
             is_in_sync=self._replica.is_in_sync,
+            is_diverged=self._history_check.is_diverged,
             snapshot_status="" if self._exchange is None else self._exchange.status,
             is_serving=self._leader_role.is_serving,
             is_suspended=self._lease.is_suspended,
@@ -393,6 +404,13 @@ class RaftNode:
         if self._exchange is not None:
             self._exchange.fetch_snapshot(leader, max(base_index, self._missing_up_to))
 
+    def on_diverged(self) -> None:
+        if self._peers is not None:
+            self._peers.set_diverged()
+        if self._exchange is not None:
+            self._exchange.close()
+        self._events.on_diverged()
+
     def on_configuration_changed(self) -> None:
         logger.info("configuration members=%s", ", ".join(self.configuration.node_ids if self.configuration else ()))
         self.configure_peers()
@@ -400,9 +418,14 @@ class RaftNode:
     # ---- snapshots
 
     def install_snapshot(self, prepared: PreparedSnapshot) -> None:
-        """Replace the store's state with a fetched snapshot, or discard a snapshot that contains nothing new."""
-        if self._driver.is_closed or prepared.index <= self.last_applied:
+        """Replace the store's state with a fetched snapshot, unless it contains nothing new or has another history."""
+        check = self._history_check
+        if self._driver.is_closed or prepared.index <= self.last_applied or check.is_abandoned(prepared):
             prepared.discard()
+            return
+        if check.would_lose_entries(prepared):  # the leader is of a release that sends no history
+            prepared.discard()
+            self._replica.diverge()
             return
         index, term = prepared.index, prepared.term
         logger.info("restoring from snapshot index=%d term=%d", index, term)
@@ -469,11 +492,13 @@ class RaftNode:
         On a slow network, a large message delays all others, so this follower would seem unresponsive. The keepalive
         prevents the leader from stepping down, but does not renew its lease.
         """
-        if not self._driver.is_closed and self._replica.fragment_received(member):
+        if self._driver.is_closed or self._history_check.is_diverged:
+            return
+        if self._replica.fragment_received(member):
             self._send_keepalive(member, self._consensus.term, 0, 0)
 
     def on_message(self, member: Member, message: Message) -> None:
-        if self._driver.is_closed:
+        if self._driver.is_closed or self._history_check.is_diverged:
             return
         try:
             if isinstance(message, SnapshotMessage):

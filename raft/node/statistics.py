@@ -51,5 +51,7 @@ class NodeStatistics:
     """False for a node that was removed, or is still joining."""
     is_in_sync: bool = True
     """Whether this node holds everything that the cluster had committed a few election timeouts ago."""
+    is_diverged: bool = False
+    """Whether this node's history differs from the quorum's, so that it takes no part in Raft."""
     snapshot_status: str = ""
     """The progress of the snapshot that this node needs, or what prevents its transfer. Empty if it needs none."""

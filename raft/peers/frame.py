@@ -122,6 +122,8 @@ class NodeInfo:
     """The node's headroom, or 0 if it has plenty or does not report it."""
     feature_level: int = 0
     """The highest feature level that the node can apply, or 0 if it reports none. The server defines the numbers."""
+    is_diverged: bool = False
+    """Whether the node's history differs from the quorum's, so that it takes no part in Raft."""
 
 
 _INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))

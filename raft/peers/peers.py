@@ -2,7 +2,7 @@
 
 Nodes of clusters that were formed separately never mix, even if their cluster IDs are equal. A node of such a cluster
 is ignored: it counts as unreachable, and its messages are dropped. So is a node whose feature level is too low to apply
-the log. The module performs I/O only through its carrier.
+the log, or whose history differs from the quorum's. The module performs I/O only through its carrier.
 """
 
 import logging
@@ -165,6 +165,11 @@ class Peers:
         self._info = replace(self._info, space=level, headroom_mib=headroom_mib)
         self._links.set_info(self._info)
 
+    def set_diverged(self) -> None:
+        """Announce that this node's history differs from the quorum's, so that the others stop counting on it."""
+        self._info = replace(self._info, is_diverged=True)
+        self._links.set_info(self._info)
+
     def send(self, member: Member, message: Message) -> None:
         """Send `message` to `member`, or drop it unless `is_up(member)`."""
         if member not in self._ignored:
@@ -227,7 +232,7 @@ class Peers:
     def _check_ignored(self, member: Member, info: NodeInfo) -> None:
         own = b"" if self._configuration is None else self._configuration.genesis
         is_foreign = own and info.genesis and own != info.genesis
-        if not is_foreign and self._accepts_level(info.feature_level):
+        if not is_foreign and not info.is_diverged and self._accepts_level(info.feature_level):
             self._ignored.discard(member)
         elif member not in self._ignored:
             self._ignored.add(member)
@@ -237,6 +242,8 @@ class Peers:
                     " the cluster that was started by mistake",
                     member.node_id,
                 )
+            elif info.is_diverged:
+                logger.error('ignoring node "%s": its history differs from that of the quorum', member.node_id)
             else:
                 logger.error('ignoring node "%s": it lacks a feature level that the cluster has used', member.node_id)
 

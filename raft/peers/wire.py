@@ -21,6 +21,7 @@ from google.protobuf.message import DecodeError
 from raft.constants import ENTRY_MAX_BYTES
 from raft.engine.codec import CONFIGURATION, NO_OP, REGULAR
 from raft.errors import WireError
+from raft.history import decode_history
 from raft.journal.log import LogEntry
 from raft.messages import (
     SNAPSHOT_ID_BYTES,
@@ -28,10 +29,12 @@ from raft.messages import (
     AppendEntries,
     AppendResponse,
     Message,
+    PreVoteRequest,
     SnapshotChunk,
     SnapshotGone,
     SnapshotOffer,
     SnapshotRequest,
+    VoteRequest,
 )
 from store.codec import codec_of, oneof_codecs
 
@@ -136,6 +139,9 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
     target.previous_index = message.previous_index
     target.previous_term = message.previous_term
     target.round = message.round
+    target.leadership = message.leadership
+    if message.history:
+        target.history = message.history
     commands, _, terms = zip(*entries, strict=True) if entries else ((), (), ())
     assert all(commands)
     target.terms.extend(terms)
@@ -147,13 +153,17 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
     head = message.append
     term, previous_index, previous_term = head.term, head.previous_index, head.previous_term
     commit_index, round_number, terms, sizes = head.commit_index, head.round, head.terms[:], head.sizes[:]
+    leadership, history = head.leadership, head.history
     check_integers(
         ("term", term, 0, INTEGER_MAX),
         ("previous_index", previous_index, 1, INTEGER_MAX - len(sizes)),
         ("previous_term", previous_term, 0, term),
         ("commit_index", commit_index, 0, INTEGER_MAX),
         ("round", round_number, 0, INTEGER_MAX),
+        ("leadership", leadership, 0, INTEGER_MAX),
     )
+    if history:
+        decode_history(history)
     _check_terms(terms, previous_term, term)
     if len(sizes) != len(terms):
         raise WireError(
@@ -180,7 +190,7 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
             )
         entries.append(LogEntry(command, index, entry_term))
         start = end
-    return AppendEntries(term, commit_index, previous_index, previous_term, round_number, entries)
+    return AppendEntries(term, commit_index, previous_index, previous_term, round_number, entries, leadership, history)
 
 
 def _check_terms(terms: list[int], previous: int, last: int) -> None:
@@ -224,6 +234,8 @@ def _checked(message: Message) -> Message:
         if not low <= getattr(message, name) <= high:
             check_integer(name, getattr(message, name), low, high)
     match message:
+        case VoteRequest() | PreVoteRequest() | SnapshotOffer():
+            decode_history(message.history)
         case SnapshotRequest(snapshot_id=snapshot_id) | SnapshotGone(snapshot_id=snapshot_id):
             if len(snapshot_id) not in _SNAPSHOT_ID_SIZES:
                 raise WireError(

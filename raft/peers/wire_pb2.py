@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15raft/peers/wire.proto\x12\x0estreaming.raft\"\xc4\x05\n\x0bMessageHead\x12\x0f\n\x07version\x18\x01 \x01(\r\x12/\n\x06\x61ppend\x18\x02 \x01(\x0b\x32\x1d.streaming.raft.AppendEntriesH\x00\x12\x39\n\x0f\x61ppend_response\x18\x03 \x01(\x0b\x32\x1e.streaming.raft.AppendResponseH\x00\x12\x33\n\x0cvote_request\x18\x04 \x01(\x0b\x32\x1b.streaming.raft.VoteRequestH\x00\x12\x35\n\rvote_response\x18\x05 \x01(\x0b\x32\x1c.streaming.raft.VoteResponseH\x00\x12:\n\x10pre_vote_request\x18\x06 \x01(\x0b\x32\x1e.streaming.raft.PreVoteRequestH\x00\x12<\n\x11pre_vote_response\x18\x07 \x01(\x0b\x32\x1f.streaming.raft.PreVoteResponseH\x00\x12\x31\n\x0bterm_notice\x18\x08 \x01(\x0b\x32\x1a.streaming.raft.TermNoticeH\x00\x12\x31\n\x0btimeout_now\x18\t \x01(\x0b\x32\x1a.streaming.raft.TimeoutNowH\x00\x12\x37\n\x0esnapshot_offer\x18\n \x01(\x0b\x32\x1d.streaming.raft.SnapshotOfferH\x00\x12;\n\x10snapshot_request\x18\x0b \x01(\x0b\x32\x1f.streaming.raft.SnapshotRequestH\x00\x12\x37\n\x0esnapshot_chunk\x18\x0c \x01(\x0b\x32\x1d.streaming.raft.SnapshotChunkH\x00\x12\x35\n\rsnapshot_gone\x18\r \x01(\x0b\x32\x1c.streaming.raft.SnapshotGoneH\x00\x42\x06\n\x04kind\"\x8f\x01\n\rAppendEntries\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x02 \x01(\x04\x12\x16\n\x0eprevious_index\x18\x03 \x01(\x04\x12\x15\n\rprevious_term\x18\x04 \x01(\x04\x12\r\n\x05round\x18\x05 \x01(\x04\x12\r\n\x05terms\x18\x06 \x03(\x04\x12\r\n\x05sizes\x18\x07 \x03(\x04\"k\n\x0e\x41ppendResponse\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x12\n\nnext_index\x18\x02 \x01(\x04\x12\r\n\x05round\x18\x03 \x01(\x04\x12\x12\n\nis_success\x18\x04 \x01(\x08\x12\x14\n\x0cis_rejection\x18\x05 \x01(\x08\"U\n\x0bVoteRequest\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x11\n\tis_forced\x18\x04 \x01(\x08\"\x1c\n\x0cVoteResponse\x12\x0c\n\x04term\x18\x01 \x01(\x04\"E\n\x0ePreVoteRequest\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\"\x1f\n\x0fPreVoteResponse\x12\x0c\n\x04term\x18\x01 \x01(\x04\"\x1a\n\nTermNotice\x12\x0c\n\x04term\x18\x01 \x01(\x04\"\x1a\n\nTimeoutNow\x12\x0c\n\x04term\x18\x01 \x01(\x04\"S\n\rSnapshotOffer\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\r\n\x05round\x18\x02 \x01(\x04\x12\x12\n\nbase_index\x18\x03 \x01(\x04\x12\x11\n\tbase_term\x18\x04 \x01(\x04\"F\n\x0fSnapshotRequest\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0e\n\x06length\x18\x03 \x01(\x04\"~\n\rSnapshotChunk\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\x0c\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0c\n\x04size\x18\x04 \x01(\x04\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x10\n\x08\x63hecksum\x18\x06 \x01(\x07\x12\x0b\n\x03key\x18\x07 \x01(\x0c\"3\n\x0cSnapshotGone\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\x0c\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x9a\x02\n\x0b\x46rameHeader\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\x0c\n\x04kind\x18\x02 \x01(\r\x12\x16\n\x0esource_node_id\x18\x03 \x01(\t\x12\x1a\n\x12source_incarnation\x18\x04 \x01(\t\x12\x16\n\x0esource_session\x18\x05 \x01(\x04\x12\x1b\n\x13\x64\x65stination_node_id\x18\x06 \x01(\t\x12\x1b\n\x13\x64\x65stination_session\x18\x07 \x01(\x04\x12\x10\n\x08sequence\x18\x08 \x01(\x04\x12\x17\n\x0f\x66ragment_number\x18\t \x01(\x04\x12\x16\n\x0e\x66ragment_count\x18\n \x01(\x04\x12\x11\n\tbody_size\x18\x0b \x01(\x04\x12\x10\n\x08\x63hecksum\x18\x0c \x01(\x07\"\xc3\x01\n\x08NodeInfo\x12\x0f\n\x07genesis\x18\x01 \x01(\x0c\x12\x10\n\x08is_fresh\x18\x02 \x01(\x08\x12\x14\n\x0cpeers_digest\x18\x03 \x01(\x07\x12\x0f\n\x07release\x18\x04 \x01(\t\x12\x17\n\x0fsettings_digest\x18\x05 \x01(\x07\x12\x18\n\x10\x65xcluded_in_term\x18\x06 \x01(\x04\x12\r\n\x05space\x18\x07 \x01(\r\x12\x14\n\x0cheadroom_mib\x18\x08 \x01(\r\x12\x15\n\rfeature_level\x18\t \x01(\rb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15raft/peers/wire.proto\x12\x0estreaming.raft\"\xa0\x06\n\x0bMessageHead\x12\x0f\n\x07version\x18\x01 \x01(\r\x12/\n\x06\x61ppend\x18\x02 \x01(\x0b\x32\x1d.streaming.raft.AppendEntriesH\x00\x12\x39\n\x0f\x61ppend_response\x18\x03 \x01(\x0b\x32\x1e.streaming.raft.AppendResponseH\x00\x12\x33\n\x0cvote_request\x18\x04 \x01(\x0b\x32\x1b.streaming.raft.VoteRequestH\x00\x12\x35\n\rvote_response\x18\x05 \x01(\x0b\x32\x1c.streaming.raft.VoteResponseH\x00\x12:\n\x10pre_vote_request\x18\x06 \x01(\x0b\x32\x1e.streaming.raft.PreVoteRequestH\x00\x12<\n\x11pre_vote_response\x18\x07 \x01(\x0b\x32\x1f.streaming.raft.PreVoteResponseH\x00\x12\x31\n\x0bterm_notice\x18\x08 \x01(\x0b\x32\x1a.streaming.raft.TermNoticeH\x00\x12\x31\n\x0btimeout_now\x18\t \x01(\x0b\x32\x1a.streaming.raft.TimeoutNowH\x00\x12\x37\n\x0esnapshot_offer\x18\n \x01(\x0b\x32\x1d.streaming.raft.SnapshotOfferH\x00\x12;\n\x10snapshot_request\x18\x0b \x01(\x0b\x32\x1f.streaming.raft.SnapshotRequestH\x00\x12\x37\n\x0esnapshot_chunk\x18\x0c \x01(\x0b\x32\x1d.streaming.raft.SnapshotChunkH\x00\x12\x35\n\rsnapshot_gone\x18\r \x01(\x0b\x32\x1c.streaming.raft.SnapshotGoneH\x00\x12*\n\x07\x64ispute\x18\x0e \x01(\x0b\x32\x17.streaming.raft.DisputeH\x00\x12.\n\toverruled\x18\x0f \x01(\x0b\x32\x19.streaming.raft.OverruledH\x00\x42\x06\n\x04kind\"\xb4\x01\n\rAppendEntries\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x02 \x01(\x04\x12\x16\n\x0eprevious_index\x18\x03 \x01(\x04\x12\x15\n\rprevious_term\x18\x04 \x01(\x04\x12\r\n\x05round\x18\x05 \x01(\x04\x12\r\n\x05terms\x18\x06 \x03(\x04\x12\r\n\x05sizes\x18\x07 \x03(\x04\x12\x12\n\nleadership\x18\x08 \x01(\x04\x12\x0f\n\x07history\x18\t \x01(\x0c\"k\n\x0e\x41ppendResponse\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x12\n\nnext_index\x18\x02 \x01(\x04\x12\r\n\x05round\x18\x03 \x01(\x04\x12\x12\n\nis_success\x18\x04 \x01(\x08\x12\x14\n\x0cis_rejection\x18\x05 \x01(\x08\"f\n\x0bVoteRequest\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x11\n\tis_forced\x18\x04 \x01(\x08\x12\x0f\n\x07history\x18\x05 \x01(\x0c\"\x1c\n\x0cVoteResponse\x12\x0c\n\x04term\x18\x01 \x01(\x04\"V\n\x0ePreVoteRequest\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x0f\n\x07history\x18\x04 \x01(\x0c\"\x1f\n\x0fPreVoteResponse\x12\x0c\n\x04term\x18\x01 \x01(\x04\"\x1a\n\nTermNotice\x12\x0c\n\x04term\x18\x01 \x01(\x04\"\x1a\n\nTimeoutNow\x12\x0c\n\x04term\x18\x01 \x01(\x04\"x\n\rSnapshotOffer\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\r\n\x05round\x18\x02 \x01(\x04\x12\x12\n\nbase_index\x18\x03 \x01(\x04\x12\x11\n\tbase_term\x18\x04 \x01(\x04\x12\x12\n\nleadership\x18\x05 \x01(\x04\x12\x0f\n\x07history\x18\x06 \x01(\x0c\"\x1d\n\x07\x44ispute\x12\x12\n\nleadership\x18\x01 \x01(\x04\"\x1f\n\tOverruled\x12\x12\n\nleadership\x18\x01 \x01(\x04\"F\n\x0fSnapshotRequest\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0e\n\x06length\x18\x03 \x01(\x04\"~\n\rSnapshotChunk\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\x0c\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0c\n\x04size\x18\x04 \x01(\x04\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x10\n\x08\x63hecksum\x18\x06 \x01(\x07\x12\x0b\n\x03key\x18\x07 \x01(\x0c\"3\n\x0cSnapshotGone\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\x0c\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x9a\x02\n\x0b\x46rameHeader\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\x0c\n\x04kind\x18\x02 \x01(\r\x12\x16\n\x0esource_node_id\x18\x03 \x01(\t\x12\x1a\n\x12source_incarnation\x18\x04 \x01(\t\x12\x16\n\x0esource_session\x18\x05 \x01(\x04\x12\x1b\n\x13\x64\x65stination_node_id\x18\x06 \x01(\t\x12\x1b\n\x13\x64\x65stination_session\x18\x07 \x01(\x04\x12\x10\n\x08sequence\x18\x08 \x01(\x04\x12\x17\n\x0f\x66ragment_number\x18\t \x01(\x04\x12\x16\n\x0e\x66ragment_count\x18\n \x01(\x04\x12\x11\n\tbody_size\x18\x0b \x01(\x04\x12\x10\n\x08\x63hecksum\x18\x0c \x01(\x07\"\xd8\x01\n\x08NodeInfo\x12\x0f\n\x07genesis\x18\x01 \x01(\x0c\x12\x10\n\x08is_fresh\x18\x02 \x01(\x08\x12\x14\n\x0cpeers_digest\x18\x03 \x01(\x07\x12\x0f\n\x07release\x18\x04 \x01(\t\x12\x17\n\x0fsettings_digest\x18\x05 \x01(\x07\x12\x18\n\x10\x65xcluded_in_term\x18\x06 \x01(\x04\x12\r\n\x05space\x18\x07 \x01(\r\x12\x14\n\x0cheadroom_mib\x18\x08 \x01(\r\x12\x15\n\rfeature_level\x18\t \x01(\r\x12\x13\n\x0bis_diverged\x18\n \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,33 +32,37 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raft.peers.wire_pb2', _glob
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_MESSAGEHEAD']._serialized_start=42
-  _globals['_MESSAGEHEAD']._serialized_end=750
-  _globals['_APPENDENTRIES']._serialized_start=753
-  _globals['_APPENDENTRIES']._serialized_end=896
-  _globals['_APPENDRESPONSE']._serialized_start=898
-  _globals['_APPENDRESPONSE']._serialized_end=1005
-  _globals['_VOTEREQUEST']._serialized_start=1007
-  _globals['_VOTEREQUEST']._serialized_end=1092
-  _globals['_VOTERESPONSE']._serialized_start=1094
-  _globals['_VOTERESPONSE']._serialized_end=1122
-  _globals['_PREVOTEREQUEST']._serialized_start=1124
-  _globals['_PREVOTEREQUEST']._serialized_end=1193
-  _globals['_PREVOTERESPONSE']._serialized_start=1195
-  _globals['_PREVOTERESPONSE']._serialized_end=1226
-  _globals['_TERMNOTICE']._serialized_start=1228
-  _globals['_TERMNOTICE']._serialized_end=1254
-  _globals['_TIMEOUTNOW']._serialized_start=1256
-  _globals['_TIMEOUTNOW']._serialized_end=1282
-  _globals['_SNAPSHOTOFFER']._serialized_start=1284
-  _globals['_SNAPSHOTOFFER']._serialized_end=1367
-  _globals['_SNAPSHOTREQUEST']._serialized_start=1369
-  _globals['_SNAPSHOTREQUEST']._serialized_end=1439
-  _globals['_SNAPSHOTCHUNK']._serialized_start=1441
-  _globals['_SNAPSHOTCHUNK']._serialized_end=1567
-  _globals['_SNAPSHOTGONE']._serialized_start=1569
-  _globals['_SNAPSHOTGONE']._serialized_end=1620
-  _globals['_FRAMEHEADER']._serialized_start=1623
-  _globals['_FRAMEHEADER']._serialized_end=1905
-  _globals['_NODEINFO']._serialized_start=1908
-  _globals['_NODEINFO']._serialized_end=2103
+  _globals['_MESSAGEHEAD']._serialized_end=842
+  _globals['_APPENDENTRIES']._serialized_start=845
+  _globals['_APPENDENTRIES']._serialized_end=1025
+  _globals['_APPENDRESPONSE']._serialized_start=1027
+  _globals['_APPENDRESPONSE']._serialized_end=1134
+  _globals['_VOTEREQUEST']._serialized_start=1136
+  _globals['_VOTEREQUEST']._serialized_end=1238
+  _globals['_VOTERESPONSE']._serialized_start=1240
+  _globals['_VOTERESPONSE']._serialized_end=1268
+  _globals['_PREVOTEREQUEST']._serialized_start=1270
+  _globals['_PREVOTEREQUEST']._serialized_end=1356
+  _globals['_PREVOTERESPONSE']._serialized_start=1358
+  _globals['_PREVOTERESPONSE']._serialized_end=1389
+  _globals['_TERMNOTICE']._serialized_start=1391
+  _globals['_TERMNOTICE']._serialized_end=1417
+  _globals['_TIMEOUTNOW']._serialized_start=1419
+  _globals['_TIMEOUTNOW']._serialized_end=1445
+  _globals['_SNAPSHOTOFFER']._serialized_start=1447
+  _globals['_SNAPSHOTOFFER']._serialized_end=1567
+  _globals['_DISPUTE']._serialized_start=1569
+  _globals['_DISPUTE']._serialized_end=1598
+  _globals['_OVERRULED']._serialized_start=1600
+  _globals['_OVERRULED']._serialized_end=1631
+  _globals['_SNAPSHOTREQUEST']._serialized_start=1633
+  _globals['_SNAPSHOTREQUEST']._serialized_end=1703
+  _globals['_SNAPSHOTCHUNK']._serialized_start=1705
+  _globals['_SNAPSHOTCHUNK']._serialized_end=1831
+  _globals['_SNAPSHOTGONE']._serialized_start=1833
+  _globals['_SNAPSHOTGONE']._serialized_end=1884
+  _globals['_FRAMEHEADER']._serialized_start=1887
+  _globals['_FRAMEHEADER']._serialized_end=2169
+  _globals['_NODEINFO']._serialized_start=2172
+  _globals['_NODEINFO']._serialized_end=2388
 # @@protoc_insertion_point(module_scope)

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessageHead(_message.Message):
-    __slots__ = ("version", "append", "append_response", "vote_request", "vote_response", "pre_vote_request", "pre_vote_response", "term_notice", "timeout_now", "snapshot_offer", "snapshot_request", "snapshot_chunk", "snapshot_gone")
+    __slots__ = ("version", "append", "append_response", "vote_request", "vote_response", "pre_vote_request", "pre_vote_response", "term_notice", "timeout_now", "snapshot_offer", "snapshot_request", "snapshot_chunk", "snapshot_gone", "dispute", "overruled")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     APPEND_FIELD_NUMBER: _ClassVar[int]
     APPEND_RESPONSE_FIELD_NUMBER: _ClassVar[int]
@@ -22,6 +22,8 @@ class MessageHead(_message.Message):
     SNAPSHOT_REQUEST_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_CHUNK_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_GONE_FIELD_NUMBER: _ClassVar[int]
+    DISPUTE_FIELD_NUMBER: _ClassVar[int]
+    OVERRULED_FIELD_NUMBER: _ClassVar[int]
     version: int
     append: AppendEntries
     append_response: AppendResponse
@@ -35,10 +37,12 @@ class MessageHead(_message.Message):
     snapshot_request: SnapshotRequest
     snapshot_chunk: SnapshotChunk
     snapshot_gone: SnapshotGone
-    def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ...) -> None: ...
+    dispute: Dispute
+    overruled: Overruled
+    def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., overruled: _Optional[_Union[Overruled, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
-    __slots__ = ("term", "commit_index", "previous_index", "previous_term", "round", "terms", "sizes")
+    __slots__ = ("term", "commit_index", "previous_index", "previous_term", "round", "terms", "sizes", "leadership", "history")
     TERM_FIELD_NUMBER: _ClassVar[int]
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -46,6 +50,8 @@ class AppendEntries(_message.Message):
     ROUND_FIELD_NUMBER: _ClassVar[int]
     TERMS_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     term: int
     commit_index: int
     previous_index: int
@@ -53,7 +59,9 @@ class AppendEntries(_message.Message):
     round: int
     terms: _containers.RepeatedScalarFieldContainer[int]
     sizes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, term: _Optional[int] = ..., commit_index: _Optional[int] = ..., previous_index: _Optional[int] = ..., previous_term: _Optional[int] = ..., round: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ...) -> None: ...
+    leadership: int
+    history: bytes
+    def __init__(self, term: _Optional[int] = ..., commit_index: _Optional[int] = ..., previous_index: _Optional[int] = ..., previous_term: _Optional[int] = ..., round: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., leadership: _Optional[int] = ..., history: _Optional[bytes] = ...) -> None: ...
 
 class AppendResponse(_message.Message):
     __slots__ = ("term", "next_index", "round", "is_success", "is_rejection")
@@ -70,16 +78,18 @@ class AppendResponse(_message.Message):
     def __init__(self, term: _Optional[int] = ..., next_index: _Optional[int] = ..., round: _Optional[int] = ..., is_success: _Optional[bool] = ..., is_rejection: _Optional[bool] = ...) -> None: ...
 
 class VoteRequest(_message.Message):
-    __slots__ = ("term", "last_index", "last_term", "is_forced")
+    __slots__ = ("term", "last_index", "last_term", "is_forced", "history")
     TERM_FIELD_NUMBER: _ClassVar[int]
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
     LAST_TERM_FIELD_NUMBER: _ClassVar[int]
     IS_FORCED_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     term: int
     last_index: int
     last_term: int
     is_forced: bool
-    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., is_forced: _Optional[bool] = ...) -> None: ...
+    history: bytes
+    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., is_forced: _Optional[bool] = ..., history: _Optional[bytes] = ...) -> None: ...
 
 class VoteResponse(_message.Message):
     __slots__ = ("term",)
@@ -88,14 +98,16 @@ class VoteResponse(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class PreVoteRequest(_message.Message):
-    __slots__ = ("term", "last_index", "last_term")
+    __slots__ = ("term", "last_index", "last_term", "history")
     TERM_FIELD_NUMBER: _ClassVar[int]
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
     LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     term: int
     last_index: int
     last_term: int
-    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ...) -> None: ...
+    history: bytes
+    def __init__(self, term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., history: _Optional[bytes] = ...) -> None: ...
 
 class PreVoteResponse(_message.Message):
     __slots__ = ("term",)
@@ -116,16 +128,32 @@ class TimeoutNow(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class SnapshotOffer(_message.Message):
-    __slots__ = ("term", "round", "base_index", "base_term")
+    __slots__ = ("term", "round", "base_index", "base_term", "leadership", "history")
     TERM_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
     BASE_INDEX_FIELD_NUMBER: _ClassVar[int]
     BASE_TERM_FIELD_NUMBER: _ClassVar[int]
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     term: int
     round: int
     base_index: int
     base_term: int
-    def __init__(self, term: _Optional[int] = ..., round: _Optional[int] = ..., base_index: _Optional[int] = ..., base_term: _Optional[int] = ...) -> None: ...
+    leadership: int
+    history: bytes
+    def __init__(self, term: _Optional[int] = ..., round: _Optional[int] = ..., base_index: _Optional[int] = ..., base_term: _Optional[int] = ..., leadership: _Optional[int] = ..., history: _Optional[bytes] = ...) -> None: ...
+
+class Dispute(_message.Message):
+    __slots__ = ("leadership",)
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    leadership: int
+    def __init__(self, leadership: _Optional[int] = ...) -> None: ...
+
+class Overruled(_message.Message):
+    __slots__ = ("leadership",)
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    leadership: int
+    def __init__(self, leadership: _Optional[int] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
     __slots__ = ("snapshot_id", "offset", "length")
@@ -192,7 +220,7 @@ class FrameHeader(_message.Message):
     def __init__(self, version: _Optional[int] = ..., kind: _Optional[int] = ..., source_node_id: _Optional[str] = ..., source_incarnation: _Optional[str] = ..., source_session: _Optional[int] = ..., destination_node_id: _Optional[str] = ..., destination_session: _Optional[int] = ..., sequence: _Optional[int] = ..., fragment_number: _Optional[int] = ..., fragment_count: _Optional[int] = ..., body_size: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level")
+    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level", "is_diverged")
     GENESIS_FIELD_NUMBER: _ClassVar[int]
     IS_FRESH_FIELD_NUMBER: _ClassVar[int]
     PEERS_DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -202,6 +230,7 @@ class NodeInfo(_message.Message):
     SPACE_FIELD_NUMBER: _ClassVar[int]
     HEADROOM_MIB_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    IS_DIVERGED_FIELD_NUMBER: _ClassVar[int]
     genesis: bytes
     is_fresh: bool
     peers_digest: int
@@ -211,4 +240,5 @@ class NodeInfo(_message.Message):
     space: int
     headroom_mib: int
     feature_level: int
-    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
+    is_diverged: bool
+    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ..., is_diverged: _Optional[bool] = ...) -> None: ...

@@ -32,6 +32,7 @@ takes well under a second.
 
 NOT_A_MEMBER: Final = "this node is not a member of the cluster: it was removed, or has not finished joining"
 NOT_IN_SYNC: Final = "this node has not caught up with the leader"
+DIVERGED: Final = "this node's history differs from the quorum's"
 
 UNREADABLE: Final = "the store is damaged or unreadable"
 """The beginning of the reason for unreadable messages, by which `stan-admin` recognises it."""
@@ -84,6 +85,8 @@ class NodeStatus:
     """False if the node was removed from its cluster or is still joining it (O640)."""
     is_in_sync: bool = True
     """False if this cluster node lacks entries that were committed a few election timeouts ago, or may lack them."""
+    is_diverged: bool = False
+    """True if this cluster node has committed entries that the quorum lacks, and waits for an operator (O656)."""
     snapshot_status: str = ""
     """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
     store_error: str = ""
@@ -159,6 +162,8 @@ def _dependency_error(node: NodeStatus) -> str:
 
 def _replication_error(node: NodeStatus) -> str:
     """Return why this node is not a caught-up member of its cluster, or an empty string if it is one."""
+    if node.is_diverged:
+        return DIVERGED
     if not node.is_member:
         reason = NOT_A_MEMBER
     elif node.lag_entries > LAG_MAX_ENTRIES:

@@ -154,6 +154,7 @@ class NodeMonitoringSource:
             is_standby=self._is_standby(),
             is_member=not needs_raft or (raft is not None and raft.is_member),
             is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),
+            is_diverged=raft is not None and raft.is_diverged,
             snapshot_status="" if raft is None else raft.snapshot_status,
             store_error="" if self.data is None else self.data.store.write_error,
             unreadable=self._unreadable(),

@@ -92,7 +92,10 @@ class RaftRole:
             snapshots=None if cluster is None else cluster.snapshots,
             trailing=trailing,
             timing=None if clustering is None else clustering.timing(),
+            is_diverged=data.is_diverged,
         )
+        if data.is_diverged:
+            _log_diverged()
         self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
         self._space = SpaceGuard(data, self.raft, router, loop, reloader)
         self._gate = CommitGate(self.raft, data.store)
@@ -166,6 +169,10 @@ class RaftRole:
 
     def on_removed(self) -> None:
         self._shutdown.request(0)
+
+    def on_diverged(self) -> None:
+        self._data.mark_diverged()
+        _log_diverged()
 
     def on_link_changed(self) -> None:
         if self._cluster is not None:
@@ -277,3 +284,10 @@ class RaftRole:
         except (TimeoutError, NatsUnavailableError) as error:
             logger.warning("leadership did not stop cleanly: %r", error)
             leadership.end()
+
+
+def _log_diverged() -> None:
+    logger.error(
+        "this node's history differs from the quorum's, because a disk was reverted to an earlier state: it keeps its"
+        " data and takes no part in the cluster; see `stan-admin manual repair a-diverged-node`"
+    )

@@ -7,10 +7,12 @@ the next start completes. A store without its journal has lost acknowledged entr
 import asyncio
 import logging
 import secrets
+import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
 from raft.engine import CONFIGURATION
 from raft.journal.files import open_journal
@@ -46,6 +48,9 @@ from store.store import Callbacks, Store, open_store
 
 logger = logging.getLogger(__name__)
 
+DIVERGED_FILE: Final = "diverged"
+"""The empty file in the journal's directory that marks a node whose history differs from the quorum's (O656)."""
+
 
 @dataclass(slots=True, kw_only=True)
 class Data:
@@ -65,6 +70,8 @@ class Data:
     store: Store
     has_joined: bool = True
     """Whether this node has ever joined its cluster. Only meaningful in clustered mode."""
+    is_diverged: bool = False
+    """Whether an earlier run found that this node's history differs from the quorum's."""
     archiving: Archiving | None = None
     """The archiving of messages that limits remove, or None if no archive script is in use."""
 
@@ -76,12 +83,25 @@ class Data:
             write_record(self.directory, replace(record, has_joined=True))
         self.has_joined = True
 
+    def mark_diverged(self) -> None:
+        """Record on a thread that this node has diverged. If that fails, the next run compares the histories again."""
+        if self.journal_directory is not None:
+            threading.Thread(target=_write_diverged, args=[self.journal_directory], name="mark-diverged").start()
+
     def close(self) -> None:
         """Flush pending writes and close the journal, then the store. Blocks."""
         try:
             self.writer.close()
         finally:
             self.store.close()
+
+
+def _write_diverged(directory: Path) -> None:
+    try:
+        (directory / DIVERGED_FILE).touch(0o600)
+        sync_directory(directory)
+    except OSError as error:
+        logger.warning("cannot record that this node has diverged: %s", error)
 
 
 def open_data(
@@ -248,6 +268,7 @@ def _open_files(
         writer=writer,
         store=store,
         has_joined=location.has_joined,
+        is_diverged=options.cluster is not None and (location.journal_directory / DIVERGED_FILE).exists(),
         archiving=archiving,
     )
     try:

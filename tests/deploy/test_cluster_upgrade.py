@@ -20,6 +20,7 @@ from server.version import COMMIT, COMMIT_VARIABLE, VERSION
 from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import FormerMember
 from store.store import Store
+from tests.conformance import test_cluster_reverts
 from tests.conformance.cluster_steps import all_follow, end_alike, publish_again, read_all
 from tests.conformance.test_message_requests import OK, ask
 from tests.integration.test_client_failover import loaded
@@ -161,6 +162,26 @@ def test_node_by_node(former: Release, tmp_path: Path) -> None:
             roll(nodes, former, client)
         asyncio.run(end_alike(nodes, tmp_path, digest=known_to_both))
         assert bad_lines(nodes.nodes.values(), allowed=ALLOWED) == []
+
+
+@pytest.mark.parametrize("former", ["b5e0044"], indirect=True)
+def test_diverged_node_beside_the_former_release(former: Release, tmp_path: Path) -> None:
+    """O656: histories that the former release has forked differ at the first contact with an upgraded leader."""
+    nodes = test_cluster_reverts.monitored()
+    for node in nodes.nodes.values():
+        node.fork_host = former.host
+    with nodes:
+        test_cluster_reverts.fork(nodes, tmp_path)
+        start(nodes, nodes["a"], OURS)
+        while nodes.wait_leader() is not nodes["a"]:
+            start(nodes, nodes["b"], former)
+        nodes["c"].fork_host = None
+        nodes["c"].spawn()
+        test_cluster_reverts.wait_problems(nodes["c"], ("diverged", "c"))
+        test_cluster_reverts.publish(nodes, range(106, 107))
+        nodes.wait_until(lambda: [*map(is_ready, nodes.nodes.values())] == [True, True, False], "only c is not ready")
+        test_cluster_reverts.wait_messages(nodes["c"], 60)
+        assert 'ignoring node "c": its history differs' in nodes["a"].log
 
 
 async def bury(nodes: ThreeNodes, *letters: DeadLetter) -> None:

@@ -45,6 +45,8 @@ class NodeFacts:
     disk_free_bytes: int | None = None
     is_member: bool = True
     """False if the node was removed from its cluster, or has not finished joining it."""
+    is_diverged: bool = False
+    """Whether the node's history differs from the quorum's."""
     snapshot_space: SnapshotSpace | None = None
     """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
 

@@ -94,12 +94,13 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     found = list(_of_node(facts.own, facts.connection))
     omitted = 0
     if not facts.has_leader:
-        found = [_no_leader(facts), *(problem for problem in found if problem.text != NO_LEADER)]
+        if not facts.own.is_diverged:  # such a node ignores the leader
+            found = [_no_leader(facts), *(problem for problem in found if problem.text != NO_LEADER)]
     elif facts.is_partial or (facts.leader is None and not facts.own.unready):
         found.append(_unchecked(facts))
     down = set() if facts.leader is None else {member.id for member in facts.leader.members if member.is_up is False}
     for peer in facts.peers.values():
-        if peer.id not in down or not peer.is_member:  # the replacement of a member has the same ID
+        if peer.id not in down or not peer.is_member or peer.is_diverged:  # a member's replacement has the same ID
             found += _of_node(peer, facts.connection)
     if facts.leader is not None:
         of_channels = [*_of_backlogs(facts.leader.backlogs, facts.connection), *_of_channels(facts.leader)]
@@ -166,15 +167,23 @@ def _unchecked(facts: Facts) -> Problem:
     return Problem("unchecked", UNKNOWN, CLUSTER, text, advice, node=facts.leader_id)
 
 
-def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
+def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
     if node.damage:
         remedy = "Restore a backup, or drop the unreadable messages"
         if node.id:
             remedy = "Replace this node if another member is intact, and otherwise restore a backup"
         advice = f"{remedy}: `stan-admin manual repair damaged-data`"
         yield _at_node(node.id, "store_unreadable", ERROR, node.damage, advice)
-    if node.unready not in ("", node.damage):
+    if node.is_diverged:
+        text = "its history differs from the quorum's, and it may have acknowledged messages that the cluster lacks"
+        advice = "Save its data, then start it with empty directories: `stan-admin manual repair a-diverged-node`"
+        yield _at_node(node.id, "diverged", ERROR, text, advice)
+    elif node.unready not in ("", node.damage):
         yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
+
+
+def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
+    yield from _of_readiness(node)
     space = node.snapshot_space
     if space is not None and not node.shortage and space.size_bytes > SNAPSHOT_SHARE_MAX * space.room_bytes:
         verdict = "does not fit" if space.size_bytes > space.room_bytes else "will soon not fit"
@@ -225,7 +234,7 @@ def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
         yield _at_node(node_id, "not_member", WARNING, text, advice)
     for member in leader.members:
         node = known.get(member.id)
-        if node is not None and not node.is_member:  # it is running, and has reported why it is not ready
+        if node is not None and (not node.is_member or node.is_diverged):  # it has reported why it is not ready
             continue
         if member.is_up is False:
             advice = "Start it, or check its NATS routes. See `stan-admin cluster peers`"

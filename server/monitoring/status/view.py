@@ -97,6 +97,7 @@ class StatusView:
             load=round(internals.loop_load, 3),
             disk_free_bytes=None if free_bytes < 0 else free_bytes,
             is_member=status.is_member,
+            is_diverged=status.is_diverged,
             snapshot_space=self._source.snapshot_space() if has_peers else None,
         )
         survey = self._current_survey(internals, status)

@@ -224,6 +224,7 @@ class Machine:
                 suspended=lambda: self.told.append("held"),
                 resumed=lambda: self.told.append("released"),
                 removed=lambda: self.told.append("removed"),
+                diverged=lambda: self.told.append("diverged"),
                 link_changed=self._link_changed,
             ),
             network=Network(

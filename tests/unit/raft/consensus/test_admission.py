@@ -155,6 +155,7 @@ class TestReplacing:
         three.move(5)
         commands = [entry.command for entry in leader.node._log]
         changes = [decode_configuration(command[1:]).members for command in commands if command[:1] == CONFIGURATION]
+        del changes[1]  # the leadership begins with the same members
         assert [len(members) for members in changes] == [3, 2, 3]
         assert told.answers == [None]
         assert changes[-1] == tuple(sorted([*(m for m in changes[0] if m.node_id != name), new.me]))

@@ -105,3 +105,10 @@ def test_missing_state_is_to_be_fetched_and_the_journal_kept(log, applied, least
     assert align_journal(log, *applied, can_fetch=True) == least
     assert (log[:], log.is_dirty) == (before, False)
     assert least in [index for _, index, _ in log]
+
+
+def test_journal_that_is_older_than_the_store_takes_its_term():
+    """Otherwise the node would follow, or become, a leader whose term precedes that of its last entry."""
+    log = journal(1, 10, term=2)
+    align_journal(log, 20, 5, can_fetch=True)
+    assert (log.getCurrentTerm(), log[-1].term) == (5, 5)

@@ -15,7 +15,7 @@ from raft.peers.frame import FrameKind, decode_frame
 from raft.peers.links import SILENCE_S
 from raft.peers.wire import decode
 from tests.unit.raft.nodes import Nodes
-from tests.unit.raft.replicas import GENESIS, Store, configuration, entries, founded, member
+from tests.unit.raft.replicas import GENESIS, Store, entries, founded, member
 
 TIMING = Timing()
 LEASE_AND_TIMER_S = TIMING.lease_s + 0.01
@@ -308,7 +308,7 @@ class TestJournalAndSnapshots:
         leader.propose("next")
         nodes.move(1)
         assert lagging.data[-1] == "next"
-        assert lagging.store.config == configuration("abc").encode()
+        assert lagging.store.config == leader.store.config
 
     def test_what_a_snapshot_being_fetched_needs_is_not_trimmed(self, loop):
         """Else the member would need another one as soon as it has it."""

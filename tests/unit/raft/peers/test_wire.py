@@ -10,11 +10,14 @@ from hypothesis import strategies as st
 
 from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import WireError
+from raft.history import EntryId, encode_history
 from raft.journal.log import BASE_COMMAND, LogEntry
 from raft.messages import (
     SNAPSHOT_KEY_MAX_BYTES,
     AppendEntries,
     AppendResponse,
+    Dispute,
+    Overruled,
     PreVoteRequest,
     PreVoteResponse,
     SnapshotChunk,
@@ -99,7 +102,8 @@ messages = st.one_of(
     st.builds(SnapshotGone, ids, st.text(max_size=REASON_MAX_BYTES // 4)),
 )
 
-EXAMPLES = [
+HISTORY = encode_history((EntryId(5, 3, 77),))
+FIRST_RELEASE = [
     AppendEntries(
         3, 10, 10, 2, 7, [LogEntry(b"\0first", 11, 2), LogEntry(b"\1", 12, 3), LogEntry(b"\4members", 13, 3)]
     ),
@@ -115,6 +119,15 @@ EXAMPLES = [
     SnapshotRequest(ID, 4096, 65536),
     chunk_of(b"snapshot data", offset=5, size=100),
     SnapshotGone(ID, "replaced by a newer one"),
+]
+EXAMPLES = [
+    *FIRST_RELEASE,
+    AppendEntries(3, 10, 10, 2, 8, [], 77, HISTORY),
+    VoteRequest(4, 13, 3, is_forced=False, history=HISTORY),
+    PreVoteRequest(3, 13, 3, HISTORY),
+    SnapshotOffer(4, 9, 100, 3, 77, HISTORY),
+    Dispute(77),
+    Overruled(77),
 ]
 names = [f"{type(example).__name__} {at}" for at, example in enumerate(EXAMPLES)]
 
@@ -150,7 +163,7 @@ def test_every_message_comes_back(message):
 
 def test_bytes_are_those_of_the_first_release():
     """Its nodes are in clusters with this one."""
-    assert b"".join(map(as_bytes, EXAMPLES)).hex() == (
+    assert b"".join(map(as_bytes, FIRST_RELEASE)).hex() == (
         "18000000080112140803100a180a2002280732030203033a0306010800666972737401046d656d626572730e0000000801120a0803"
         "100a180a200228080c00000008011a080803100e180720010c000000080122080804100d180320010600000008012a0208040a0000"
         "00080132060803100d18030600000008013a020803060000000801420208040600000008014a0208040c0000000801520808041009"
@@ -158,6 +171,12 @@ def test_bytes_are_those_of_the_first_release():
         "060708090a0b0c0d0e0f100918022064280535ffdc4978736e617073686f7420646174612f00000008016a2b0a1000010203040506"
         "0708090a0b0c0d0e0f12177265706c616365642062792061206e65776572206f6e65"
     )
+
+
+@pytest.mark.parametrize("message", [one for one in EXAMPLES if getattr(one, "history", b"")])
+def test_invalid_history_is_rejected(message):
+    with pytest.raises(WireError, match="invalid history"):
+        decode(as_bytes(replace(message, history=b"short")))
 
 
 def test_the_examples_are_all_kinds():

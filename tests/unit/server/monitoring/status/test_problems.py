@@ -102,6 +102,14 @@ def test_without_the_leaders_findings_the_list_is_not_empty(facts, kind, words):
     assert (problem.kind, words in problem.text) == (kind, True)
 
 
+def test_diverged_node_is_listed_once():
+    """O656: the leader treats it as down, and it knows no leader, but neither is the problem."""
+    odd = replace(B, unready="diverged", is_diverged=True)
+    leader = replace(LEADER, members=[Member("a", is_up=True), Member("b", is_up=False)])
+    for facts in (Facts(own=A, leader_id="a", leader=leader, peers={"b": odd}), Facts(own=odd, has_leader=False)):
+        assert [(one.kind, one.node) for one in find_problems(facts)[0]] == [("diverged", "b")]
+
+
 def test_one_kind_does_not_hide_the_others():
     """O350: errors come first, and what is left out here or by the leader is counted."""
     losses = [Loss(kind, str(number), "me", 1) for kind in ("dead_letters", "lost", "new") for number in range(30)]
