@@ -5,6 +5,7 @@
 - R8: a vote or an acknowledgement leaves a node only when the state that it asserts is on that node's disk.
 - Raft: a new leader has every entry committed before its term. Committed entries are durable on a quorum and are never
   revoked. The commit index never decreases.
+- O656: no node diverges, because these faults never fork the history.
 - R20: the log in memory and the data in flight are bounded.
 """
 
@@ -167,7 +168,7 @@ class Checks:
                 if node.role is not Role.LEADER:
                     raise ViolationError("R7", f"{process.host.node_id} serves in term {node.term} without leading it")
                 process.moment("leading")
-        if (previous := self._configurations.get(process)) is not node.configuration:
+        if (previous := self._configurations.get(process)) != node.configuration:
             self._configurations[process] = node.configuration
             if previous is not None:
                 self._committed_by[process] = (node.statistics().commit_index, previous)
@@ -227,6 +228,10 @@ class Checks:
             checked += 1
             if checked == COMPARED_ENTRIES:
                 return
+
+    def diverged(self, process: Process) -> None:
+        """Fail the run, because a node claims that its history differs from the quorum's."""
+        process.world.time.fail(ViolationError("false alarm", f"{process.host.node_id} has diverged"))
 
     # ---- what is applied
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raft.membership import Member
+from raft.membership import Configuration, Member
 
 from .host import Host, Process
 from .profile import ALONE, HARMLESS_S
@@ -247,15 +247,46 @@ class Faults:
         """Delete all data, so that the node returns as a different member."""
         self._lose_data(self._group.wipe)
 
+    def reverted_disk(self) -> None:
+        """Copy a disk, and revert to the copy at a moment when the other members have all that the host will forget.
+
+        `reverts.py` has seeds without that restriction, under which fewer guarantees hold.
+        """
+        process = self._to_damage()
+        if process is None:
+            return
+        host, configuration, copy = process.host, process.node.configuration, self._group.copy_disk(process.host)
+        member = host.member
+
+        def revert(tries: int) -> None:
+            if self._to_damage() is not None and host.member == member and self._may_forget(host, configuration):
+                self._world.counts["reverts"] += 1
+                self._damage(host.process, lambda host: self._group.revert(host, copy))
+            elif tries:
+                self._later(0.01, 0.2, partial(revert, tries - 1))
+
+        self._later(0.1, 3.0, partial(revert, 20))
+
+    def _may_forget(self, host: Host, configuration: Configuration) -> bool:
+        """Whether the members are the same, and every other one has this host's last entry and is past its vote."""
+        if host.process not in self._group.running() or self._group.leader().node.configuration != configuration:
+            return False
+        _, index, term = host.journal.log.entries[-1]
+        journals = (self._group.journals[member] for member in configuration.members)
+        return term == host.journal.log.term and all(journal.has(index, term) for journal in journals)
+
     def _lose_data(self, damage: Callable[[Host], None]) -> None:
         process = self._to_damage()
         if process is not None:
-            host = process.host
-            self._kill(process)
-            host.lacks_to = max(host.stored_index, min(host.journal.log.next_index - 1, len(self._group.checks.log)))
-            damage(host)
-            self._note(f"the store of {host.node_id} goes back from {host.lacks_to} to {host.stored_index}")
-            self._restart_later(host)
+            self._damage(process, damage)
+
+    def _damage(self, process: Process, damage: Callable[[Host], None]) -> None:
+        host = process.host
+        self._kill(process)
+        host.lacks_to = max(host.stored_index, min(host.journal.log.next_index - 1, len(self._group.checks.log)))
+        damage(host)
+        self._note(f"the store of {host.node_id} goes back from {host.lacks_to} to {host.stored_index}")
+        self._restart_later(host)
 
     # ---- network
 

@@ -2,8 +2,11 @@
 
 import shutil
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from raft.journal.replay import ReplayedLog
 from raft.membership import Member
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
@@ -21,6 +24,15 @@ if TYPE_CHECKING:
 
     from .network import Socket
     from .simulation import Simulation
+
+
+class DiskCopy(NamedTuple):
+    """A volume snapshot of a host."""
+
+    journal: ReplayedLog
+    is_diverged: bool
+    store: Path
+    stored_index: int
 
 
 class Group:
@@ -97,7 +109,7 @@ class Group:
 
     def wipe(self, host: Host) -> None:
         """Replace the disk of a stopped host with an empty one."""
-        host.journal, host.has_joined = JournalImage(), False
+        host.journal, host.has_joined, host.is_diverged = JournalImage(), False, False
         if len(host.peers) == 1:
             host.peers = ()  # it must not found a cluster again: its operator has it join
         self.new_identity(host)
@@ -110,6 +122,19 @@ class Group:
         store.apply(one.entry for one in self.checks.log[:index])
         store.close()
         host.stored_index = index
+
+    def copy_disk(self, host: Host) -> DiskCopy:
+        """Return what a power failure would leave on a host's disk."""
+        store = shutil.copytree(host.directory / "store", self.world.new_directory())
+        log = replace(host.journal.log, entries=list(host.journal.log.entries))
+        return DiskCopy(log, host.is_diverged, store, host.stored_index)
+
+    def revert(self, host: Host, copy: DiskCopy, of_store: DiskCopy | None = None) -> None:
+        """Revert the disk of a stopped host to `copy`. With `of_store`, the store comes from that copy instead."""
+        host.journal.log, host.is_diverged = replace(copy.journal, entries=list(copy.journal.entries)), copy.is_diverged
+        _, _, store, host.stored_index = of_store or copy
+        shutil.rmtree(host.directory / "store")
+        shutil.copytree(store, host.directory / "store")
 
     # ---- state
 

@@ -69,6 +69,7 @@ class Host:
     stored_index: int = 0
     """The last entry in the store's file."""
     has_joined: bool = False
+    is_diverged: bool = False
     process: "Process | None" = None
     is_wanted: bool = True
     """The operator has not removed it."""
@@ -91,6 +92,10 @@ class _Data(Data):
 
     def mark_joined(self) -> None:
         self.has_joined = self.host.has_joined = True
+
+    def mark_diverged(self) -> None:
+        self.host.is_diverged = True
+        self.host.process.group.checks.diverged(self.host.process)
 
 
 class _Shutdown(Shutdown):
@@ -206,6 +211,7 @@ class Process(Server):
             ),
             store=self.store,
             has_joined=host.has_joined,
+            is_diverged=host.is_diverged,
         )
         data.host, self._source.data = host, data
         self._stops.callback(lambda: self.loop.is_dead or data.close())

@@ -178,7 +178,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
     return replace(
         profile,
         is_grown=random.random() < 0.2,
-        faults=tuple(one for one in FAULTS if random.random() < 0.45),
+        faults=tuple(one for one in FAULTS if random.random() < 0.45) + ("reverted_disk",) * (seed % 2),
         fault_interval_s=choice((0.3, 0.6, 1.0, 2.0)) * len(node_counts),
         network=NetworkFaults(
             spike=choice((0.0, 0.02, 0.1)),

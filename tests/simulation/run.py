@@ -10,6 +10,7 @@ import traceback
 from collections import Counter
 from collections.abc import Sequence
 
+from . import revert_scenarios, reverts  # noqa: F401  the first registers its defects
 from .bridge import defects  # noqa: F401  it registers its defects
 from .bridge import seeds as bridge
 from .defects import DEFECTS, planted
@@ -25,13 +26,16 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--weather", choices=WEATHERS, default="", help="any faults, harmless ones, or none")
     parser.add_argument("--defect", choices=sorted(DEFECTS), default="")
     parser.add_argument("--bridge", action="store_true", help="run the seeds of the JetStream bridge")
+    parser.add_argument("--reverts", action="store_true", help="run the seeds in which any disks revert")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     options = parser.parse_args(arguments)
     seeds = range(*map(int, options.seeds.split(":")))
     node_counts = tuple(int(one) for one in options.nodes.split(",") if one)
     chosen = "".join(f" --{name} {value}" for name in ("nodes", "weather", "defect") if (value := vars(options)[name]))
-    chosen += " --bridge" * options.bridge
+    chosen += " --bridge" * options.bridge + " --reverts" * options.reverts
     kind, profile_of = (bridge.Seed, bridge.draw) if options.bridge else (Simulation, draw)
+    if options.reverts:
+        kind, profile_of = reverts.Forks, reverts.draw
     counts, failed, begin = Counter[str](), 0, time.process_time()
     for seed in seeds:
         profile = profile_of(seed, node_counts, options.weather)

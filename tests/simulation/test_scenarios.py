@@ -11,6 +11,7 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     late_copy_scenarios,
     partition_scenarios,
     readiness_scenarios,
+    revert_scenarios,
     subscription_scenarios,
 )
 from tests.simulation.bridge import defects, scenarios  # noqa: F401  they register theirs too
@@ -46,7 +47,7 @@ def run_until_it_fails(scenario: str) -> None:
 def test_scenario_ends_well(name: str) -> None:
     """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797 hold.
 
-    So do O648 and O649.
+    So do O648, O649 and O656.
     """
     try:
         SCENARIOS[name](SEED)

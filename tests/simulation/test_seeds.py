@@ -70,6 +70,12 @@ def test_the_bridge_copies_or_reports_every_message(seeds: str) -> None:
     assert run.main(["--bridge", "--seeds", seeds]) == 0
 
 
+@pytest.mark.parametrize("seeds", ["0:1", pytest.param("1:16", marks=pytest.mark.slow)])
+def test_reverted_disks_never_differ_unnoticed(seeds: str) -> None:
+    """O656."""
+    assert run.main(["--reverts", "--seeds", seeds]) == 0
+
+
 def test_command_line_names_the_replay(capsys: pytest.CaptureFixture[str]) -> None:
     """A seed that fails is printed with the broken rule and the command that shows it again."""
     assert run.main(["--seeds", "0:1", "--nodes", "3", "--defect", "ungated"]) == 1

@@ -24,6 +24,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
         f"python -m tests.simulation.run --seeds {n * SIMULATION_SEEDS}:{(n + 1) * SIMULATION_SEEDS}"
     ),
     "bridge": lambda n: KINDS["simulation"](n) + " --bridge",
+    "reverts": lambda n: KINDS["simulation"](n) + " --reverts",
     "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1",
     "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
     "properties": lambda n: f"python -m pytest -q --hypothesis-profile seeded --hypothesis-seed {n} {PROPERTIES}",
