@@ -6,6 +6,7 @@ process closes another descriptor of the same file.
 """
 
 import atexit
+import errno
 import math
 import os
 import threading
@@ -112,8 +113,19 @@ class DirectoryLock:
             return NO_FENCE
         if mount is None or not mount.is_nfs:
             return NO_FENCE
-        set_direct(self._descriptor, is_direct=True)  # with a delegation, the token would be read from the cache
+        self._bypass_cache()
         return NfsFence(self.directory, self._check)
+
+    def _bypass_cache(self) -> None:
+        """Read the token with direct I/O from now on. With an NFS delegation, it would come from the page cache."""
+        with self._confirming:
+            set_direct(self._descriptor, is_direct=True)
+            try:
+                read_at(self._descriptor, MARK_BYTES, 0)
+            except OSError as error:
+                if error.errno != errno.EINVAL:
+                    raise
+                set_direct(self._descriptor, is_direct=False)  # this file system accepts only aligned direct reads
 
     def guard(self) -> None:
         """Check before a write that this process still holds the directory lock, unless that was checked recently.
