@@ -16,7 +16,7 @@ from server.admin import original
 from server.admin.columns import ALARMING, Column, Columns, short, uptime
 from server.admin.monitoring_client import DEFAULT_URLS, SERVER_PATH, Entry, Monitor, MonitorError, Urls, open_monitors
 from server.admin.output import AsJson, clean, show
-from server.monitoring.node_status import NO_LEADER, UNREADABLE
+from server.monitoring.node_status import DIVERGED, NO_LEADER, UNREADABLE
 from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
 from server.monitoring.status.problems import (
     SERVER,
@@ -316,6 +316,7 @@ def read_problems(
             is_serving=role in SERVING_ROLES,
             unready=health[1] if health[0] == "not ready" else "",
             damage=damage,
+            is_diverged=health[1] == DIVERGED,
             shortage=health[1] if health[0] == "degraded" and not damage else "",
             load=metrics.get(LOAD),
         ),

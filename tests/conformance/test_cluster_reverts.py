@@ -101,7 +101,8 @@ def test_diverged_node_is_listed_and_replaced(tmp_path: Path) -> None:
         for node in nodes.running:
             wait_problems(node, ("diverged", "c"))
         status = in_process("status", "--monitor", ",".join(node.monitoring_url for node in nodes.running))
-        assert (status.status, "manual repair a-diverged-node" in status.out + status.err) == (1, True)
+        (error,) = [line for line in (status.out + status.err).splitlines() if line.startswith("error:")]
+        assert (status.status, "manual repair a-diverged-node" in error) == (1, True)
         assert publish(nodes, range(106, 107)) == numbered(range(1, 21), range(101, 107))
 
         stop(nodes)
