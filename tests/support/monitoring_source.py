@@ -77,7 +77,8 @@ def stalled_dispatcher(key: int) -> Any:
     """Return a fake dispatcher that has made no progress for a second, and will retry in a minute."""
     context = SimpleNamespace(ages={key: Ages(10**9)}, monotonic_ns=lambda: 0)
     retry = Promise(Reason.NAK, NOW_NS + 60 * 10**9)
-    return SimpleNamespace(key=key, context=context, counts={}, lost_total=lambda: 0, promise=lambda _seq: retry)
+    window = SimpleNamespace(counts={})
+    return SimpleNamespace(key=key, context=context, window=window, lost_total=lambda: 0, promise=lambda _seq: retry)
 
 
 @dataclass(slots=True)

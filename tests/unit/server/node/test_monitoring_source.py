@@ -138,7 +138,8 @@ def test_node_id_is_that_of_the_data():
     """O319: empty before recovery, and unless clustered."""
     figures = alone(**CLUSTERED)
     assert figures.status().node_id == ""
-    figures.data = SimpleNamespace(node_id="a", store=SimpleNamespace(write_error=""))
+    store = SimpleNamespace(write_error="", unreadable={}, state=SimpleNamespace(channels_by_id={}))
+    figures.data = SimpleNamespace(node_id="a", store=store)
     assert figures.status().node_id == "a"
     figures.options = Options
     assert figures.status().node_id == ""
