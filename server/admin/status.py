@@ -249,6 +249,8 @@ def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
         problems=problems,
         problems_omitted=omitted,
     )
+    if error == DIVERGED:  # its indexes belong to another history
+        return node, 0, None, {}
     return node, numbers.get(COMMITTED, 0), numbers.get(APPLIED), serverz.get("arriving_channels", {})
 
 

@@ -13,6 +13,7 @@ from server.admin import listings
 from server.admin.listings import best, read_from_best
 from server.admin.monitoring_client import Monitor, MonitorError, NotFoundError, Sample
 from server.admin.status import nodes_text, read_nodes
+from server.monitoring.node_status import DIVERGED
 from server.monitoring.status.problems import Problem
 
 PAGE = {
@@ -190,6 +191,14 @@ def test_node_without_a_leader_is_not_well():
     node.metrics["stan_leader_known"] = 0
     (found,) = read_nodes([node])
     assert (found.is_ready, found.health, found.error) == (False, "no leader", "no leader is known")
+
+
+def test_diverged_node_says_nothing_about_the_others():
+    """O656: its indexes and its lack of a leader are not those of the cluster."""
+    odd = Node("c", "Follower", committed=36, applied=36)
+    odd.metrics["stan_leader_known"], odd.verdict = 0, ("not ready", DIVERGED)
+    found = read_nodes([Node("a", committed=23, applied=23), odd])
+    assert [(node.lag, [one.kind for one in node.problems]) for node in found] == [(0, []), (None, ["diverged"])]
 
 
 def test_listings_avoid_a_node_that_is_not_ready():
