@@ -299,7 +299,7 @@ class Store:
 
     @property
     def unreadable(self) -> Mapping[int, int]:
-        """By channel ID, a sequence that could not be read. An entry remains until `recheck_unreadable` removes it."""
+        """A sequence that could not be read, keyed by channel ID. Only `recheck_unreadable` removes entries."""
         return self._reading.unreadable
 
     def recheck_unreadable(self) -> None:

@@ -92,7 +92,7 @@ class NodeStatus:
     store_error: str = ""
     """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
     unreadable: Mapping[str, int] = field(default_factory=dict)
-    """By channel name, the sequence of a message that this node has failed to read from its store."""
+    """The sequence of a message that this node has failed to read from its store, keyed by channel name."""
     space_shortage: str = ""
     """A message that names the nearly full disk or store and the consequence (O602); empty if there is enough space."""
     is_backlog_full: bool = False

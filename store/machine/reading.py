@@ -72,7 +72,7 @@ class ChannelReader:
         self.has_missed = False
         """Whether `messages` has been asked for a message that is older than the recent blocks in memory."""
         self.unreadable: dict[int, int] = {}
-        """By channel ID, the highest sequence that could not be read. An unreachable database does not count."""
+        """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0

@@ -42,9 +42,9 @@ class ProgressQueue(Generic[S]):
 
     batches: Batches
     changed: dict[int, S] = field(default_factory=dict)
-    """Those that wait for their turn. A dispatcher adds itself directly, which saves a call per delivery."""
+    """The dispatchers for the next round. A dispatcher adds itself directly, which saves a call per delivery."""
     _next: list[S] = field(default_factory=list)
-    """Those whose turn it is. They are taken from the end of the list."""
+    """The remaining dispatchers of the current round, in reverse order."""
     _urgent: dict[int, S] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
