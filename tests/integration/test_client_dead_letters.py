@@ -30,9 +30,9 @@ def test_message_that_is_never_acked(tmp_path: Path) -> None:
         for client in clients:
             client.subscribe("in", client.label, "first", durable="d", ack_wait_s=1, manual=True)
             client.subscribe("dead", f"dead.{client.label}", "first")
-            publish_all(client, client.label, "bad", "good", "worse")
+            publish_all(client, client.label, "bad", "worse", "good")
             client.wait_messages("in", 3)
-            client.call("acked", "ack", "in", 2)
+            client.call("acked", "ack", "in", 3)  # a later ack makes every expiry of both an attempt (B458)
         for client in clients:
             wait_for(client, "dead", "bad")
             wait_for(client, "dead", "worse")
