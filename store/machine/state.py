@@ -221,6 +221,14 @@ def group_key(member: Subscription | Subscribe) -> GroupKey:
     return member.channel_id, member.durable_name, member.queue_group
 
 
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The last entry of the original's Raft log that an import has covered. Both numbers are 0 if it had no log."""
+
+    term: int = 0
+    index: int = 0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientSubjects:
     """The NATS subjects on which the original took requests before an import. Its clients still use them (B12)."""
@@ -318,6 +326,8 @@ class State:
     """The latest Raft configuration entry, opaque to the state machine. Empty if there has been none."""
     former_subjects: ClientSubjects | None = None
     """The NATS subjects on which the original took requests before an import, or None. They never change."""
+    origin: Origin | None = None
+    """Where the original's Raft log ended at the import, or None if release 0.6.0 or earlier imported the data."""
     homes: dict[str, str] = field(default_factory=dict)
     """The cluster group that owns each channel that has moved, by channel name.
 

@@ -21,7 +21,7 @@ from server.storage.new_directory import Clustered, NewDirectory, NewNode, creat
 from store.entries.operations import CleanStop, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import StoreIdentity
-from store.machine.state import State
+from store.machine.state import Origin, State
 from store.migrate.recovery import Change, Recovery
 from store.migrate.stored import subjects
 from store.migrate.target import TERM, Survey, TargetStore
@@ -113,6 +113,7 @@ def finish_store(source: OriginalData, target: TargetStore, configuration: bytes
     operations, changes = _remaining_operations(source, state)
     if not state.cluster_id:
         state.former_subjects = subjects(source.info)
+        state.origin = Origin() if source.log_end is None else Origin(source.log_end.term, source.log_end.index)
         state.configuration = configuration
         target.finish(operations)
     return changes

@@ -9,7 +9,7 @@ from store.entries.ranges import Ranges
 from store.errors import CorruptionError
 from store.lmdb import records
 from store.machine import subscribers
-from store.machine.state import Channel, Client, ClientSubjects, State, Subscription
+from store.machine.state import Channel, Client, ClientSubjects, Origin, State, Subscription
 
 u64 = st.integers(0, 2**64 - 1)
 text = st.text(max_size=10)
@@ -84,6 +84,11 @@ def test_cluster():
     assert decoded.configuration == b"\0\xff members"
     assert decoded.former_subjects is None
     assert (decoded.next_channel_id, decoded.next_subscription_id, decoded.next_client_number) == (5, 6, 7)
+
+
+@pytest.mark.parametrize("origin", [None, Origin(), Origin(3, 2**40)])
+def test_origin(origin):
+    assert records.decode_cluster(records.encode_cluster(State(origin=origin))).origin == origin
 
 
 def test_former_subjects():
