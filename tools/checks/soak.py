@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from steps import Step, run_steps
+from steps import ORIGINAL_VARIABLE, Step, run_steps
 
 SIMULATION_SEEDS: Final = 10
 STORES: Final = ("postgres", "mysql", "FILE")
@@ -31,6 +31,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "sanitizers": lambda n: f"tools/checks/sanitizers --seed {n * 2000} --rounds 2000",
     "kills": lambda n: f"python tools/kill_rounds.py --store {STORES[n % len(STORES)]} --rounds 10 --seed {n}",
     "jetstream": lambda n: f"python tools/jetstream_rounds.py --rounds 1 --episodes 5 --seed {n}",
+    "original": lambda n: f"python tools/original_rounds.py --rounds 4 --jobs 2 --seed {n * 4}",
     "nfs": lambda n: f"python tools/nfs_rounds.py --rounds 1 --seed {n}",
     "campaign": lambda n: (
         f"python tools/cluster_campaign.py --rounds 1 --classes F{n % 16 + 1} --seed {n}" + " --groups" * (n // 16 % 2)
@@ -54,14 +55,19 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0, help="start no round after this time (default: 10)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**8), help="the first seed (default: random)")
-    parser.add_argument("--only", default=",".join(KINDS), metavar="KINDS", help=f"some of: {', '.join(KINDS)}")
+    parser.add_argument("--only", metavar="KINDS", help=f"some of: {', '.join(KINDS)}")
     options = parser.parse_args()
-    kinds = list(dict.fromkeys(options.only.split(",")))
+    kinds = list(KINDS if options.only is None else dict.fromkeys(options.only.split(",")))
     if unknown := [kind for kind in kinds if kind not in KINDS]:
         parser.error(f"--only: unknown kind {unknown[0]!r}, allowed: {', '.join(KINDS)}")
     for name in ("minutes", "seed"):
         if not 0 <= getattr(options, name) < math.inf:
             parser.error(f"--{name}: must be at least 0, got {getattr(options, name):g}")
+    if "original" in kinds and not os.environ.get(ORIGINAL_VARIABLE):
+        if options.only is not None:
+            parser.error(f"--only: the kind 'original' needs the original's binary in {ORIGINAL_VARIABLE}")
+        print(f"NOT RUN original: {ORIGINAL_VARIABLE} is not set")
+        kinds.remove("original")
     steps = rounds(kinds, options.seed, time.monotonic() + options.minutes * 60)
     verdicts = run_steps(steps, len(os.sched_getaffinity(0)))
     failed = [name.split() for name, verdict in verdicts.items() if verdict != "passed"]

@@ -17,6 +17,9 @@ PROGRESS_S: Final = 10.0
 POLL_S: Final = 0.1
 MEMORY: Final = Path("/dev/shm")
 
+ORIGINAL_VARIABLE: Final = "TEST_ORIGINAL_SERVER"
+"""The environment variable that names the binary of the original, which no package provides."""
+
 
 @dataclass(frozen=True, slots=True)
 class Step:
@@ -28,6 +31,15 @@ class Step:
     slots: int = 1
     is_optional: bool = False
     """Whether status 2 means that this machine lacks a prerequisite. That is a failure only if CI is set."""
+    needs: str = ""
+    """An environment variable without which the step does not run. That is never a failure."""
+
+    def report_if_not_run(self) -> dict[str, str]:
+        """Print and return the verdict of a step that cannot run. The result is empty if it can."""
+        if not self.needs or os.environ.get(self.needs):
+            return {}
+        print(f"NOT RUN {self.name}: {self.needs} is not set", flush=True)
+        return {self.name: "NOT RUN"}
 
 
 class Run:
@@ -85,6 +97,9 @@ def run_steps(steps: Iterable[Step], slots: int) -> dict[str, str]:
 
     try:
         for step in steps:
+            if not_run := step.report_if_not_run():
+                verdicts |= not_run
+                continue
             wait_until_used(slots - step.slots)
             running.append(Run(step))
             wait_until_used(slots - 1)  # so that the next step is drawn only when it can start

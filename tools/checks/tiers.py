@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from steps import Step, run_steps, scratch_directory
+from steps import ORIGINAL_VARIABLE, Step, run_steps, scratch_directory
 
 PYTHON: Final = (sys.executable, "-m")
 PYTEST: Final = (*PYTHON, "pytest", "-q", "-p", "no:cacheprovider")
@@ -87,6 +87,7 @@ def remaining_steps() -> list[Step]:
         Step("sanitizers", ("tools/checks/sanitizers",)),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,fuzz")),
+        Step("original", (sys.executable, "tools/original_rounds.py"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
@@ -111,7 +112,7 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
             parts = {step.name: step for step in remaining_steps()}
             if name not in parts:
                 sys.exit(f"tools/check: unknown part {name!r} after --all, allowed: {', '.join(parts)}")
-            return run_in_foreground(parts[name], rest)
+            return parts[name].report_if_not_run() or run_in_foreground(parts[name], rest)
         case _:
             verdicts = run_in_foreground(Step("tests", (*PYTHON, "pytest")), arguments)
             return verdicts if "FAILED" in verdicts.values() else verdicts | run_steps(STATIC, CORES)

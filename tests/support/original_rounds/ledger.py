@@ -1,0 +1,35 @@
+"""Checks a server's messages against the publishes that were acknowledged. This module is pure."""
+
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+KEPT: Final = {"few": 7}
+"""The `max_msgs` of the channels that have this limit in a setup with limits."""
+
+IDLE: Final = "idle"
+"""The channel that `max_inactivity` may delete at any time. The ledger does not cover it."""
+
+
+def label(data: bytes) -> str:
+    """A short text that identifies a payload."""
+    return f"{data.partition(b' ')[0].decode(errors='replace')}/{zlib.crc32(data):08x}"
+
+
+def violations(
+    acknowledged: Mapping[str, Sequence[str]], served: Mapping[str, Mapping[int, str]], *, has_limits: bool
+) -> list[str]:
+    """Compare the labels that were acknowledged, in order, with those that are served, by sequence.
+
+    Publishes are sent one at a time and all get a reply, so the n-th acknowledged message of a channel has sequence n.
+    """
+    found = []
+    for channel in sorted({*acknowledged, *served} - {IDLE}):
+        kept = KEPT.get(channel, 0) if has_limits else 0
+        expected = dict(list(enumerate(acknowledged.get(channel, ()), 1))[-kept:])
+        actual = served.get(channel, {})
+        if missing := [seq for seq in expected if actual.get(seq) != expected[seq]]:
+            found.append(f"{channel}: the acknowledged messages {missing} are missing or changed")
+        if extra := [seq for seq in actual if seq not in expected]:
+            found.append(f"{channel}: the messages {extra} do not belong to this history")
+    return found

@@ -1,0 +1,216 @@
+"""Observes a server that has just started, as its connected clients and its monitoring endpoints show it.
+
+A *view* maps the name of each observation to its value. Servers that start on the same data must have equal views.
+A *consumer* is a subscription or a whole queue group, because timing decides which member receives a message.
+"""
+
+import contextlib
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.protocol import stan_pb2 as pb
+from tests.support.original_rounds.clients import Clients
+from tests.support.original_rounds.ledger import IDLE, label
+from tests.support.original_rounds.plan import Setup
+from tests.support.original_rounds.site import Node, ViolationError, until
+from tests.support.original_rounds.traffic import ACK_WAIT_S
+
+SETTLE_S: Final = 6.0
+"""The deadline for deliveries. A consumer that misses it appears in the view with what it has received until then."""
+
+MEMBER_FIELDS: Final = ("client_id", "inbox", "ack_inbox", "is_durable", "is_offline", "max_inflight", "ack_wait")
+
+DELIVERIES: Final = ": receives "
+"""Part of the name of each list of deliveries. `7r` stands for sequence 7, marked as redelivered."""
+
+View = dict[str, object]
+
+
+@dataclass(slots=True)
+class Consumer:
+    channel: dict
+    members: list[dict] = field(default_factory=list)
+
+    @property
+    def is_offline(self) -> bool:
+        return all(member["is_offline"] for member in self.members)
+
+    @property
+    def last_sent(self) -> int:
+        """The original shows each queue member's own position, and this server that of the queue group."""
+        return max(member["last_sent"] for member in self.members)
+
+    @property
+    def pending_count(self) -> int:
+        return sum(member["pending_count"] for member in self.members)
+
+    @property
+    def has_backlog(self) -> bool:
+        return self.channel["msgs"] > 0 and self.last_sent < self.channel["last_seq"]
+
+    @property
+    def is_full(self) -> bool:
+        return all(member["pending_count"] >= member["max_inflight"] for member in self.members)
+
+
+def channels_of(node: Node) -> list[dict]:
+    return node.show("channelsz?subs=1").get("channels") or []
+
+
+def consumers_of(node: Node) -> dict[str, Consumer]:
+    found = {}
+    for channel in channels_of(node):
+        for one in channel.get("subscriptions") or ():
+            if one.get("queue_name") and one["is_offline"]:
+                one["client_id"] = ""  # the original's files mark an offline queue group by omitting its last member
+            durable = one.get("durable_name") and f"durable {one['client_id']} {one['durable_name']}"
+            name = f"queue {one['queue_name']}" if one.get("queue_name") else durable or one["inbox"]
+            found.setdefault(f"{channel['name']} {name}", Consumer(channel)).members.append(one)
+    return dict(sorted(found.items()))
+
+
+async def wait_for_expiry(node: Node, setup: Setup) -> None:
+    """Wait until `max_inactivity` has deleted what it is going to delete."""
+
+    def is_stable() -> bool:
+        idle = [channel for channel in channels_of(node) if channel["name"] == IDLE]
+        return all(any(not one["is_offline"] for one in channel.get("subscriptions") or ()) for channel in idle)
+
+    if setup.has_inactivity:
+        await until(is_stable, f"{node.name} deletes the inactive channel")
+
+
+async def read_messages(node: Node, clients: Clients) -> dict[str, list[pb.MsgProto] | None]:
+    """Read every channel with a new client. The result is None for a channel that has reached `max_subs`."""
+    found, reader = {}, clients.stranger("reader")
+    assert not (error := (await reader.register()).error), error
+    for channel in channels_of(node):
+        subscription = await reader.subscribe(channel["name"], start=pb.First)
+        found[channel["name"]] = None if subscription.error else await subscription.take(channel["msgs"])
+    await reader.close()
+    return found
+
+
+class Probe:
+    """Takes the view of `node`. The clients must have been attached before it started."""
+
+    def __init__(self, node: Node, clients: Clients, setup: Setup) -> None:
+        self._node = node
+        self._clients = clients
+        self._setup = setup
+        self._view: View = {}
+        self._seen: dict[str, set[int]] = defaultdict(set)
+
+    async def run(self) -> View:
+        await wait_for_expiry(self._node, self._setup)
+        await self._recovered_state()
+        await self._drain("after its acks")
+        await self._resume_durables()
+        await self._drain("after durables resume")
+        await self._publish()
+        await self._drain("after new publishes")
+        return self._view
+
+    async def _recovered_state(self) -> None:
+        """Wait without acks until the subscribers have received what is pending, and what they have room for."""
+        consumers = await self._settled(
+            lambda one: len(self._received(one)) == one.pending_count and (one.is_full or not one.has_backlog)
+        )
+        for name, one in consumers.items():
+            self._view[f"{name}: members"] = sorted([member[key] for key in MEMBER_FIELDS] for member in one.members)
+            self._view[f"{name}: last_sent"] = one.last_sent
+            # The original counts messages that limits have removed until the consumer resumes. It never delivers them.
+            if not (one.is_offline and one.channel["first_seq"] > 1):
+                self._view[f"{name}: pending_count"] = one.pending_count
+            self._view[f"{name}{DELIVERIES}without acks"] = self._new_deliveries(name, one)
+        for channel in channels_of(self._node):
+            # The original counts the encrypted size of a message (B327).
+            keys = ("first_seq", "last_seq", "msgs", *(() if self._setup.is_encrypted else ("bytes",)))
+            self._view[f"{channel['name']}: limits"] = {key: channel[key] for key in keys}
+        for channel, messages in (await read_messages(self._node, self._clients)).items():
+            for one in messages or ():
+                self._view[f"{channel}: message {one.sequence}"] = [label(one.data), one.timestamp]
+        listed = self._node.show("clientsz").get("clients") or ()
+        self._view["clients"] = sorted([one["id"], one["hb_inbox"]] for one in listed)
+
+    async def _drain(self, stage: str) -> None:
+        """Acknowledge everything, and record what each consumer has received for the first time in this stage."""
+        clients = self._clients
+        clients.is_holding = False
+        for inbox, subscriber in clients.memory.subscribers.items():
+            subscriber.skips = 0
+            clients.acknowledge(inbox)
+        for name, one in (await self._settled(lambda one: not one.pending_count and not one.has_backlog)).items():
+            self._view[f"{name}{DELIVERIES}{stage}"] = self._new_deliveries(name, one)
+            if one.pending_count and not one.is_offline:
+                self._view[f"{name}: pending_count {stage}"] = one.pending_count
+
+    async def _resume_durables(self) -> None:
+        for name, one in consumers_of(self._node).items():
+            if one.is_offline:
+                member = one.members[0]
+                durable, _, group = member.get("queue_name", "").partition(":")
+                client_id = "resumer" if group else member["client_id"]
+                if client_id not in self._clients.connected:
+                    await self._clients.connect(client_id)
+                request = {"durable_name": durable or member["durable_name"], "queue_group": group}
+                subscription = await self._clients.subscribe(
+                    self._clients.connected[client_id], one.channel["name"], ack_wait_s=ACK_WAIT_S, **request
+                )
+                self._view[f"{name}: resume error"] = subscription.error
+
+    async def _publish(self) -> None:
+        """Let every client ping and publish, so that each channel gets at least one message."""
+        connected, names = self._clients.connected, [channel["name"] for channel in channels_of(self._node)]
+        for number in range(max(len(connected), len(names)) if names else 0):
+            client_id, channel = sorted(connected)[number % len(connected)], names[number % len(names)]
+            client = connected[client_id]
+            errors = [(await client.ping()).error, await self._clients.publish(client, channel)]
+            self._view[f"{client_id}: errors of a ping and a publish to {channel}"] = errors
+
+    async def _settled(self, condition: Callable[[Consumer], bool]) -> dict[str, Consumer]:
+        consumers = {}
+
+        def holds() -> bool:
+            nonlocal consumers
+            consumers = consumers_of(self._node)
+            return all(one.is_offline or condition(one) for one in consumers.values())
+
+        with contextlib.suppress(ViolationError):
+            await until(holds, "deliveries", SETTLE_S)
+        return consumers
+
+    def _received(self, consumer: Consumer) -> dict[int, bool]:
+        """The sequences that a consumer has received, and whether all their deliveries were marked as redelivered."""
+        found = defaultdict(lambda: True)
+        for member in consumer.members:
+            for message in self._clients.received[member["inbox"]]:
+                found[message.sequence] &= message.redelivered
+        return found
+
+    def _new_deliveries(self, name: str, consumer: Consumer) -> list[str]:
+        new = {seq: is_marked for seq, is_marked in self._received(consumer).items() if seq not in self._seen[name]}
+        self._seen[name].update(new)
+        return [f"{seq}{'r' * is_marked}" for seq, is_marked in sorted(new.items())]
+
+
+def differences(reference: Mapping[str, object], actual: Mapping[str, object], *, may_mark: bool = False) -> list[str]:
+    """Describe each observation that differs.
+
+    With `may_mark`, a delivery may be marked as redelivered although the reference sends it as new. The original's
+    cluster logs its deliveries up to a second late, so after an import any message may have been delivered (B366).
+    """
+
+    def agree(name: str) -> bool:
+        expected, found = reference.get(name), actual.get(name)
+        if may_mark and DELIVERIES in name and expected and found and len(expected) == len(found):
+            return all(two in (one, f"{one}r") for one, two in zip(expected, found, strict=True))
+        return expected == found
+
+    return [
+        f"{name}: expected {reference.get(name, 'nothing')}, found {actual.get(name, 'nothing')}"
+        for name in {**reference, **actual}
+        if not agree(name)
+    ]

@@ -1,0 +1,340 @@
+"""Runs one round: traffic, then each of the operator's steps with its checks, and more traffic after each."""
+
+import asyncio
+import copy
+import hashlib
+import os
+import random
+import shutil
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from tests.support import warm_python
+from tests.support.original_rounds import ledger
+from tests.support.original_rounds.clients import Clients, Memory
+from tests.support.original_rounds.probe import Probe, View, channels_of, differences, read_messages, wait_for_expiry
+from tests.support.original_rounds.site import KEY, POLL_S, Node, Site, ViolationError, until
+from tests.support.original_rounds.traffic import ANY_START, FIXED_START, Traffic
+
+OWN: Final = "stan..data"
+ORIGINAL_FILES: Final = ("server.dat", "clients.dat", "*/subs.dat", "*/msgs.[0-9]*")
+"""The files that the manual of release 0.6.0 told operators to remove."""
+
+WATCH_S: Final = 4.0
+"""The time that nodes on old files get to form a second cluster, which takes them about two seconds if they try."""
+
+
+async def observe(site: Site, names: str, memory: Memory, *, is_original: bool) -> tuple[View, Clients]:
+    """Start these nodes for the clients in `memory`. Return the view, and the clients for further use."""
+    clients = await Clients.attach(site.nats.url, memory)
+    try:
+        site.start(names, is_original=is_original)
+        return await Probe(await site.leader(), clients, site.setup).run(), clients
+    except BaseException:
+        await clients.nats.close()
+        raise
+
+
+async def restart_of_original(reference: Site, names: str, memory: Memory, *, is_corrected: bool = True) -> View:
+    """Return the view of the original when it restarts on a copy of its directories.
+
+    A restarting cluster node resolves start positions such as "new only" again, against the messages that its store
+    has by then, and so skips messages. The corrected reference has an empty store, which the original refills from its
+    log in the right order. It cannot do that after a snapshot, so subscriptions then start at the first message.
+    """
+    if is_corrected and reference.setup.is_clustered and not reference.has_snapshot:
+        for channel in [path for name in names for path in reference.homes[name].glob("store/*") if path.is_dir()]:
+            shutil.rmtree(channel)
+    with reference:
+        view, clients = await observe(reference, names, memory, is_original=True)
+        await clients.nats.close()
+    return view
+
+
+class Round:
+    """Each method `step_NAME` is a step of `plan.STEPS`. It begins and ends with a serving installation."""
+
+    def __init__(self, site: Site, seed: int) -> None:
+        self.site = site
+        self.chance = random.Random(f"round {seed}")
+        self.timeline: list[str] = []
+        self.clients: Clients | None = None
+        self._at_switch: tuple[str, Memory, Site] | None = None
+        """The nodes that were replaced first, the clients at that time, and a copy of the original's files."""
+
+    async def begin(self, memory: Memory) -> None:
+        if self.site.setup.has_random_subjects:
+            self.site.write_random_subjects()
+        await self._attach(memory)
+        self.site.start(self.site.names, is_original=True)
+        await self.traffic(self.chance.randint(15, 60))
+
+    async def run(self, steps: Sequence[str]) -> None:
+        for number, step in enumerate(steps, 1):
+            self.timeline.append(step)
+            await getattr(self, f"step_{step.replace('-', '_')}")()
+            await self._check_ledger()
+            if number < len(steps):
+                await self.traffic(self.chance.randint(5, 30))
+
+    async def close(self) -> None:
+        if self.clients is not None:
+            await self.clients.nats.close()
+
+    async def traffic(self, count: int) -> Traffic:
+        leader = await self.site.leader()
+        starts = FIXED_START if leader.is_original and self.site.has_snapshot else ANY_START
+        traffic = Traffic(self.clients, self.chance, self.timeline, starts)
+        await traffic.run(count)
+        if leader.is_original and self.site.setup.is_clustered and self.chance.random() < 0.6:
+            await traffic.pause()
+        await wait_for_expiry(leader, self.site.setup)
+        return traffic
+
+    async def step_switch(self) -> None:
+        """Replace the original on all nodes."""
+        await self.step_partial()
+        await self.step_last()
+
+    async def step_partial(self) -> None:
+        """Replace a quorum, together or in a rolling update. The third of three nodes keeps running the original.
+
+        The reference is a restart of the same quorum, because the logs of different nodes may end at different entries.
+        """
+        site, reference = self.site, self._reference_site()
+        quorum = "".join(self.chance.sample(site.names, len(site.names) // 2 + 1))
+        first = quorum[:-1] if self.chance.random() < 0.6 else ""
+        await self._wait_for_followers()
+        if first:
+            self._stop_original(first, reference)
+            site.start(first, is_original=False)
+            await until(
+                lambda: site.nodes[first].show("serverz").get("role") == "Follower", "a waiting node has a role", 10
+            )
+            await self.traffic(10)
+        rest = quorum.removeprefix(first)
+        self._stop_original(rest, reference)
+        self._at_switch = quorum, copy.deepcopy(self.clients.memory), self._reference_site()
+        for name in quorum:
+            reference.copy(name, self._at_switch[2])
+        expected = await restart_of_original(reference, quorum, self.clients.memory)
+        await self._compare(expected, rest, is_original=False)
+
+    async def step_last(self) -> None:
+        """Replace the node that still runs the original."""
+        left = [name for name, node in self.site.nodes.items() if node.is_original]
+        self.site.stop(left)
+        self.site.start(left, is_original=False)
+        await self._wait_for_followers()
+
+    async def step_import(self) -> None:
+        """Import into another directory. The other nodes start on their old files by mistake, and then on none."""
+        site, reference = self.site, self._reference_site()
+        quorum, others = site.names[:2], site.names[1:]
+        node_id = (await site.leader()).show("serverz").get("node_id") if site.setup.has_generated_id else "a"
+        await self._wait_for_followers()
+        self._stop_original(site.names, reference)
+        expected = await restart_of_original(reference, quorum, self.clients.memory)
+        home = site.new_path("imported") / "a"
+        home.mkdir(parents=True)
+        self._command("server", "import", "stan-file", *self._sources(quorum), *self._target(home, node_id))
+        site.homes["a"] = home
+        await self._compare(expected, "a", is_original=False)
+        if others:
+            await self.traffic(5)
+            site.start(others, is_original=False)
+            deadline = time.monotonic() + WATCH_S
+            while time.monotonic() < deadline:
+                if len(serving := site.serving()) > 1 or (serving and serving[0] is not site.nodes["a"]):
+                    raise ViolationError(f"old files serve beside a newer cluster: {[one.name for one in serving]}")
+                await asyncio.sleep(5 * POLL_S)
+            joined = [name for name in others if site.nodes[name].has_been_ready and channels_of(site.nodes[name])]
+            site.stop(waiting := [name for name in others if name not in joined])
+            site.homes |= {name: home.with_name(name) for name in waiting}
+            site.start(waiting, is_original=False)
+            await self._wait_for_followers()
+
+    async def step_beside(self) -> None:
+        """Start this server on the directories of a running original."""
+        name = self.chance.choice(self.site.names)
+        node = self.site.spawn(name, self.site.options(name, is_original=False), is_original=False, is_isolated=True)
+        await self._expect_refusal(node, "while the original is running")
+
+    async def step_mistake(self) -> None:
+        """Start the original on this server's directories, with options that need not be the usual ones."""
+        site = self.site
+        site.stop(is_killed=self.chance.random() < 0.3)
+        for name in site.names:
+            before = self._digests(name)
+            node = site.spawn(name, self._any_options(name), is_original=True, is_isolated=True)
+            try:
+                await self._expect_refusal(node, "although this server's data is newer")
+            finally:
+                if changed := [path for path, digest in before.items() if self._digests(name).get(path) != digest]:
+                    raise ViolationError(f"the original has changed or deleted {changed}")
+        site.start(site.names, is_original=False)
+        await self._wait_for_followers()
+
+    async def step_undo(self) -> None:
+        """Roll back without an export. The original must then serve what it had at the switch."""
+        site, (quorum, memory, reference) = self.site, self._at_switch
+        expected = await restart_of_original(reference, quorum, memory, is_corrected=False)
+        site.stop()
+        for home in site.homes.values():
+            self._command(
+                "server.admin", "migrate", "undo", "--dir", home / "store", "--to", site.new_path("undone"), "--yes"
+            )
+        await self._attach(memory)
+        await self._compare(expected, quorum, is_original=True)
+        site.start(set(site.names) - set(quorum), is_original=True)
+
+    async def step_finish(self) -> None:
+        """Remove the original's files while this server is running."""
+        for home in self.site.homes.values():
+            self._command("server.admin", "migrate", "finish", "--dir", home / "store", "--yes")
+            if left := [*home.glob("store/*/msgs.[0-9]*"), *home.glob("log/*/raft.log")]:
+                raise ViolationError(f"migrate finish has left {left}")
+
+    async def step_remove(self) -> None:
+        """Remove the original's files without the command, which leaves its Raft log."""
+        for home in self.site.homes.values():
+            for path in [path for pattern in ORIGINAL_FILES for path in home.glob(f"store/{pattern}")]:
+                path.unlink()
+
+    async def step_restore(self) -> None:
+        """Restore a backup into a new directory. The other nodes start empty."""
+        backup, node_id = await self._back_up_and_stop()
+        homes = self.site.new_path("restored")
+        self.site.homes = {name: homes / name for name in self.site.names}
+        await self._restore(backup, self._target(homes / "a", node_id))
+
+    async def step_restore_in_place(self) -> None:
+        """Restore a backup into the subdirectory of the original's directory. All nodes keep the original's files."""
+        backup, node_id = await self._back_up_and_stop()
+        home = self.site.homes["a"]
+        for path in [path for one in self.site.homes.values() for path in one.rglob(OWN)]:
+            shutil.rmtree(path)
+        shutil.rmtree(home / "log", ignore_errors=True)
+        await self._restore(backup, self._target(home, node_id, f"store/{OWN}"))
+
+    async def step_export(self) -> None:
+        """Return to the original by an export. A node that was never replaced keeps running on its old files."""
+        site = self.site
+        ours = "".join(name for name in site.names if not site.nodes[name].is_original)
+        ids = {name: site.nodes[name].show("serverz").get("node_id") or name for name in site.names}
+        await self._wait_for_followers()
+        site.stop(ours)
+        back = site.new_path("exported")
+        words = (
+            ["--dir", back, "--nodes", ",".join(ids.values())]
+            if site.setup.is_clustered
+            else ["--dir", back / "a/store"]
+        )
+        (back.parent if site.setup.is_clustered else back / "a").mkdir(parents=True, exist_ok=True)
+        self._command("server", "export", "stan-file", *self._sources(ours), *words)
+        await self.close()
+        expected, clients = await observe(site, ours, self.clients.memory, is_original=False)
+        await clients.nats.close()
+        site.stop(ours)
+        site.homes |= {name: back / ids[name] for name in ours}
+        await self._compare(expected, ours, is_original=True)
+
+    def _reference_site(self) -> Site:
+        return Site(self.site.setup, self.site.new_path("reference"))
+
+    def _stop_original(self, names: str, reference: Site) -> None:
+        self.site.stop(names, is_killed=self.chance.random() < 0.3)
+        for name in names:
+            self.site.copy(name, reference)
+
+    async def _compare(self, expected: View, names: str, *, is_original: bool) -> None:
+        await self.close()
+        view, self.clients = await observe(self.site, names, self.clients.memory, is_original=is_original)
+        if found := differences(expected, view, may_mark=self.site.setup.is_clustered and not is_original):
+            raise ViolationError("\n".join(found))
+
+    async def _attach(self, memory: Memory) -> None:
+        await self.close()
+        self.clients = await Clients.attach(self.site.nats.url, memory)
+
+    async def _check_ledger(self) -> None:
+        leader, acknowledged = await self.site.leader(), dict(self.clients.memory.acknowledged)
+        await wait_for_expiry(leader, self.site.setup)
+        served = {}
+        for channel, messages in (await read_messages(leader, self.clients)).items():
+            if messages is None:
+                acknowledged.pop(channel, None)
+            else:
+                served[channel] = {one.sequence: ledger.label(one.data) for one in messages}
+        if found := ledger.violations(acknowledged, served, has_limits=self.site.setup.has_limits):
+            raise ViolationError("\n".join(found))
+
+    async def _wait_for_followers(self) -> None:
+        """Wait until all nodes that run the same program as the leader have its messages."""
+        leader = await self.site.leader()
+
+        def ends(node: Node) -> dict[str, int]:
+            return {channel["name"]: channel["last_seq"] for channel in channels_of(node)}
+
+        for node in self.site.nodes.values():
+            if node is not leader and node.is_original == leader.is_original:
+                await until(lambda node=node: ends(node) == ends(leader), f"{node.name} catches up with the leader")
+
+    async def _expect_refusal(self, node: Node, circumstance: str) -> None:
+        await until(lambda: node.has_been_ready or not node.is_running, f"{node.name} exits {circumstance}", 10)
+        node.kill()
+        if node.has_been_ready:
+            raise ViolationError(f"{node.name} serves {circumstance}")
+
+    def _any_options(self, name: str) -> list[str]:
+        chance, file = self.chance, self.site.new_path("conf")
+        usual = self.site.options(name, is_original=True)
+        file.write_text('streaming {store_limits {channels {">": {max_inactivity: "1ms"}}}}')
+        words = chance.choice((usual, usual, [*usual, "-sc", str(file)], ["-sc", str(file)], []))
+        extras = (["-mi", "1ms"], ["-mm", "1"], ["-file_truncate_bad_eof"], ["-file_parallel_recovery", "4"])
+        return [*words, *(word for extra in extras if chance.random() < 0.25 for word in extra)]
+
+    def _digests(self, name: str) -> dict[str, str]:
+        """The checksum of each of this server's files on a node."""
+        home = self.site.homes[name]
+        theirs = {path for pattern in ORIGINAL_FILES for path in home.glob(f"store/{pattern}")}
+        theirs |= {*home.glob("log/*/raft.log"), *home.glob("log/*/snapshots/*/*")}
+        files = [path for path in home.rglob("*") if path.is_file() and path not in theirs]
+        return {str(path.relative_to(home)): hashlib.sha1(path.read_bytes()).hexdigest() for path in files}
+
+    async def _back_up_and_stop(self) -> tuple[Path, str]:
+        """Take a backup, publish more, and stop. The ledger returns to the backup, and all clients must reconnect."""
+        site, backup = self.site, self.site.new_path("backup")
+        monitors = ",".join(node.monitoring_url.removeprefix("http://") for node in site.nodes.values())
+        node_id = site.nodes["a"].show("serverz").get("node_id")
+        self._command("server.admin", "backup", "--dir", site.homes["a"] / "store", "--monitor", monitors, backup)
+        acknowledged = copy.deepcopy(self.clients.memory.acknowledged)
+        await self.traffic(5)
+        site.stop()
+        await self._attach(Memory(acknowledged=acknowledged, tokens=self.clients.memory.tokens))
+        return backup, node_id
+
+    async def _restore(self, backup: Path, target: Sequence[object]) -> None:
+        self._command("server.admin", "restore", backup, *target)
+        self.site.start("a", is_original=False)
+        await self.site.leader()
+        self.site.start(self.site.names[1:], is_original=False)
+        await self._wait_for_followers()
+
+    def _sources(self, names: str) -> list[object]:
+        homes = [self.site.homes[name] for name in names]
+        logs = [word for home in homes for word in ("--source-log-path", home / "log")]
+        return [*(home / "store" for home in homes), *logs * self.site.setup.is_clustered]
+
+    def _target(self, home: Path, node_id: str, store: str = "store") -> list[object]:
+        cluster = ["--clustered", "--node-id", node_id, "--log-path", home / "log"]
+        return ["--dir", home / store, *cluster * self.site.setup.is_clustered]
+
+    def _command(self, module: str, *words: object) -> None:
+        key = {"NATS_STREAMING_ENCRYPTION_KEY": KEY} if self.site.setup.is_encrypted else {}
+        done = warm_python.run(module, [str(word) for word in words], environment=os.environ | key)
+        self.timeline.append(f"  $ {' '.join(done.args)}\n{done.stdout}{done.stderr}")
+        if done.returncode:
+            raise ViolationError(f"{' '.join(done.args[1:3])} has failed: {(done.stderr or done.stdout).strip()}")

@@ -1,0 +1,149 @@
+"""Random client sessions, including requests that the server refuses."""
+
+import asyncio
+import random
+from collections.abc import Sequence
+from typing import Final
+
+from server.protocol import stan_pb2 as pb
+from tests.support.original_rounds.clients import Clients
+from tests.support.original_rounds.ledger import IDLE
+from tests.support.raw_client import RawClient
+
+CLIENT_IDS: Final = ("ann", "bob", "cy", "dee")
+CHANNELS: Final = {"orders": 6, "jobs.eu": 4, "few": 3, "full": 2, IDLE: 2, "rare": 1}
+"""The weight of each channel. With limits, one of them exceeds `max_channels`."""
+
+ANY_START: Final = (pb.NewOnly, pb.LastReceived, pb.First, pb.First, pb.SequenceStart)
+FIXED_START: Final = (pb.First,)
+
+ACK_WAIT_S: Final = 1
+"""The shortest ack wait. A client can observe a pending set only through redeliveries."""
+
+PAUSE_S: Final = 1.15
+"""Longer than an ack wait, and than the interval at which the original's cluster logs deliveries and acks."""
+
+
+class Traffic:
+    """Each public method other than `run` is one action of an application."""
+
+    def __init__(self, clients: Clients, chance: random.Random, timeline: list[str], starts: Sequence[int]) -> None:
+        self._clients = clients
+        self._chance = chance
+        self._timeline = timeline
+        self._starts = starts
+
+    async def run(self, count: int) -> None:
+        weights = {
+            self.publish: 24,
+            self.subscribe: 24,
+            self.leave: 8,
+            self.change_acks: 5,
+            self.close: 3,
+            self.subscribe_twice: 4,
+            self.hand_over_jobs: 3,
+            self.invalid_request: 5,
+            self.reuse_client_id: 1.5,
+            self.pause: 0.5,
+        }
+        self._clients.is_holding = False
+        for action in self._chance.choices(list(weights), list(weights.values()), k=count):
+            await action()
+        await self._client()  # the probe needs a connected client
+
+    async def publish(self, channel: str = "") -> None:
+        client, channel = await self._client(), channel or self._channel()
+        for _ in range(self._chance.randint(1, 6)):
+            padding = self._chance.randbytes(self._chance.choice((0, 0, 10, 200)))
+            error = await self._clients.publish(client, channel, padding)
+        self._note(f"{client.identity.client_id} publishes to {channel}", error)
+
+    async def subscribe(self, client: RawClient | None = None, channel: str = "", **fixed: object) -> str:
+        chance, client, channel = self._chance, client or await self._client(), channel or self._channel()
+        request = {
+            "durable_name": chance.choice(("", "d", "d", "e")),
+            "queue_group": chance.choice(("", "", "g", "g", "h")),
+            "start": chance.choice(self._starts),
+            "start_sequence": chance.randint(0, 12),
+            "max_in_flight": chance.choice((1, 3, 8, 1024)),
+            "ack_wait_s": ACK_WAIT_S,
+            "skips": chance.choice((0, 0, 1, 2, 3)),
+        } | fixed
+        subscription = await self._clients.subscribe(client, channel, **request)
+        self._note(
+            f"{client.identity.client_id} subscribes {subscription.inbox} {channel} {request}", subscription.error
+        )
+        return subscription.inbox
+
+    async def leave(self, inbox: str = "") -> None:
+        if (inbox := inbox or self._inbox()) in self._clients.memory.subscribers:
+            is_unsubscribe = self._chance.random() < 0.3
+            await self._clients.leave(inbox, is_unsubscribe=is_unsubscribe)
+            self._note(f"{inbox} {'unsubscribes' if is_unsubscribe else 'closes'}")
+
+    async def change_acks(self) -> None:
+        if inbox := self._inbox():
+            skips = self._clients.memory.subscribers[inbox].skips = self._chance.choice((0, 1, 2, 3))
+            self._clients.acknowledge(inbox)
+            self._note(f"{inbox} now skips {skips}")
+
+    async def close(self) -> None:
+        client_id = (await self._client()).identity.client_id
+        await self._clients.close(client_id)
+        self._note(f"{client_id} disconnects")
+
+    async def subscribe_twice(self, channel: str = "") -> None:
+        client, channel = await self._client(), channel or self._channel()
+        for _ in range(2):
+            await self.subscribe(client, channel, durable_name="d", queue_group="")
+
+    async def hand_over_jobs(self, channel: str = "") -> None:
+        """A queue member leaves with unacknowledged messages, which another member then finishes."""
+        channel = channel or self._channel()
+        group = {"durable_name": self._chance.choice(("", "w")), "queue_group": "workers"}
+        leaving = await self.subscribe(None, channel, skips=1, max_in_flight=8, **group)
+        await self.publish(channel)
+        await self.subscribe(None, channel, skips=0, **group)
+        await self.leave(leaving)
+
+    async def invalid_request(self) -> None:
+        client = await self._client()
+        match self._chance.randrange(5):
+            case 0:
+                await self.subscribe(self._clients.stranger("unknown"))
+            case 1:
+                error = await self._clients.publish(self._clients.stranger("unknown"), self._channel())
+                self._note("an unknown client publishes", error)
+            case 2:
+                self._note("an unknown client disconnects", (await self._clients.stranger("unknown").close()).error)
+            case 3:
+                await self.subscribe(client, durable_name="with:colon", queue_group="g")
+            case 4:
+                await self.subscribe(client, max_in_flight=0)
+
+    async def reuse_client_id(self) -> None:
+        """Connect with the ID of a connected client, which is refused unless that client has crashed."""
+        old = await self._client()
+        old.answers_heartbeats = self._chance.random() < 0.3
+        self._note(f"{old.identity.client_id} connects again", await self._clients.connect(old.identity.client_id))
+
+    async def pause(self) -> None:
+        self._note("pause")
+        await asyncio.sleep(PAUSE_S)
+
+    async def _client(self) -> RawClient:
+        client_id = self._chance.choice(CLIENT_IDS)
+        if client_id not in self._clients.connected:
+            error = await self._clients.connect(client_id)
+            self._note(f"{client_id} connects", error)
+            assert not error, error
+        return self._clients.connected[client_id]
+
+    def _channel(self) -> str:
+        return self._chance.choices(list(CHANNELS), list(CHANNELS.values()))[0]
+
+    def _inbox(self) -> str:
+        return self._chance.choice(list(self._clients.memory.subscribers) or [""])
+
+    def _note(self, action: str, error: str = "") -> None:
+        self._timeline.append(f"  {action}" + f": {error}" * bool(error))

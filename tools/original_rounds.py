@@ -1,0 +1,111 @@
+"""Migrates between the real original and this server at random, and compares what both serve.
+
+    TEST_ORIGINAL_SERVER=PATH python tools/original_rounds.py --rounds 200 --seed 1 [--topology NAME] [--steps NAMES]
+
+With `--seed S`, round k uses the seed S + k - 1. The script prints one line per round. A failed round keeps its logs,
+its data and `timeline.log`, and prints the command that repeats it. The exit status is 1 if any round failed. A round
+is inconclusive, and does not fail, if a stall of the machine has cost a leader its lease.
+"""
+
+import argparse
+import asyncio
+import os
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from tests.support.original_rounds import recordings
+from tests.support.original_rounds.clients import Memory
+from tests.support.original_rounds.plan import TOPOLOGIES, check_steps, choose_setup, choose_steps
+from tests.support.original_rounds.site import VARIABLE, Site, ViolationError
+from tests.support.original_rounds.steps import Round
+from tests.support.raw_nats import NoRespondersError
+
+SHOWN_LINES = 12
+
+
+async def play(one: Round, steps: Sequence[str]) -> None:
+    site = one.site
+    try:
+        await one.begin(recordings.unpack("snapshot", site)[0] if site.setup.topology == "snapshot" else Memory())
+        await one.run(steps)
+    finally:
+        await one.close()
+
+
+def one_round(options: argparse.Namespace, seed: int) -> str:
+    """Run a round, print its result, and return `passed`, `failed` or `inconclusive`."""
+    setup = choose_setup(seed, options.topology)
+    steps, started, problem = options.steps or choose_steps(seed, setup), time.monotonic(), ""
+    with tempfile.TemporaryDirectory(prefix="original-") as directory:
+        one = Round(Site(setup, Path(directory)), seed)
+        try:
+            with one.site:
+                asyncio.run(play(one, steps))
+        except (ViolationError, NoRespondersError) as error:
+            problem = str(error)
+        except Exception:  # noqa: BLE001  a request without a reply fails the round, not the run
+            problem = "".join(traceback.format_exc().splitlines(keepends=True)[-SHOWN_LINES:])
+        verdict = "failed" if problem else "passed"
+        lines = [f"seed {seed} {setup}: {', '.join(steps)}: {time.monotonic() - started:.0f} s, {verdict}"]
+        if problem:
+            Path(directory, "timeline.log").write_text("\n".join([*one.timeline, problem, ""]))
+            kept = tempfile.mkdtemp(prefix=f"original-{seed}-", dir=options.keep_on_failure)
+            shutil.copytree(directory, kept, dirs_exist_ok=True)
+            done = [line for line in one.timeline if not line.startswith(" ")]
+            words = f"--rounds 1 --seed {seed} --topology {setup.topology} --steps {','.join(done or steps)}"
+            lines += [f"in step {len(done)}, {''.join(done[-1:])}:", *problem.splitlines()[:SHOWN_LINES]]
+            lines += [f"kept {kept}; to reproduce: python tools/original_rounds.py {words}"]
+    print("\n  ".join(lines), flush=True)
+    return verdict
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the rounds and return the exit status."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first round, incremented for each round")
+    parser.add_argument("--jobs", type=int, default=2 * len(os.sched_getaffinity(0)), help="rounds that run at once")
+    parser.add_argument("--topology", choices=TOPOLOGIES, help="use this topology in every round")
+    parser.add_argument("--steps", type=lambda text: text.split(","), help="use these steps, such as switch,export")
+    parser.add_argument("--keep-on-failure", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR")
+    parser.add_argument("--record", action="store_true", help="replace the recordings instead, in about five minutes")
+    options = parser.parse_args(arguments)
+    seeds = range(options.seed, options.seed + options.rounds)
+    for name in ("rounds", "jobs"):
+        if getattr(options, name) < 1:
+            parser.error(f"--{name}: at least 1 is required, got {getattr(options, name)}")
+    if not options.keep_on_failure.is_dir():
+        parser.error(f"--keep-on-failure: {str(options.keep_on_failure)!r} is not a directory")
+    try:
+        for seed in seeds:
+            check_steps(choose_setup(seed, options.topology), options.steps or ())
+    except ValueError as error:
+        parser.error(f"--steps: {error}")
+    if not (binary := shutil.which(os.environ.get(VARIABLE, ""))):
+        parser.error(f"{VARIABLE} must name the binary of the original 0.25.6, got {os.environ.get(VARIABLE, '')!r}")
+    os.environ[VARIABLE] = str(Path(binary).absolute())
+    if options.record:
+        for name in recordings.SETUPS:
+            asyncio.run(recordings.record(name))
+        return 0
+    pool = ThreadPoolExecutor(options.jobs)
+    try:
+        verdicts = Counter(pool.map(partial(one_round, options), seeds))
+    finally:
+        pool.shutdown(cancel_futures=True)
+    print(", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("passed", "failed", "inconclusive")))
+    return int(verdicts["failed"] > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
