@@ -109,16 +109,18 @@ class RaftSnapshot(_message.Message):
     def __init__(self, clients: _Optional[_Iterable[_Union[ClientInfo, _Mapping]]] = ..., channels: _Optional[_Iterable[_Union[ChannelSnapshot, _Mapping]]] = ...) -> None: ...
 
 class ChannelSnapshot(_message.Message):
-    __slots__ = ("name", "first_seq", "last_seq", "subscriptions")
+    __slots__ = ("name", "first_seq", "last_seq", "subscriptions", "channel_id")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FIRST_SEQ_FIELD_NUMBER: _ClassVar[int]
     LAST_SEQ_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
+    CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     name: str
     first_seq: int
     last_seq: int
     subscriptions: _containers.RepeatedCompositeFieldContainer[SubscriptionSnapshot]
-    def __init__(self, name: _Optional[str] = ..., first_seq: _Optional[int] = ..., last_seq: _Optional[int] = ..., subscriptions: _Optional[_Iterable[_Union[SubscriptionSnapshot, _Mapping]]] = ...) -> None: ...
+    channel_id: int
+    def __init__(self, name: _Optional[str] = ..., first_seq: _Optional[int] = ..., last_seq: _Optional[int] = ..., subscriptions: _Optional[_Iterable[_Union[SubscriptionSnapshot, _Mapping]]] = ..., channel_id: _Optional[int] = ...) -> None: ...
 
 class SubscriptionSnapshot(_message.Message):
     __slots__ = ("state", "pending")
@@ -129,7 +131,7 @@ class SubscriptionSnapshot(_message.Message):
     def __init__(self, state: _Optional[_Union[SubState, _Mapping]] = ..., pending: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RaftOperation(_message.Message):
-    __slots__ = ("kind", "publish", "subscribe", "end", "progress", "connect", "disconnect", "channel")
+    __slots__ = ("kind", "publish", "subscribe", "end", "progress", "connect", "disconnect", "channel", "channel_id")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PUBLISH: _ClassVar[RaftOperation.Kind]
@@ -158,6 +160,7 @@ class RaftOperation(_message.Message):
     CONNECT_FIELD_NUMBER: _ClassVar[int]
     DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     kind: RaftOperation.Kind
     publish: MessageBatch
     subscribe: AddSubscription
@@ -166,7 +169,8 @@ class RaftOperation(_message.Message):
     connect: AddClient
     disconnect: ClientDelete
     channel: str
-    def __init__(self, kind: _Optional[_Union[RaftOperation.Kind, str]] = ..., publish: _Optional[_Union[MessageBatch, _Mapping]] = ..., subscribe: _Optional[_Union[AddSubscription, _Mapping]] = ..., end: _Optional[_Union[EndSubscription, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[SubProgress, _Mapping]]] = ..., connect: _Optional[_Union[AddClient, _Mapping]] = ..., disconnect: _Optional[_Union[ClientDelete, _Mapping]] = ..., channel: _Optional[str] = ...) -> None: ...
+    channel_id: int
+    def __init__(self, kind: _Optional[_Union[RaftOperation.Kind, str]] = ..., publish: _Optional[_Union[MessageBatch, _Mapping]] = ..., subscribe: _Optional[_Union[AddSubscription, _Mapping]] = ..., end: _Optional[_Union[EndSubscription, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[SubProgress, _Mapping]]] = ..., connect: _Optional[_Union[AddClient, _Mapping]] = ..., disconnect: _Optional[_Union[ClientDelete, _Mapping]] = ..., channel: _Optional[str] = ..., channel_id: _Optional[int] = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages",)
@@ -175,12 +179,14 @@ class MessageBatch(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class AddSubscription(_message.Message):
-    __slots__ = ("request", "ack_inbox")
+    __slots__ = ("request", "ack_inbox", "id")
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     ACK_INBOX_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     request: SubscriptionRequest
     ack_inbox: str
-    def __init__(self, request: _Optional[_Union[SubscriptionRequest, _Mapping]] = ..., ack_inbox: _Optional[str] = ...) -> None: ...
+    id: int
+    def __init__(self, request: _Optional[_Union[SubscriptionRequest, _Mapping]] = ..., ack_inbox: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
 
 class SubscriptionRequest(_message.Message):
     __slots__ = ("client_id", "channel", "queue_group", "inbox", "max_in_flight", "ack_wait_s", "durable_name", "start_position", "start_sequence", "start_time_delta")

@@ -1,15 +1,27 @@
-"""Replays the original's Raft log to bring its clients and subscriptions up to date for an import. Pure."""
+"""Replays the original's Raft log to bring its clients and subscriptions up to date for an import. Pure.
 
-from collections.abc import Iterator
+The original logs a request first, and decides whether to refuse it when it applies the entry. The replay makes the same
+decisions, so the result is what a restart of the original would recover. Three things need more than that:
+
+- The log does not record the limit on subscriptions. Later entries show whether a request was refused (`_Refusals`).
+- A restart loses the pending messages of a queue member that left just before the original stopped (`_Reassignment`).
+- A restart resolves a start position against the channel's final content, and can skip messages as a result. The replay
+  resolves it against the channel as it was at the request.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import cycle
 from typing import Final
 
+from store.errors import CorruptionError
 from store.migrate.original_pb2 import (
     AddClient,
     AddSubscription,
     ClientInfo,
     EndSubscription,
+    Message,
     RaftOperation,
     SubProgress,
     SubscriptionRequest,
@@ -27,23 +39,93 @@ FIRST: Final = 4
 
 
 @dataclass(slots=True)
+class _Refusals:
+    """Finds the requests that created no subscription, in a first pass over the log.
+
+    Each request carries the channel's next free subscription ID, so a request created nothing if the next one carries
+    the same ID. No such evidence exists for a channel's last request. It counts as accepted, because dropping it could
+    leave a connected subscriber without messages.
+    """
+
+    ack_inboxes: set[str] = field(default_factory=set)
+    _last: dict[tuple[str, int], AddSubscription] = field(default_factory=dict)
+    """The latest request for each channel, by the channel's name and ID."""
+    _served: set[str] = field(default_factory=set)
+    """Ack inboxes with logged deliveries, which prove that a leader accepted the request, perhaps with new limits."""
+
+    def read(self, operations: Iterable[RaftOperation]) -> None:
+        with suppress(CorruptionError):  # the second pass raises it, after it has applied the readable entries
+            for operation in operations:
+                self._served.update(progress.ack_inbox for progress in operation.progress)
+                if (added := operation.subscribe).id:
+                    channel = added.request.channel, operation.channel_id
+                    if channel in self._last and self._last[channel].id == added.id:
+                        self.ack_inboxes.add(self._last[channel].ack_inbox)
+                    self._last[channel] = added
+        self.ack_inboxes -= self._served
+
+
+@dataclass(slots=True)
+class _Reassignment:
+    """The pending messages of departed queue members, until the log shows what became of them.
+
+    The leader distributes them round-robin to the remaining members. Up to a second later it logs one entry with
+    deliveries for each recipient, which omits messages that were acknowledged in the meantime. A message that no entry
+    mentions is therefore acknowledged once all recipients have an entry. Until then it may still be pending.
+    """
+
+    seqs: set[int]
+    recipients: int
+    logged: set[str] = field(default_factory=set)
+    """Ack inboxes of the queue members whose deliveries have been logged since the last departure."""
+
+    def note(self, progress: SubProgress) -> None:
+        self.seqs.difference_update(progress.sent, progress.acked)
+        if progress.sent:
+            self.logged.add(progress.ack_inbox)
+        if len(self.logged) >= self.recipients:
+            self.seqs.clear()
+
+
+@dataclass(slots=True)
 class Replay:
-    """The original's clients (by ID) and channels (by name), as of the operations replayed so far."""
+    """The original's clients (by ID) and channels (by name). They start as those of its last snapshot."""
 
     clients: dict[str, ClientInfo]
     channels: dict[str, ChannelState]
     changes: list[Change] = field(default_factory=list)
     """Subscriptions that could not be imported, for the import report."""
+    deletions: dict[str, int] = field(default_factory=dict)
+    """The channels that the log deletes, each with the position of the operation that last deleted it."""
+    _position: int = 0
+    _refusals: _Refusals = field(default_factory=_Refusals)
+    _reassignments: dict[str, dict[str, _Reassignment]] = field(default_factory=dict)
+    """The latest reassignment in each queue group, by channel and queue group."""
     _starting_by_time: set[str] = field(default_factory=set)
-    """Ack inboxes of the subscriptions whose start position is a timestamp.
+    """Ack inboxes of the subscriptions whose start position is a timestamp, which only old versions log.
 
     The first message that the log shows as sent to such a subscription determines its starting sequence.
     """
 
-    def apply(self, operation: RaftOperation) -> None:
+    def run(self, log: Callable[[], Iterable[RaftOperation]]) -> None:
+        """Apply the operations that `log` returns. It is called twice.
+
+        Raises CorruptionError, in which case the operations before the damage remain applied.
+        """
+        self._refusals.read(log())
+        try:
+            for operation in log():
+                self._apply(operation)
+                self._position += 1
+        finally:
+            self._finish_reassignments()
+
+    def _apply(self, operation: RaftOperation) -> None:
         match operation.kind:
+            case RaftOperation.PUBLISH:
+                self._publish(operation)
             case RaftOperation.SUBSCRIBE:
-                self._subscribe(operation.subscribe)
+                self._subscribe(operation.subscribe, operation.channel_id)
             case RaftOperation.REMOVE_SUBSCRIPTION | RaftOperation.CLOSE_SUBSCRIPTION:
                 self._end(operation.end, is_unsubscribe=operation.kind == RaftOperation.REMOVE_SUBSCRIPTION)
             case RaftOperation.PROGRESS:
@@ -54,70 +136,77 @@ class Replay:
             case RaftOperation.DISCONNECT:
                 self._disconnect(operation.disconnect.client_id)
             case RaftOperation.DELETE_CHANNEL:
-                self.channels.pop(file_name(operation.channel), None)
+                name = file_name(operation.channel)
+                known = self.channels.get(name, ChannelState()).channel_id
+                if not known or operation.channel_id in (0, known):
+                    self._delete(name)
 
-    def published(self, channel: str, seq: int) -> None:
-        """Raise the last sequence of `channel` to `seq`. Replayed subscriptions derive their start position from it."""
-        known = self.channels.setdefault(channel, ChannelState())
-        known.last_seq = max(known.last_seq, seq)
+    def _publish(self, operation: RaftOperation) -> None:
+        for last in map(Message.FromString, operation.publish.messages[-1:]):  # a batch has one channel
+            if channel := self._channel(file_name(last.subject), operation.channel_id):
+                channel.last_seq = max(channel.last_seq, last.sequence)
+
+    def _channel(self, name: str, channel_id: int) -> ChannelState | None:
+        """Return the channel that an operation names, or None if it is outdated. A higher ID recreates the channel."""
+        if name in self.channels and 0 < self.channels[name].channel_id < channel_id:
+            self._delete(name)
+        channel = self.channels.setdefault(name, ChannelState(channel_id=channel_id))
+        return None if channel.is_newer_than(channel_id) else channel
+
+    def _delete(self, name: str) -> None:
+        self.channels.pop(name, None)
+        self._reassignments.pop(name, None)
+        self.deletions[name] = self._position
 
     def _connect(self, operation: AddClient) -> None:
         request = operation.request
-        if not is_text(request):
-            return  # the client's subscriptions are dropped too
         if operation.is_replacing:
             self._disconnect(request.client_id)
-        self.clients[request.client_id] = ClientInfo(
-            client_id=request.client_id,
-            heartbeat_inbox=request.heartbeat_inbox,
-            conn_id=request.conn_id,
-            protocol=request.protocol,
-            ping_interval_s=request.ping_interval_s,
-            ping_max_out=request.ping_max_out,
-        )
+        # Only parsing can fill a string field that is not UTF-8. The two types number all but two fields alike.
+        info = ClientInfo.FromString(request.SerializeToString())
+        info.DiscardUnknownFields()
+        info.conn_id, info.protocol = request.conn_id, request.protocol
+        self.clients.setdefault(request.client_id, info)
 
     def _disconnect(self, client_id: str) -> None:
         self.clients.pop(client_id, None)
-        for channel in self.channels.values():
-            for stored in list(channel.subscriptions.values()):
-                if stored.state.client_id == client_id and not stored.state.is_closed:
-                    _leave(channel, stored, is_unsubscribe=False)
+        for name, channel in self.channels.items():
+            for key, stored in list(channel.subscriptions.items()):
+                if stored.state.client_id == client_id and _is_online(stored):
+                    self._leave(name, key, is_unsubscribe=False)
 
-    def _subscribe(self, operation: AddSubscription) -> None:
-        """Add a subscription, or resume an offline durable or durable queue group with its pending messages."""
+    def _subscribe(self, operation: AddSubscription, channel_id: int) -> None:
+        """Add a subscription, or resume an offline durable or durable queue group, unless the original refused to."""
         request = operation.request
         if not is_text(request):
             self._note_dropped(request)
             return
-        channel = self.channels.setdefault(request.channel, ChannelState())
-        is_durable = bool(request.durable_name)
-        group = f"{request.durable_name}:{request.queue_group}" if is_durable else request.queue_group
-        state = SubState(
-            client_id=request.client_id,
-            queue_group=group if request.queue_group else "",
-            inbox=request.inbox,
-            ack_inbox=operation.ack_inbox,
-            max_in_flight=request.max_in_flight,
-            ack_wait_s=request.ack_wait_s,
-            durable_name="" if request.queue_group else request.durable_name,
-            is_durable=is_durable,
-        )
-        known = list(_matching(channel, state))
-        resumed = next((stored for stored in known if not state.queue_group or not stored.state.client_id), None)
-        if resumed is not None:
-            state.id, state.last_sent = resumed.state.id, resumed.state.last_sent
-            resumed.state = state
+        channel = self._channel(request.channel, channel_id)
+        if channel is None or request.client_id not in self.clients:
             return
-        state.id = max(channel.subscriptions, default=0) + 1
-        if known:
-            state.last_sent = max(stored.state.last_sent for stored in known)
-        else:
-            last_seq = channel.last_seq
-            starts = {LAST_RECEIVED: last_seq - 1, AT_SEQUENCE: request.start_sequence - 1, FIRST: 0}
-            state.last_sent = min(max(starts.get(request.start_position, last_seq), 0), last_seq)
-            if request.start_position == SINCE:
-                self._starting_by_time.add(operation.ack_inbox)
-        channel.subscriptions[state.id] = StoredSubscription(state)
+        if request.queue_group and ":" in request.durable_name:
+            return
+        if _find(channel, operation.ack_inbox) is not None:
+            return  # a snapshot can include the effects of entries after its index
+        state = _requested(operation)
+        known = _matching(request.channel, channel, state)
+        offline = next((key for key, stored in known.items() if not _is_online(stored)), None)
+        if offline is not None:
+            stored = channel.subscriptions.pop(offline)
+            state.id, state.last_sent, state.is_durable = stored.state.id, stored.state.last_sent, True
+            _add(channel, StoredSubscription(state, stored.pending))
+        elif (state.queue_group or not known) and operation.ack_inbox not in self._refusals.ack_inboxes:
+            positions = [stored.state.last_sent for stored in known.values()]
+            state.last_sent = max(positions) if known else self._start(channel, operation)
+            _add(channel, StoredSubscription(state))
+
+    def _start(self, channel: ChannelState, operation: AddSubscription) -> int:
+        """Return the sequence after which a new subscription starts."""
+        request, last_seq = operation.request, channel.last_seq
+        if request.start_position == SINCE:
+            self._starting_by_time.add(operation.ack_inbox)
+        starts = {LAST_RECEIVED: last_seq - 1, AT_SEQUENCE: request.start_sequence - 1, FIRST: 0}
+        return min(max(starts.get(request.start_position, last_seq), 0), last_seq)
 
     def _note_dropped(self, request: SubscriptionRequest) -> None:
         change = Change(described(request.channel, request), f"dropped: {NOT_UTF8_REASON}")
@@ -125,67 +214,106 @@ class Replay:
             self.changes.append(change)
 
     def _end(self, operation: EndSubscription, *, is_unsubscribe: bool) -> None:
-        channel = self.channels.get(operation.channel)
-        found = None if channel is None else _find(channel, operation.ack_inbox)
-        if channel is not None and found is not None:
-            _leave(channel, found, is_unsubscribe=is_unsubscribe)
+        """Close or unsubscribe a subscription, if the request comes from its own client."""
+        channel = self.channels.get(operation.channel, ChannelState())
+        key = _find(channel, operation.ack_inbox, or_inbox=True)
+        if key is not None and channel.subscriptions[key].state.client_id == operation.client_id:
+            self._leave(operation.channel, key, is_unsubscribe=is_unsubscribe)
 
     def _advance(self, progress: SubProgress) -> None:
-        channel = self.channels.get(progress.channel)
-        found = None if channel is None else _find(channel, progress.ack_inbox)
-        if found is None:
+        channel = self.channels.get(progress.channel, ChannelState())
+        if (key := _find(channel, progress.ack_inbox)) is None:
             return
+        found = channel.subscriptions[key]
         if progress.sent and progress.ack_inbox in self._starting_by_time:
             self._starting_by_time.remove(progress.ack_inbox)
             found.state.last_sent = 0
         found.state.last_sent = max([found.state.last_sent, *progress.sent])
-        found.pending |= set(progress.sent)
-        found.pending -= set(progress.acked)
+        found.pending.update(progress.sent)
+        found.pending.difference_update(progress.acked)
+        if reassignment := self._reassignments.get(progress.channel, {}).get(found.state.queue_group):
+            reassignment.note(progress)
 
-
-def _matching(channel: ChannelState, state: SubState) -> Iterator[StoredSubscription]:
-    """Yield the stored subscriptions that are the same durable as `state`, or members of the same queue group."""
-    for stored in channel.subscriptions.values():
-        if state.queue_group:
-            if stored.state.queue_group == state.queue_group:
-                yield stored
-        elif state.durable_name and (stored.state.client_id, stored.state.durable_name) == (
-            state.client_id,
-            state.durable_name,
-        ):
-            yield stored
-
-
-def _find(channel: ChannelState, ack_inbox: str) -> StoredSubscription | None:
-    """Return the online subscription whose ack inbox is `ack_inbox`, or None.
-
-    A close or unsubscribe request may name the subscription's delivery inbox instead (B100), so that is tried second.
-    """
-    online = [
-        stored for stored in channel.subscriptions.values() if stored.state.client_id and not stored.state.is_closed
-    ]
-    by_inbox = [stored for stored in online if stored.state.inbox == ack_inbox]
-    return next(
-        (stored for stored in online if stored.state.ack_inbox == ack_inbox), by_inbox[-1] if by_inbox else None
-    )
-
-
-def _leave(channel: ChannelState, stored: StoredSubscription, *, is_unsubscribe: bool) -> None:
-    """Close or unsubscribe a subscription. A durable that is only closed is kept offline.
-
-    A queue member's pending messages go to the other members. If it was the last member of a durable queue group, they
-    stay with the offline queue group.
-    """
-    state = stored.state
-    others = [member for member in _matching(channel, state) if member is not stored and member.state.client_id]
-    if state.queue_group and others:
-        others[0].state.last_sent = max(others[0].state.last_sent, state.last_sent)
-        for seq, member in zip(sorted(stored.pending), cycle(others), strict=False):
-            member.pending.add(seq)
-    if (state.is_durable or state.durable_name) and not is_unsubscribe and not (state.queue_group and others):
-        if state.queue_group:
+    def _leave(self, name: str, key: int, *, is_unsubscribe: bool) -> None:
+        """Close or unsubscribe a subscription. A closed durable, or last member of a durable queue group, is kept."""
+        channel = self.channels[name]
+        stored = channel.subscriptions[key]
+        state = stored.state
+        reassignments = self._reassignments.setdefault(name, {})
+        members = _matching(name, channel, state).values() if state.queue_group else ()
+        if others := [member for member in members if member is not stored and _is_online(member)]:
+            others[0].state.last_sent = max(others[0].state.last_sent, state.last_sent)
+            earlier = reassignments.get(state.queue_group)
+            seqs = stored.pending | (earlier.seqs if earlier else set())
+            reassignments[state.queue_group] = _Reassignment(seqs, min(len(seqs), len(others)))
+            del channel.subscriptions[key]
+        elif is_unsubscribe or not (state.is_durable or state.durable_name):
+            reassignments.pop(state.queue_group, None)
+            del channel.subscriptions[key]
+        elif state.queue_group:
             state.client_id = ""
         else:
             state.is_closed = True
-        return
-    del channel.subscriptions[state.id]
+
+    def _finish_reassignments(self) -> None:
+        """Distribute the messages whose reassignment the original did not log, so that they are redelivered."""
+        for name, reassignments in self._reassignments.items():
+            for group, reassignment in reassignments.items():
+                members = _matching(name, self.channels[name], SubState(queue_group=group)).values()
+                for seq, member in zip(sorted(reassignment.seqs), cycle(members), strict=False):
+                    member.pending.add(seq)
+                    member.state.last_sent = max(member.state.last_sent, seq)
+
+
+def _requested(operation: AddSubscription) -> SubState:
+    """Return the subscription that a request describes, without its position."""
+    request = operation.request
+    is_durable = bool(request.durable_name)
+    group = f"{request.durable_name}:{request.queue_group}" if is_durable else request.queue_group
+    return SubState(
+        id=operation.id,
+        client_id=request.client_id,
+        queue_group=group if request.queue_group else "",
+        inbox=request.inbox,
+        ack_inbox=operation.ack_inbox,
+        max_in_flight=request.max_in_flight,
+        ack_wait_s=request.ack_wait_s,
+        durable_name="" if request.queue_group else request.durable_name,
+        is_durable=is_durable,
+    )
+
+
+def _add(channel: ChannelState, stored: StoredSubscription) -> None:
+    channel.subscriptions[next(reversed(channel.subscriptions), 0) + 1] = stored
+
+
+def _is_online(stored: StoredSubscription) -> bool:
+    return bool(stored.state.client_id) and not stored.state.is_closed
+
+
+def _matching(name: str, channel: ChannelState, state: SubState) -> dict[int, StoredSubscription]:
+    """Return the subscriptions of the channel `name` that are the same durable as `state`, or in its queue group."""
+
+    def identity(one: SubState) -> tuple[str, str]:
+        # The original joins the three names with hyphens, so the durables of two clients can be one and the same.
+        return one.queue_group, one.durable_name and f"{one.client_id}-{name}-{one.durable_name}"
+
+    wanted = identity(state)
+    if not any(wanted):
+        return {}
+    return {key: stored for key, stored in channel.subscriptions.items() if identity(stored.state) == wanted}
+
+
+def _find(channel: ChannelState, ack_inbox: str, *, or_inbox: bool = False) -> int | None:
+    """Return the key of the online subscription whose ack inbox is `ack_inbox`, or None.
+
+    A close or unsubscribe request may name the delivery inbox instead (B100), which `or_inbox` allows. That selects the
+    latest subscription with this inbox.
+    """
+    by_inbox = None
+    for key, stored in channel.subscriptions.items():
+        if stored.state.ack_inbox == ack_inbox and _is_online(stored):
+            return key
+        if or_inbox and stored.state.inbox == ack_inbox and _is_online(stored):
+            by_inbox = key
+    return by_inbox

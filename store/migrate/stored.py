@@ -10,7 +10,15 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from store.machine.state import ClientSubjects
-from store.migrate.original_pb2 import ClientDelete, ClientInfo, RaftSnapshot, ServerInfo, SubState, SubUpdate
+from store.migrate.original_pb2 import (
+    ChannelSnapshot,
+    ClientDelete,
+    ClientInfo,
+    RaftSnapshot,
+    ServerInfo,
+    SubState,
+    SubUpdate,
+)
 from store.migrate.record import Buffer, Checksum, Record, damage, first_offset, read_record
 from store.migrate.texts import file_name, is_text
 
@@ -37,7 +45,7 @@ class StoredSubscription:
 
 
 Subscriptions = dict[int, StoredSubscription]
-"""The subscriptions of one channel in order of creation, keyed by the ID that the original gave them."""
+"""The subscriptions of one channel in order of creation. The keys are their IDs, except in a cluster."""
 
 
 @dataclass(slots=True)
@@ -49,6 +57,12 @@ class ChannelState:
     """Highest sequence that the channel is known to have reached, even if that message has since been removed."""
     first_seq: int = 0
     """In a cluster, the channel's first sequence in the last snapshot. Exceeds `last_seq` if the channel was empty."""
+    channel_id: int = 0
+    """In a cluster, the ID that distinguishes the channel from deleted ones of the same name, or 0 if it is unknown."""
+
+    def is_newer_than(self, channel_id: int) -> bool:
+        """Return whether a log entry with `channel_id` refers to a deleted channel of the same name."""
+        return 0 < channel_id < self.channel_id
 
 
 def read_server(data: Buffer, name: str, checksum: Checksum) -> ServerInfo:
@@ -125,13 +139,21 @@ def read_snapshot(data: bytes, name: str) -> tuple[dict[str, ClientInfo], dict[s
     snapshot = _decoded(RaftSnapshot, Record(SNAPSHOT_SIZE_BYTES, 0, content), name)
     channels = {
         file_name(channel.name): ChannelState(
-            {sub.state.id: StoredSubscription(sub.state, set(sub.pending)) for sub in channel.subscriptions},
-            channel.last_seq,
-            channel.first_seq,
+            _snapshot_subscriptions(channel), channel.last_seq, channel.first_seq, channel.channel_id
         )
         for channel in snapshot.channels
     }
     return {info.client_id: info for info in snapshot.clients}, channels
+
+
+def _snapshot_subscriptions(channel: ChannelSnapshot) -> Subscriptions:
+    """Return the distinct subscriptions in a channel's snapshot.
+
+    IDs are not unique: after a restart, the original may accept a logged request that it first refused for a limit, and
+    whose ID it has since given to another subscription.
+    """
+    distinct = {(sub.state.id, sub.state.ack_inbox): sub for sub in channel.subscriptions}
+    return {key: StoredSubscription(sub.state, set(sub.pending)) for key, sub in enumerate(distinct.values(), 1)}
 
 
 def _decoded(kind: type[_M], record: Record, name: str) -> _M:

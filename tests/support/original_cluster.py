@@ -35,6 +35,11 @@ def operation(kind: int, number: int, *payloads: bytes, channel: str = "") -> by
     )
 
 
+def of_channel(channel_id: int, encoded: bytes) -> bytes:
+    """Add a channel ID to an encoded RaftOperation."""
+    return encoded + protobuf(*[0] * 9, channel_id)
+
+
 def servers(node_ids: str) -> dict[str, object]:
     """Encode a cluster configuration whose nodes have one-letter names."""
     return {"Servers": [{"Suffrage": 0, "ID": one, "Address": f"test-cluster.{one}.test-cluster"} for one in node_ids]}

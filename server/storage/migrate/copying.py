@@ -217,7 +217,9 @@ def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target
         batch = operation.publish.messages
         for last in map(Message.FromString, batch[-1:]):
             reader = readers.get(last.subject)
-            if reader and last.sequence >= reader.next_seq and position > source.deletions.get(last.subject, -1):
+            if reader is None or last.sequence < reader.next_seq or position < source.deletions.get(last.subject, 0):
+                continue
+            if not source.channels[last.subject].is_newer_than(operation.channel_id):
                 for run in packed(run for encoded in batch for run in reader.take(encoded, str(source.raft_log))):
                     _append(target, reader.channel, run)
 

@@ -21,13 +21,13 @@ from server.storage.original_lock import CLIENTS_FILE, LOCK_FILE, file_stamps, l
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
 from store.migrate.messages import Loss
-from store.migrate.original_pb2 import ClientInfo, Message, RaftOperation, ServerInfo
+from store.migrate.original_pb2 import ClientInfo, RaftOperation, ServerInfo
 from store.migrate.raft_log import VOTER, LogEnd, log_opener, read_end, read_log
 from store.migrate.record import IEEE, Buffer, Checksum, checksum, read_records
 from store.migrate.recovery import Change
 from store.migrate.replay import Replay
 from store.migrate.stored import ChannelState, read_server, read_snapshot, replay_clients, replay_subscriptions
-from store.migrate.texts import NOT_UTF8_REASON, file_name, readable
+from store.migrate.texts import NOT_UTF8_REASON, readable
 
 SUBSCRIPTIONS_FILE: Final = "subs.dat"
 KNOWN_FILES: Final = frozenset((FOREIGN_FILE, CLIENTS_FILE, LOCK_FILE, ".truncate.lck"))
@@ -250,19 +250,18 @@ def read_cluster(source: OriginalData) -> None:
         pass  # only checks that no node is using the log
     source.raft_log, source.snapshot_index = raft_files.log, raft_files.snapshot_end.index
     source.compared = {source.info.node_id: source.place}
-    if raft_files.snapshot is not None:
-        source.clients, channels = read_snapshot(raft_files.snapshot.read_bytes(), str(raft_files.snapshot))
-        source.channels |= channels
-    replay = Replay(source.clients, source.channels)
+    snapshot = raft_files.snapshot
+    replay = Replay({}, {}) if snapshot is None else Replay(*read_snapshot(snapshot.read_bytes(), str(snapshot)))
     with _salvaging(source):
-        for position, operation in enumerate(source.log()):
-            if operation.kind == RaftOperation.DELETE_CHANNEL:
-                source.deletions[file_name(operation.channel)] = position
-            for message in map(Message.FromString, operation.publish.messages[-1:]):  # a batch has one channel
-                replay.published(file_name(message.subject), message.sequence)
-            replay.apply(operation)
+        replay.run(source.log)
         source.log_end = log_end(raft_files)
+    source.clients, source.deletions = replay.clients, replay.deletions
     source.changes += replay.changes
+    source.channels = {
+        name: ChannelState(last_seq=channel.last_seq)  # the original ignores the subscriptions in a node's store
+        for name, channel in source.channels.items()
+        if name not in source.deletions
+    } | replay.channels
     source.channels.pop(OWN_DIRECTORY, None)  # the original takes every subdirectory for a channel
     # A recreated channel has all its messages in the log. Its files may date from before or after the deletion.
     deleted = source.deletions.keys() - source.channels.keys()

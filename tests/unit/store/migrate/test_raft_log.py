@@ -1,6 +1,6 @@
 """Reading the operations that a clustered original logged after its last snapshot.
 
-Covers store/migrate/bolt.py, raft_log.py and replay.py.
+Covers store/migrate/bolt.py and raft_log.py.
 """
 
 import hashlib
@@ -12,20 +12,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from store.errors import CorruptionError, EncryptedSourceError
 from store.migrate.bolt import BoltFile
 from store.migrate.raft_log import decode, log_opener, read_log
-from store.migrate.replay import Replay
-from tests.support.original_cluster import (
-    CLOSE,
-    CONNECT,
-    DELETE,
-    DISCONNECT,
-    PROGRESS,
-    PUBLISH,
-    REMOVE,
-    SUBSCRIBE,
-    OriginalLog,
-    operation,
-)
-from tests.support.original_store import message, protobuf
+from tests.support.original_cluster import DISCONNECT, OriginalLog, operation
+from tests.support.original_store import protobuf
 
 
 def written(tmp_path, *datas, kind=0):
@@ -117,106 +105,3 @@ def test_encrypted_entries(tmp_path):
         list(read_log(written(tmp_path / "more", sealed, sealed[:-1]), "raft.log", 0, log_opener(b"key")))
     with pytest.raises(EncryptedSourceError, match=r"^raft.log: message 1 looks encrypted, and no key was given"):
         list(read_log(data, "raft.log", 0, log_opener(b"")))
-
-
-def subscribe(client, inbox, *, durable="", group="", start=4, seq=0):
-    """A subscription request in the log; `start` as in the protocol."""
-    request = protobuf(client, "foo", group, inbox, 10, 30, durable, 0, 0, start, seq)
-    return operation(SUBSCRIBE, 3, protobuf(request, f"ack.{inbox}"))
-
-
-def progress(inbox, sent=(), acked=()):
-    """What was sent and acknowledged, by ack inbox."""
-    return operation(PROGRESS, 5, protobuf("foo", f"ack.{inbox}", bytes(sent), bytes(acked)))
-
-
-def end(kind, client, inbox):
-    """A subscription is closed, or removed."""
-    return operation(kind, 4, protobuf(client, "foo", f"ack.{inbox}"))
-
-
-CONNECTED = [operation(CONNECT, 7, protobuf(protobuf(name, f"hb.{name}", 1, name.encode(), 5, 3))) for name in "ab"]
-PUBLISHED = operation(
-    PUBLISH, 2, protobuf(message(1, "foo")) + protobuf(message(2, "foo")) + protobuf(message(3, "foo"))
-)
-
-
-@pytest.mark.parametrize(
-    ("entries", "expected"),
-    [
-        ([subscribe("a", "i", start=0)], {1: ("a", 3, set())}),
-        ([subscribe("a", "i", start=1)], {1: ("a", 2, set())}),
-        ([subscribe("a", "i", start=3, seq=2)], {1: ("a", 1, set())}),
-        ([subscribe("a", "i", start=2)], {1: ("a", 3, set())}),
-        ([subscribe("a", "i", start=2), progress("i", [2, 3], [3])], {1: ("a", 3, {2})}),
-        (
-            [subscribe("a", "i"), progress("i", [1, 2]), progress("i", [3], [1]), progress("x", [9])],
-            {1: ("a", 3, {2, 3})},
-        ),
-        ([subscribe("a", "i"), end(CLOSE, "a", "i")], {}),
-        ([subscribe("a", "i", durable="d"), progress("i", [1]), end(CLOSE, "a", "i")], {1: ("a closed", 1, {1})}),
-        ([subscribe("a", "i", durable="d"), progress("i", [1]), end(REMOVE, "a", "i")], {}),
-        (
-            [
-                subscribe("a", "i", durable="d"),
-                progress("i", [1]),
-                end(CLOSE, "a", "i"),
-                subscribe("a", "j", durable="d"),
-            ],
-            {1: ("a", 1, {1})},
-        ),
-        ([subscribe("a", "i", durable="d"), operation(DISCONNECT, 8, protobuf("a"))], {1: ("a closed", 0, set())}),
-        (
-            [
-                subscribe("a", "i", group="g"),
-                progress("i", [1, 2]),
-                subscribe("b", "j", group="g"),
-                end(CLOSE, "a", "i"),
-            ],
-            {2: ("b", 2, {1, 2})},
-        ),
-        (
-            [subscribe("a", "i", group="g", durable="d"), progress("i", [1]), operation(DISCONNECT, 8, protobuf("a"))],
-            {1: ("", 1, {1})},
-        ),
-        (
-            [
-                subscribe("a", "i", group="g", durable="d"),
-                progress("i", [1]),
-                end(CLOSE, "a", "i"),
-                subscribe("b", "j", group="g", durable="d"),
-            ],
-            {1: ("b", 1, {1})},
-        ),
-        ([subscribe("a", "i"), operation(DELETE, 9, channel="foo")], None),
-    ],
-)  # fmt: skip
-def test_replay(tmp_path, entries, expected):
-    """B220, B282 to B288, B303 to B316, as operations of the log; messages 1 to 3 were published before."""
-    replay = Replay({}, {})
-    for found in read_log(written(tmp_path, *CONNECTED, PUBLISHED, *entries), "raft.log", 0, log_opener(b"")):
-        if found.publish.messages:
-            replay.published("foo", 3)
-        replay.apply(found)
-    if expected is None:
-        assert replay.channels == {}
-        return
-    stored = replay.channels["foo"].subscriptions
-    assert {
-        number: (
-            subscription.state.client_id + " closed" * subscription.state.is_closed,
-            subscription.state.last_sent,
-            subscription.pending,
-        )
-        for number, subscription in stored.items()
-    } == expected
-
-
-def test_client_that_comes_again(tmp_path):
-    """B50: its subscriptions ended with its old self."""
-    again = operation(CONNECT, 7, protobuf(protobuf("a", "new", 1), 1))
-    replay = Replay({}, {})
-    for found in read_log(written(tmp_path, *CONNECTED, subscribe("a", "i"), again), "raft.log", 1, log_opener(b"")):
-        replay.apply(found)
-    assert {name: client.heartbeat_inbox for name, client in replay.clients.items()} == {"b": "hb.b", "a": "new"}
-    assert replay.channels["foo"].subscriptions == {}

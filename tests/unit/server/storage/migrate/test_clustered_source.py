@@ -9,7 +9,17 @@ from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from store.errors import CorruptionError
-from tests.support.original_cluster import DELETE, PROGRESS, PUBLISH, SUBSCRIBE, OriginalLog, field, operation, snapshot
+from tests.support.original_cluster import (
+    DELETE,
+    PROGRESS,
+    PUBLISH,
+    SUBSCRIBE,
+    OriginalLog,
+    field,
+    of_channel,
+    operation,
+    snapshot,
+)
 from tests.support.original_store import OriginalStore, message, protobuf, sub_state
 from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
@@ -72,6 +82,15 @@ def test_channel_made_anew(log, tmp_path):
     log.entry(publish("foo", 7)).entry(operation(DELETE, 9, channel="foo")).entry(publish("foo", 1, 2)).write()
     import_data(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), tmp_path / "new", None, QUIET)
     assert imported(tmp_path / "new")[1] == {"foo": {1: message(1, "foo"), 2: message(2, "foo")}}
+
+
+def test_only_the_latest_channel_of_a_name_is_copied(log, tmp_path):
+    """A higher channel ID replaces the channel without a deletion in the log, and a lower one is ignored."""
+    for channel_id, seqs in (5, [1, 2]), (8, [1]), (5, [3]):
+        log.entry(of_channel(channel_id, publish("new", *seqs)))
+    log.write()
+    import_data(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), tmp_path / "new", None, QUIET)
+    assert imported(tmp_path / "new")[1]["new"] == {1: message(1, "new")}
 
 
 def test_deleted_channel(log, tmp_path):
