@@ -42,7 +42,12 @@ def stan_file(
     nodes: Annotated[
         str, typer.Option(help="Comma-separated node IDs. Writes NODE/store and NODE/log for each node of a cluster.")
     ] = "",
-    discover_prefix: Annotated[str, typer.Option(help="The server's discover_prefix.")] = DEFAULT_DISCOVER_PREFIX,
+    discover_prefix: Annotated[
+        str | None,
+        typer.Option(
+            help=f"The server's discover_prefix. Defaults to that of imported data, or else {DEFAULT_DISCOVER_PREFIX}."
+        ),
+    ] = None,
     key_file: KeyFile = None,
     drop_damaged: Annotated[
         bool, typer.Option("--drop-damaged", help="Export even if data is unreadable, or too few nodes are listed.")
@@ -101,3 +106,5 @@ def _lines(report: ExportReport, directory: Path, node_ids: Sequence[str]) -> It
     ]
     for words in starts or [["-dir", str(directory)]]:
         yield f"start the original with your limits and: {shlex.join(common + words)}"
+    if node_ids[1:]:
+        yield "replace the directories of every node: a quorum of nodes with older ones would overwrite the export"

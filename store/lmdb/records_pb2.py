@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18store/lmdb/records.proto\x12\x11nss.store.records\"D\n\x08Identity\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\"\x8c\x08\n\x07\x43luster\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x17\n\x0f\x61\x63k_inbox_token\x18\x02 \x01(\t\x12\x17\n\x0fnext_channel_id\x18\x03 \x01(\x04\x12\x1c\n\x14next_subscription_id\x18\x04 \x01(\x04\x12\x1a\n\x12next_client_number\x18\x05 \x01(\x04\x12\x19\n\x11progress_is_exact\x18\x06 \x01(\x08\x12\x15\n\rconfiguration\x18\x07 \x01(\x0c\x12:\n\x0f\x66ormer_subjects\x18\x08 \x01(\x0b\x32!.nss.store.records.ClientSubjects\x12\x34\n\x05homes\x18\t \x03(\x0b\x32%.nss.store.records.Cluster.HomesEntry\x12:\n\x08\x61rriving\x18\n \x03(\x0b\x32(.nss.store.records.Cluster.ArrivingEntry\x12\x38\n\x07offered\x18\x0b \x03(\x0b\x32\'.nss.store.records.Cluster.OfferedEntry\x12\x12\n\nused_level\x18\x0c \x01(\r\x12\x36\n\x06\x65pochs\x18\x14 \x03(\x0b\x32&.nss.store.records.Cluster.EpochsEntry\x12\x34\n\x05stale\x18\x15 \x03(\x0b\x32%.nss.store.records.Cluster.StaleEntry\x12\x13\n\x0bis_restored\x18\x16 \x01(\x08\x12\x13\n\x0brestored_ns\x18\x17 \x01(\x03\x12\x13\n\x0breopened_ns\x18\x18 \x01(\x03\x12\x18\n\x10restored_clients\x18\x19 \x01(\x04\x12\x41\n\x0cgroup_tokens\x18\x1a \x03(\x0b\x32+.nss.store.records.Cluster.GroupTokensEntry\x12)\n\x06origin\x18\x1b \x01(\x0b\x32\x19.nss.store.records.Origin\x1a,\n\nHomesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a/\n\rArrivingEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOfferedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0b\x45pochsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a,\n\nStaleEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x08:\x02\x38\x01\x1a\x32\n\x10GroupTokensEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"%\n\x06Origin\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\x04\"\x8c\x01\n\x0e\x43lientSubjects\x12\x0f\n\x07\x63onnect\x18\x01 \x01(\t\x12\x16\n\x0epublish_prefix\x18\x02 \x01(\t\x12\x11\n\tsubscribe\x18\x03 \x01(\t\x12\x13\n\x0bunsubscribe\x18\x04 \x01(\t\x12\x1a\n\x12\x63lose_subscription\x18\x05 \x01(\t\x12\r\n\x05\x63lose\x18\x06 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18store/lmdb/records.proto\x12\x11nss.store.records\"D\n\x08Identity\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\"\xa6\x08\n\x07\x43luster\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x17\n\x0f\x61\x63k_inbox_token\x18\x02 \x01(\t\x12\x17\n\x0fnext_channel_id\x18\x03 \x01(\x04\x12\x1c\n\x14next_subscription_id\x18\x04 \x01(\x04\x12\x1a\n\x12next_client_number\x18\x05 \x01(\x04\x12\x19\n\x11progress_is_exact\x18\x06 \x01(\x08\x12\x15\n\rconfiguration\x18\x07 \x01(\x0c\x12:\n\x0f\x66ormer_subjects\x18\x08 \x01(\x0b\x32!.nss.store.records.ClientSubjects\x12\x34\n\x05homes\x18\t \x03(\x0b\x32%.nss.store.records.Cluster.HomesEntry\x12:\n\x08\x61rriving\x18\n \x03(\x0b\x32(.nss.store.records.Cluster.ArrivingEntry\x12\x38\n\x07offered\x18\x0b \x03(\x0b\x32\'.nss.store.records.Cluster.OfferedEntry\x12\x12\n\nused_level\x18\x0c \x01(\r\x12\x36\n\x06\x65pochs\x18\x14 \x03(\x0b\x32&.nss.store.records.Cluster.EpochsEntry\x12\x34\n\x05stale\x18\x15 \x03(\x0b\x32%.nss.store.records.Cluster.StaleEntry\x12\x13\n\x0bis_restored\x18\x16 \x01(\x08\x12\x13\n\x0brestored_ns\x18\x17 \x01(\x03\x12\x13\n\x0breopened_ns\x18\x18 \x01(\x03\x12\x18\n\x10restored_clients\x18\x19 \x01(\x04\x12\x41\n\x0cgroup_tokens\x18\x1a \x03(\x0b\x32+.nss.store.records.Cluster.GroupTokensEntry\x12)\n\x06origin\x18\x1b \x01(\x0b\x32\x19.nss.store.records.Origin\x12\x18\n\x10imported_clients\x18\x1c \x01(\x04\x1a,\n\nHomesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a/\n\rArrivingEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOfferedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0b\x45pochsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a,\n\nStaleEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x08:\x02\x38\x01\x1a\x32\n\x10GroupTokensEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"%\n\x06Origin\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\x04\"\x8c\x01\n\x0e\x43lientSubjects\x12\x0f\n\x07\x63onnect\x18\x01 \x01(\t\x12\x16\n\x0epublish_prefix\x18\x02 \x01(\t\x12\x11\n\tsubscribe\x18\x03 \x01(\t\x12\x13\n\x0bunsubscribe\x18\x04 \x01(\t\x12\x1a\n\x12\x63lose_subscription\x18\x05 \x01(\t\x12\r\n\x05\x63lose\x18\x06 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -46,21 +46,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_IDENTITY']._serialized_start=47
   _globals['_IDENTITY']._serialized_end=115
   _globals['_CLUSTER']._serialized_start=118
-  _globals['_CLUSTER']._serialized_end=1154
-  _globals['_CLUSTER_HOMESENTRY']._serialized_start=868
-  _globals['_CLUSTER_HOMESENTRY']._serialized_end=912
-  _globals['_CLUSTER_ARRIVINGENTRY']._serialized_start=914
-  _globals['_CLUSTER_ARRIVINGENTRY']._serialized_end=961
-  _globals['_CLUSTER_OFFEREDENTRY']._serialized_start=963
-  _globals['_CLUSTER_OFFEREDENTRY']._serialized_end=1009
-  _globals['_CLUSTER_EPOCHSENTRY']._serialized_start=1011
-  _globals['_CLUSTER_EPOCHSENTRY']._serialized_end=1056
-  _globals['_CLUSTER_STALEENTRY']._serialized_start=1058
-  _globals['_CLUSTER_STALEENTRY']._serialized_end=1102
-  _globals['_CLUSTER_GROUPTOKENSENTRY']._serialized_start=1104
-  _globals['_CLUSTER_GROUPTOKENSENTRY']._serialized_end=1154
-  _globals['_ORIGIN']._serialized_start=1156
-  _globals['_ORIGIN']._serialized_end=1193
-  _globals['_CLIENTSUBJECTS']._serialized_start=1196
-  _globals['_CLIENTSUBJECTS']._serialized_end=1336
+  _globals['_CLUSTER']._serialized_end=1180
+  _globals['_CLUSTER_HOMESENTRY']._serialized_start=894
+  _globals['_CLUSTER_HOMESENTRY']._serialized_end=938
+  _globals['_CLUSTER_ARRIVINGENTRY']._serialized_start=940
+  _globals['_CLUSTER_ARRIVINGENTRY']._serialized_end=987
+  _globals['_CLUSTER_OFFEREDENTRY']._serialized_start=989
+  _globals['_CLUSTER_OFFEREDENTRY']._serialized_end=1035
+  _globals['_CLUSTER_EPOCHSENTRY']._serialized_start=1037
+  _globals['_CLUSTER_EPOCHSENTRY']._serialized_end=1082
+  _globals['_CLUSTER_STALEENTRY']._serialized_start=1084
+  _globals['_CLUSTER_STALEENTRY']._serialized_end=1128
+  _globals['_CLUSTER_GROUPTOKENSENTRY']._serialized_start=1130
+  _globals['_CLUSTER_GROUPTOKENSENTRY']._serialized_end=1180
+  _globals['_ORIGIN']._serialized_start=1182
+  _globals['_ORIGIN']._serialized_end=1219
+  _globals['_CLIENTSUBJECTS']._serialized_start=1222
+  _globals['_CLIENTSUBJECTS']._serialized_end=1362
 # @@protoc_insertion_point(module_scope)

@@ -18,7 +18,7 @@ class Identity(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ...) -> None: ...
 
 class Cluster(_message.Message):
-    __slots__ = ("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens", "origin")
+    __slots__ = ("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens", "origin", "imported_clients")
     class HomesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -81,6 +81,7 @@ class Cluster(_message.Message):
     RESTORED_CLIENTS_FIELD_NUMBER: _ClassVar[int]
     GROUP_TOKENS_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    IMPORTED_CLIENTS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     ack_inbox_token: str
     next_channel_id: int
@@ -101,7 +102,8 @@ class Cluster(_message.Message):
     restored_clients: int
     group_tokens: _containers.ScalarMap[str, str]
     origin: Origin
-    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ..., origin: _Optional[_Union[Origin, _Mapping]] = ...) -> None: ...
+    imported_clients: int
+    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ..., origin: _Optional[_Union[Origin, _Mapping]] = ..., imported_clients: _Optional[int] = ...) -> None: ...
 
 class Origin(_message.Message):
     __slots__ = ("term", "index")

@@ -326,6 +326,8 @@ class State:
     """The latest Raft configuration entry, opaque to the state machine. Empty if there has been none."""
     former_subjects: ClientSubjects | None = None
     """The NATS subjects on which the original took requests before an import, or None. They never change."""
+    imported_clients: int = 0
+    """Clients with a serial number below this were imported, and use `former_subjects`. 0 if that is not known."""
     origin: Origin | None = None
     """Where the original's Raft log ended at the import, or None if release 0.6.0 or earlier imported the data."""
     homes: dict[str, str] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Reads BoltDB, the key-value file in which the original stores its Raft log. A *bucket* is one of its tables. Pure.
+"""Reads and writes BoltDB, the key-value file of the original's Raft log. A *bucket* is one of its tables. Pure.
 
 Pages are little-endian. Each has the header `u64 ID | u16 flags | u16 count | u32 overflow pages`, followed by elements
 whose offsets are relative to the element itself. A branch element is `u32 offset | u32 key size | u64 page`, and a leaf
@@ -9,7 +9,7 @@ A bucket is stored as a value that holds its root page number, or 0 followed by 
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from store.errors import CorruptionError
@@ -26,12 +26,18 @@ MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
 IS_BRANCH: Final = 0x01
 IS_LEAF: Final = 0x02
+IS_META: Final = 0x04
+IS_FREE_LIST: Final = 0x10
 IS_BUCKET: Final = 0x01
 
 DEPTH_MAX: Final = 32
 """Maximum depth of a B-tree. No valid tree is deeper, and the limit stops cycles in a damaged one."""
 
 PAGE_SIZES: Final = tuple(1 << power for power in range(9, 17))
+
+WRITTEN_PAGE_BYTES: Final = 4096
+LEAF_ITEMS: Final = 256
+"""The number of keys in a leaf that is written. One branch page then holds a bucket of up to 16 million keys."""
 
 
 class BoltFile:
@@ -92,6 +98,47 @@ class BoltFile:
 
     def _damaged(self, position: int, found: str) -> CorruptionError:
         return damage(self._name, position, "a B-tree page", found)
+
+
+def bolt_file(buckets: Mapping[bytes, Mapping[bytes, bytes]]) -> bytes:
+    """Return the content of a BoltDB file with the given keys and values in each bucket."""
+    pages = bytearray(2 * WRITTEN_PAGE_BYTES)  # the meta pages are filled in last
+    free_list = _add_page(pages, IS_FREE_LIST, 0, b"")
+    roots = [(name, BUCKET.pack(_add_tree(pages, sorted(buckets[name].items())), 0)) for name in sorted(buckets)]
+    root = _add_leaf(pages, roots, IS_BUCKET)
+    for number in (0, 1):
+        fields = (MAGIC, VERSION, WRITTEN_PAGE_BYTES, 0, root, 0, free_list, len(pages) // WRITTEN_PAGE_BYTES, number)
+        PAGE.pack_into(pages, start := number * WRITTEN_PAGE_BYTES, number, IS_META, 0, 0)
+        META.pack_into(pages, start + PAGE.size, *fields, fnv64a(META.pack(*fields, 0)[:-8]))
+    return bytes(pages)
+
+
+def _add_tree(pages: bytearray, items: Sequence[tuple[bytes, bytes]]) -> int:
+    """Append a B-tree with the sorted `items` to `pages`, and return the number of its root page."""
+    if len(items) <= LEAF_ITEMS:
+        return _add_leaf(pages, items, 0)
+    starts = range(0, len(items), LEAF_ITEMS)
+    elements, keys = bytearray(), bytearray()
+    for number, start in enumerate(starts):
+        key, leaf = items[start][0], _add_leaf(pages, items[start : start + LEAF_ITEMS], 0)
+        elements += BRANCH.pack((len(starts) - number) * BRANCH.size + len(keys), len(key), leaf)
+        keys += key
+    return _add_page(pages, IS_BRANCH, len(starts), bytes(elements + keys))
+
+
+def _add_leaf(pages: bytearray, items: Sequence[tuple[bytes, bytes]], element_flags: int) -> int:
+    elements, data = bytearray(), bytearray()
+    for number, (key, value) in enumerate(items):
+        elements += LEAF.pack(element_flags, (len(items) - number) * LEAF.size + len(data), len(key), len(value))
+        data += key + value
+    return _add_page(pages, IS_LEAF, len(items), bytes(elements + data))
+
+
+def _add_page(pages: bytearray, flags: int, count: int, content: bytes) -> int:
+    """Append a page with `count` elements, and as many overflow pages as it needs. Return its number."""
+    number, overflow = len(pages) // WRITTEN_PAGE_BYTES, (PAGE.size + len(content) - 1) // WRITTEN_PAGE_BYTES
+    pages += (PAGE.pack(number, flags, count, overflow) + content).ljust((1 + overflow) * WRITTEN_PAGE_BYTES, b"\0")
+    return number
 
 
 def fnv64a(data: bytes) -> int:

@@ -1,4 +1,13 @@
-"""Encodes this server's data in the original's file formats, so that the original can be started on it. Pure."""
+"""Encodes this server's data in the original's file formats, so that the original can be started on it. Pure.
+
+An exported cluster may meet a node that still has an older directory. The export's *position* is therefore higher than
+every term and index of such a node, and is used in three ways:
+
+- As the term of the last log entry, so that no exported node votes for the old one, whatever its current term.
+- As the index of that entry, so that the leader sends the old node the snapshot instead of log entries.
+- As the ID of every channel, so that the old node replaces its channel of that name and fetches all messages. Otherwise
+  it would keep the messages that it has. It still does so for a channel without an ID, which matches every ID.
+"""
 
 import json
 import zlib
@@ -6,20 +15,29 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+import msgpack
 from google.protobuf.message import Message
 
-from store.machine.state import Channel, FormerMember, State, Subscription
+from store.machine.state import Channel, FormerMember, Origin, State, Subscription
 from store.migrate import original_pb2 as pb
-from store.migrate.raft_log import VOTER
+from store.migrate.bolt import bolt_file
+from store.migrate.raft_log import LOGS, VOTER
 from store.migrate.record import HEAD, SIZE_BITS, VERSION, VERSION_FIELD, crc_by_table
 from store.migrate.slice_index import CHECKSUM_BYTES, ENTRY
 from store.migrate.stored import CLIENT_ADDED, SNAPSHOT_SIZE_BYTES, SUB_NEW, SUB_SENT
 
 FILE_HEAD: Final = VERSION_FIELD.pack(VERSION)
 
-SNAPSHOT_ID: Final = "1-1-0"
-"""The ID of the exported Raft snapshot, in the original's form `<term>-<index>-<timestamp>`."""
+POSITION_MIN: Final = 1 << 40
+"""A term and index that the original cannot reach unless it was started on an export."""
 
+POSITION_MARGIN: Final = 1_000_000
+"""An upper bound on the terms and uncommitted entries by which a node can be ahead of the log that was imported."""
+
+SNAPSHOT_BYTES_MIN: Final = 1800
+"""The original's timeout for installing a snapshot, including all its messages, is proportional to this size."""
+
+_NO_OP: Final = 1
 _CRC64_ECMA: Final = 0xC96C5795D7870F42
 
 
@@ -97,17 +115,48 @@ def _stored(subscriber: Subscription | FormerMember, last_sent: int, *, is_durab
     )
 
 
-def snapshot_files(snapshot: pb.RaftSnapshot, cluster_id: str, node_ids: Sequence[str]) -> tuple[bytes, bytes]:
-    """Return the files `state.bin` and `meta.json`, with which the original starts from `snapshot` without a log."""
+def log_position(origin: Origin | None, now_ns: int) -> int:
+    """Return the position of an export that is made at `now_ns`, of data that was imported at `origin`.
+
+    It exceeds the imported log, whatever the clock says. Other exports of the same data leave no trace in it, so only
+    the clock can order them. It is counted in microseconds, which pass faster than the original's terms and indexes.
+    """
+    origin = origin or Origin()
+    return max(max(origin.term, origin.index, POSITION_MIN) + POSITION_MARGIN, now_ns // 1000)
+
+
+def snapshot_id(position: int) -> str:
+    """Return the name of the snapshot's directory, in the original's form `<term>-<index>-<timestamp>`."""
+    return f"{position}-{position}-0"
+
+
+def log_file(position: int, channels: Iterable[str]) -> bytes:
+    """Return the file `raft.log` with the current term, the IDs of `channels`, and the snapshot's last entry.
+
+    Without that entry, a follower whose next entry conflicts with the leader's could find no common predecessor.
+    """
+    number = position.to_bytes(8)
+    entry = msgpack.packb({"Index": position, "Term": position, "Type": _NO_OP, "Data": None})
+    ids = {name.encode(): number for name in channels}
+    return bolt_file({b"conf": {b"CurrentTerm": number}, LOGS: {number: entry}, b"channels": ids})
+
+
+def snapshot_files(
+    snapshot: pb.RaftSnapshot, position: int, cluster_id: str, node_ids: Sequence[str]
+) -> tuple[bytes, bytes]:
+    """Add the channel IDs and the padding to `snapshot`, and return its files `state.bin` and `meta.json`."""
+    for channel in snapshot.channels:
+        channel.channel_id = position
+    snapshot.padding = bytes(max(SNAPSHOT_BYTES_MIN - snapshot.ByteSize(), 0))
     content = snapshot.ByteSize().to_bytes(SNAPSHOT_SIZE_BYTES, "little") + snapshot.SerializeToString()
     servers = [{"Suffrage": VOTER, "ID": node, "Address": f"{cluster_id}.{node}.{cluster_id}"} for node in node_ids]
     meta = {
         "Version": 1,
-        "ID": SNAPSHOT_ID,
-        "Index": 1,
-        "Term": 1,
+        "ID": snapshot_id(position),
+        "Index": position,
+        "Term": position,
         "Configuration": {"Servers": servers},
-        "ConfigurationIndex": 1,
+        "ConfigurationIndex": position,
         "Size": len(content),
         "CRC": b64encode(crc_by_table(_CRC64_ECMA, 64)(content).to_bytes(8)).decode(),
     }

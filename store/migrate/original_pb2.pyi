@@ -101,12 +101,14 @@ class Message(_message.Message):
     def __init__(self, sequence: _Optional[int] = ..., subject: _Optional[str] = ..., reply: _Optional[str] = ..., data: _Optional[bytes] = ..., timestamp: _Optional[int] = ...) -> None: ...
 
 class RaftSnapshot(_message.Message):
-    __slots__ = ("clients", "channels")
+    __slots__ = ("clients", "channels", "padding")
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     CHANNELS_FIELD_NUMBER: _ClassVar[int]
+    PADDING_FIELD_NUMBER: _ClassVar[int]
     clients: _containers.RepeatedCompositeFieldContainer[ClientInfo]
     channels: _containers.RepeatedCompositeFieldContainer[ChannelSnapshot]
-    def __init__(self, clients: _Optional[_Iterable[_Union[ClientInfo, _Mapping]]] = ..., channels: _Optional[_Iterable[_Union[ChannelSnapshot, _Mapping]]] = ...) -> None: ...
+    padding: bytes
+    def __init__(self, clients: _Optional[_Iterable[_Union[ClientInfo, _Mapping]]] = ..., channels: _Optional[_Iterable[_Union[ChannelSnapshot, _Mapping]]] = ..., padding: _Optional[bytes] = ...) -> None: ...
 
 class ChannelSnapshot(_message.Message):
     __slots__ = ("name", "first_seq", "last_seq", "subscriptions", "channel_id")

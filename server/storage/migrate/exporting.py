@@ -7,6 +7,7 @@ finds half an export.
 import logging
 import os
 import shutil
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -23,16 +24,18 @@ from server.errors import DataError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Subjects
 from server.storage.backup.salvage import RecoveredCopy, open_copy, recovered_copy
 from server.storage.location import find_data_paths
-from server.storage.migrate.source import KNOWN_FILES, META_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
+from server.storage.migrate.source import KNOWN_FILES, META_FILE, RAFT_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
 from server.storage.original_lock import CLIENTS_FILE
 from server.storage.streams.layout import location_of, streams
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
 from store.entries.message import timestamp_ns
+from store.entries.operations import CloseClient
 from store.files.directory import FOREIGN_FILE
 from store.files.system import sync_directory
 from store.files.temporary import TemporaryDirectory
-from store.machine.state import Channel, State
+from store.machine import clients
+from store.machine.state import Channel, Client, ClientSubjects, State
 from store.migrate import export
 from store.migrate.original_pb2 import ChannelSnapshot, Message, RaftSnapshot, ServerInfo
 from store.migrate.recovery import Change
@@ -50,7 +53,8 @@ class ExportOptions:
     is_salvaging: bool = False
     node_ids: Sequence[str] = ()
     """The IDs of the original's cluster nodes to export for. Empty for a standalone server or FT group."""
-    discover_prefix: str = DEFAULT_DISCOVER_PREFIX
+    discover_prefix: str | None = None
+    """The prefix of the subject on which clients connect. None selects that of the imported store, or the default."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -139,25 +143,72 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
         cipher = PayloadCipher(options.operator_key.payload_keys()[0], is_text=False)
     unserved = state.arriving.keys() | state.stale.keys()
     served = [channel for name, channel in state.channels.items() if name not in unserved]
-    snapshot = export.snapshot_of(state, served)
-    report.channels, report.clients = len(served), len(snapshot.clients)
     for name, channel in state.channels.items():
         report.changes += (Change(f"channel {quote(name)}", text) for text in _differences(state, channel))
+    info = _server_info(state, options)
+    for client, reason in list(_unserved_clients(state, info)):
+        clients.close(state, CloseClient(client.client_id))
+        text = f"closed, because {reason}: its next ping fails, and it must connect again"
+        report.changes.append(Change(f"client {quote(client.client_id)}", text))
+    snapshot = export.snapshot_of(state, served)
+    report.channels, report.clients = len(served), len(snapshot.clients)
     files.mkdir(mode=0o700)
     for channel, stored in zip(served, snapshot.channels, strict=True):
         if channel.name in KNOWN_FILES:
             raise DataError(f"the original cannot store channel {quote(channel.name)}, because it has such a file")
-        messages = _messages(store, channel, report)
+        messages = _messages(store, channel, report, fills_gaps=bool(options.node_ids))
         _write_messages(files / channel.name, _sealed(channel.name, messages, cipher) if cipher else messages, stored)
         records = () if options.node_ids else export.subscription_records(stored)
         (files / channel.name / SUBSCRIPTIONS_FILE).write_bytes(export.record_file(records))
     (files / CLIENTS_FILE).write_bytes(export.record_file(export.client_records(snapshot)))
-    subjects = Subjects(state.cluster_id, options.discover_prefix)
     if not options.node_ids:
-        _write_server(files, subjects, "")
+        (files / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
         return files
-    _write_nodes(temporary / "nodes", files, snapshot, subjects, options.node_ids)
+    position = export.log_position(state.origin, time.time_ns())
+    _write_nodes(temporary / "nodes", files, snapshot, info, options.node_ids, position)
     return temporary / "nodes"
+
+
+def _server_info(state: State, options: ExportOptions) -> ServerInfo:
+    """Choose the subjects on which the original will listen. It serves only one set, while this server serves two.
+
+    The set that more clients use is chosen. A cluster always gets the standard set, because a node with an older
+    directory keeps its own subjects, and may become leader.
+    """
+    former = state.former_subjects
+    own = Subjects(state.cluster_id, options.discover_prefix or DEFAULT_DISCOVER_PREFIX)
+    imported = sum(client.number < state.imported_clients for client in state.clients.values())
+    subjects = former if former and 2 * imported > len(state.clients) and not options.node_ids else own
+    return ServerInfo(
+        cluster_id=state.cluster_id,
+        discovery=former.connect if former and not options.discover_prefix else own.connect,
+        publish=subjects.publish_prefix,
+        subscribe=subjects.subscribe,
+        unsubscribe=subjects.unsubscribe,
+        close=subjects.close,
+        close_subscription=subjects.close_subscription,
+        acks=f"_STAN.ack.{state.cluster_id}",
+    )
+
+
+def _unserved_clients(state: State, info: ServerInfo) -> Iterator[tuple[Client, str]]:
+    """Yield the clients that could not work with the original although their pings would succeed, and the reasons."""
+
+    def is_served(subjects: Subjects | ClientSubjects) -> bool:
+        requests = (subjects.subscribe, subjects.unsubscribe, subjects.close_subscription, subjects.close)
+        return subjects.publish_prefix == info.publish and requests == (
+            (info.subscribe, info.unsubscribe, info.close_subscription, info.close)
+        )
+
+    serves_own = is_served(Subjects(state.cluster_id))
+    serves_former = state.former_subjects is None or is_served(state.former_subjects)
+    for client in state.clients.values():
+        if client.number < state.restored_clients:
+            yield client, "it comes from a backup, which may lack its subscriptions"
+        elif not state.imported_clients and not serves_former:
+            yield client, "it may use the random subjects of the imported store"
+        elif not (serves_former if client.number < state.imported_clients else serves_own):
+            yield client, "the original serves only one set of subjects, and this client uses the other"
 
 
 def _differences(state: State, channel: Channel) -> Iterator[str]:
@@ -188,21 +239,34 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
         yield "left out: the redelivery delays of its pending messages"
 
 
-def _messages(store: Store, channel: Channel, report: ExportReport) -> Iterator[tuple[int, bytes]]:
-    """Yield each sequence and encoded message. A removed last message is yielded empty, to keep its sequence in use."""
+def _messages(store: Store, channel: Channel, report: ExportReport, *, fills_gaps: bool) -> Iterator[tuple[int, bytes]]:
+    """Yield each sequence and encoded message. A removed last message is yielded empty, to keep its sequence in use.
+
+    `fills_gaps` yields the lost messages empty too. A cluster needs that, because a node of the original that meets a
+    gap while it copies a channel from the leader discards the whole channel.
+    """
+
+    def empty(seqs: range, time_ns: int, note: str) -> Iterator[tuple[int, bytes]]:
+        report.changes.append(Change(f"channel {quote(channel.name)}", note))
+        for seq in seqs:
+            yield seq, Message(sequence=seq, subject=channel.name, timestamp=time_ns).SerializeToString()
+
     last = 0
-    while True:
+    while last < channel.last_seq:
         first, messages = store.read_messages(channel, last + 1, 4096, 1024 * 1024)
         if not messages:
-            break
+            first = channel.last_seq
+        time_ns = timestamp_ns(messages[0]) if messages else channel.last_timestamp_ns
+        if fills_gaps and 0 < last < first - 1:
+            text = f"the lost messages {last + 1} to {first - 1} are stored empty, because a cluster allows no gaps"
+            yield from empty(range(last + 1, first), time_ns, text)
+        if not messages:
+            text = f"the removed message {first} is stored empty, because the original would reuse its sequence"
+            yield from empty(range(first, first + 1), time_ns, text)
+            return
         yield from enumerate(messages, first)
         last = first + len(messages) - 1
         report.messages += len(messages)
-    if last < channel.last_seq:
-        text = f"the removed message {channel.last_seq} is stored empty, because the original would reuse its sequence"
-        report.changes.append(Change(f"channel {quote(channel.name)}", text))
-        empty = Message(sequence=channel.last_seq, subject=channel.name, timestamp=channel.last_timestamp_ns)
-        yield channel.last_seq, empty.SerializeToString()
 
 
 def _sealed(channel: str, messages: Iterator[tuple[int, bytes]], cipher: PayloadCipher) -> Iterator[tuple[int, bytes]]:
@@ -237,33 +301,22 @@ def _write_messages(directory: Path, messages: Iterator[tuple[int, bytes]], stor
                 offset += data.write(export.record(message))
 
 
-def _write_server(directory: Path, subjects: Subjects, node_id: str) -> None:
-    info = ServerInfo(
-        cluster_id=subjects.cluster_id,
-        discovery=subjects.connect,
-        publish=subjects.publish_prefix,
-        subscribe=subjects.subscribe,
-        unsubscribe=subjects.unsubscribe,
-        close=subjects.close,
-        close_subscription=subjects.close_subscription,
-        acks=f"_STAN.ack.{subjects.cluster_id}",
-        node_id=node_id,
-    )
-    (directory / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
-
-
 def _write_nodes(
-    target: Path, files: Path, snapshot: RaftSnapshot, subjects: Subjects, node_ids: Sequence[str]
+    target: Path, files: Path, snapshot: RaftSnapshot, info: ServerInfo, node_ids: Sequence[str], position: int
 ) -> None:
     """Create a directory in `target` for each node, with the file store `files` and the subscriptions' `snapshot`."""
-    content, meta = export.snapshot_files(snapshot, subjects.cluster_id, node_ids)
+    content, meta = export.snapshot_files(snapshot, position, info.cluster_id, node_ids)
+    log = export.log_file(position, (channel.name for channel in snapshot.channels))
     target.mkdir(mode=0o700)
     for node_id in node_ids:
-        _write_server(shutil.copytree(files, target / node_id / "store"), subjects, node_id)
-        directory = target / node_id / "log" / subjects.cluster_id / "snapshots" / export.SNAPSHOT_ID
+        node, info.node_id = target / node_id, node_id
+        shutil.copytree(files, node / "store")
+        (node / "store" / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
+        directory = node / "log" / info.cluster_id / "snapshots" / export.snapshot_id(position)
         directory.mkdir(parents=True)
         (directory / STATE_FILE).write_bytes(content)
         (directory / META_FILE).write_bytes(meta)
+        (node / "log" / info.cluster_id / RAFT_FILE).write_bytes(log)
 
 
 def _sync_tree(root: Path) -> None:

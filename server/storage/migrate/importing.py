@@ -18,7 +18,7 @@ from server.storage.migrate.copying import Progress, copy_messages
 from server.storage.migrate.report import ImportReport, LogReport, channel_reports, check_limits
 from server.storage.migrate.source import OriginalData
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
-from store.entries.operations import CleanStop, InitCluster, Operation
+from store.entries.operations import CleanStop, ConnectClient, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Origin, State
@@ -113,6 +113,7 @@ def finish_store(source: OriginalData, target: TargetStore, configuration: bytes
     operations, changes = _remaining_operations(source, state)
     if not state.cluster_id:
         state.former_subjects = subjects(source.info)
+        state.imported_clients = state.next_client_number + sum(isinstance(one, ConnectClient) for one in operations)
         state.origin = Origin() if source.log_end is None else Origin(source.log_end.term, source.log_end.index)
         state.configuration = configuration
         target.finish(operations)

@@ -37,7 +37,7 @@ from tests.unit.store.sql.test_collect import begin
 CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),
     *("progress_is_exact", "configuration", "former_subjects", "homes", "clients", "clients_by_conn_id", "changes"),
-    *("closed", "kept_records", "kept_ids", "origin"),
+    *("closed", "kept_records", "kept_ids", "origin", "imported_clients"),
     *("epochs", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens"),
 }
 CACHES = {"tail", "head", "hidden"}
