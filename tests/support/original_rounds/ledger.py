@@ -10,6 +10,9 @@ KEPT: Final = {"few": 7}
 IDLE: Final = "idle"
 """The channel that `max_inactivity` may delete at any time. The ledger does not cover it."""
 
+FULL: Final = "full"
+"""The channel with a small `max_subs`. The ledger does not cover it, because it may have no room for a reader."""
+
 
 def label(data: bytes) -> str:
     """A short text that identifies a payload."""
@@ -24,7 +27,7 @@ def violations(
     Publishes are sent one at a time and all get a reply, so the n-th acknowledged message of a channel has sequence n.
     """
     found = []
-    for channel in sorted({*acknowledged, *served} - {IDLE}):
+    for channel in sorted({*acknowledged, *served} - {IDLE, FULL}):
         kept = KEPT.get(channel, 0) if has_limits else 0
         expected = dict(list(enumerate(acknowledged.get(channel, ()), 1))[-kept:])
         actual = served.get(channel, {})

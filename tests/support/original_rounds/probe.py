@@ -5,14 +5,15 @@ A *consumer* is a subscription or a whole queue group, because timing decides wh
 """
 
 import contextlib
+import itertools
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
 from tests.support.original_rounds.clients import Clients
-from tests.support.original_rounds.ledger import IDLE, label
+from tests.support.original_rounds.ledger import FULL, IDLE, label
 from tests.support.original_rounds.plan import Setup
 from tests.support.original_rounds.site import Node, ViolationError, until
 from tests.support.original_rounds.traffic import ACK_WAIT_S
@@ -39,8 +40,11 @@ class Consumer:
 
     @property
     def last_sent(self) -> int:
-        """The original shows each queue member's own position, and this server that of the queue group."""
-        return max(member["last_sent"] for member in self.members)
+        """The position. The original shows each queue member's own, and this server that of the queue group.
+
+        All positions before the channel's first message are equivalent.
+        """
+        return max(self.channel["first_seq"] - 1, *(member["last_sent"] for member in self.members))
 
     @property
     def pending_count(self) -> int:
@@ -82,22 +86,28 @@ async def wait_for_expiry(node: Node, setup: Setup) -> None:
         await until(is_stable, f"{node.name} deletes the inactive channel")
 
 
-async def read_messages(node: Node, clients: Clients) -> dict[str, list[pb.MsgProto] | None]:
-    """Read every channel with a new client. The result is None for a channel that has reached `max_subs`."""
+async def read_messages(node: Node, clients: Clients) -> dict[str, list[pb.MsgProto]]:
+    """Read the channels with a new client."""
     found, reader = {}, clients.stranger("reader")
     assert not (error := (await reader.register()).error), error
     for channel in channels_of(node):
-        subscription = await reader.subscribe(channel["name"], start=pb.First)
-        found[channel["name"]] = None if subscription.error else await subscription.take(channel["msgs"])
+        if channel["name"] != FULL:
+            subscription = await reader.subscribe(channel["name"], start=pb.First)
+            found[channel["name"]] = await subscription.take(channel["msgs"])
     await reader.close()
     return found
 
 
 class Probe:
-    """Takes the view of `node`. The clients must have been attached before it started."""
+    """Takes the view of `node`. The clients must have been attached before it started.
 
-    def __init__(self, node: Node, clients: Clients, setup: Setup) -> None:
+    With `is_after_snapshot`, offline queue groups are not resumed. If a queue group has pending messages in a Raft
+    snapshot and goes offline later, the restarted original never sends it a new message.
+    """
+
+    def __init__(self, node: Node, clients: Clients, setup: Setup, *, is_after_snapshot: bool) -> None:
         self._node = node
+        self._is_after_snapshot = is_after_snapshot
         self._clients = clients
         self._setup = setup
         self._view: View = {}
@@ -130,7 +140,7 @@ class Probe:
             keys = ("first_seq", "last_seq", "msgs", *(() if self._setup.is_encrypted else ("bytes",)))
             self._view[f"{channel['name']}: limits"] = {key: channel[key] for key in keys}
         for channel, messages in (await read_messages(self._node, self._clients)).items():
-            for one in messages or ():
+            for one in messages:
                 self._view[f"{channel}: message {one.sequence}"] = [label(one.data), one.timestamp]
         listed = self._node.show("clientsz").get("clients") or ()
         self._view["clients"] = sorted([one["id"], one["hb_inbox"]] for one in listed)
@@ -149,9 +159,9 @@ class Probe:
 
     async def _resume_durables(self) -> None:
         for name, one in consumers_of(self._node).items():
-            if one.is_offline:
-                member = one.members[0]
-                durable, _, group = member.get("queue_name", "").partition(":")
+            member = one.members[0]
+            durable, _, group = member.get("queue_name", "").partition(":")
+            if one.is_offline and not (group and self._is_after_snapshot):
                 client_id = "resumer" if group else member["client_id"]
                 if client_id not in self._clients.connected:
                     await self._clients.connect(client_id)
@@ -196,21 +206,23 @@ class Probe:
         return [f"{seq}{'r' * is_marked}" for seq, is_marked in sorted(new.items())]
 
 
-def differences(reference: Mapping[str, object], actual: Mapping[str, object], *, may_mark: bool = False) -> list[str]:
+def differences(reference: View, actual: View, *, marking: View | None = None) -> list[str]:
     """Describe each observation that differs.
 
-    With `may_mark`, a delivery may be marked as redelivered although the reference sends it as new. The original's
-    cluster logs its deliveries up to a second late, so after an import any message may have been delivered (B366).
+    `marking` is one of the two views, and belongs to this server. It may mark a delivery as redelivered that the other
+    view has as new, because this server marks all that may have been delivered (B366): after a crash or a restore, and
+    after the import of a cluster, whose log lacks the last second of deliveries.
     """
+    plain = reference if marking is actual else actual
 
     def agree(name: str) -> bool:
-        expected, found = reference.get(name), actual.get(name)
-        if may_mark and DELIVERIES in name and expected and found and len(expected) == len(found):
-            return all(two in (one, f"{one}r") for one, two in zip(expected, found, strict=True))
-        return expected == found
+        if marking is not None and DELIVERIES in name and name in plain and name in marking:
+            pairs = itertools.zip_longest(plain[name], marking[name])
+            return all(marked in (one, f"{one}r") for one, marked in pairs)
+        return reference.get(name) == actual.get(name)
 
     return [
         f"{name}: expected {reference.get(name, 'nothing')}, found {actual.get(name, 'nothing')}"
-        for name in {**reference, **actual}
+        for name in reference | actual
         if not agree(name)
     ]

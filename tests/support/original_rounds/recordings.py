@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.support.original_rounds.clients import Memory, Subscriber
+from tests.support.original_rounds.ledger import label
 from tests.support.original_rounds.plan import WITH_SNAPSHOT, Setup
 from tests.support.original_rounds.probe import View
 from tests.support.original_rounds.site import Site, until
@@ -52,9 +53,10 @@ async def _write(one: Round) -> Memory:
     clients = one.clients
     if site.setup.topology == "snapshot":
         await clients.connect("filler")
-        for _ in range(SNAPSHOT_ENTRIES):
-            error = await clients.publish(clients.connected["filler"], "few")
+        for _ in range(SNAPSHOT_ENTRIES):  # equal payloads keep the archive small
+            error = (await clients.connected["filler"].publish("few", b"")).error
             assert not error, error
+        clients.memory.acknowledged.setdefault("few", []).extend([label(b"")] * SNAPSHOT_ENTRIES)
         await until(lambda: list(site.homes["a"].glob("log/*/snapshots/*[0-9]")), "a snapshot", SNAPSHOT_TIMEOUT_S)
     traffic = await one.traffic(40)
     await traffic.subscribe_twice("orders")

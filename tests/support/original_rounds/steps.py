@@ -8,6 +8,7 @@ import random
 import shutil
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -26,12 +27,20 @@ WATCH_S: Final = 4.0
 """The time that nodes on old files get to form a second cluster, which takes them about two seconds if they try."""
 
 
-async def observe(site: Site, names: str, memory: Memory, *, is_original: bool) -> tuple[View, Clients]:
+def require_none(problems: Sequence[str]) -> None:
+    if problems:
+        raise ViolationError("\n".join(problems))
+
+
+async def observe(
+    site: Site, names: str, memory: Memory, *, is_original: bool, is_after_snapshot: bool = False
+) -> tuple[View, Clients]:
     """Start these nodes for the clients in `memory`. Return the view, and the clients for further use."""
     clients = await Clients.attach(site.nats.url, memory)
     try:
         site.start(names, is_original=is_original)
-        return await Probe(await site.leader(), clients, site.setup).run(), clients
+        probe = Probe(await site.leader(), clients, site.setup, is_after_snapshot=is_after_snapshot)
+        return await probe.run(), clients
     except BaseException:
         await clients.nats.close()
         raise
@@ -48,7 +57,9 @@ async def restart_of_original(reference: Site, names: str, memory: Memory, *, is
         for channel in [path for name in names for path in reference.homes[name].glob("store/*") if path.is_dir()]:
             shutil.rmtree(channel)
     with reference:
-        view, clients = await observe(reference, names, memory, is_original=True)
+        view, clients = await observe(
+            reference, names, memory, is_original=True, is_after_snapshot=reference.has_snapshot
+        )
         await clients.nats.close()
     return view
 
@@ -88,8 +99,11 @@ class Round:
         starts = FIXED_START if leader.is_original and self.site.has_snapshot else ANY_START
         traffic = Traffic(self.clients, self.chance, self.timeline, starts)
         await traffic.run(count)
-        if leader.is_original and self.site.setup.is_clustered and self.chance.random() < 0.6:
+        if leader.is_original and self.site.setup.is_clustered:
+            # A restart loses the messages of a queue member that has left, unless their transfer is in the log.
             await traffic.pause()
+            for _ in range(self.chance.choice((0, 2))):
+                await traffic.publish()
         await wait_for_expiry(leader, self.site.setup)
         return traffic
 
@@ -119,8 +133,7 @@ class Round:
         self._at_switch = quorum, copy.deepcopy(self.clients.memory), self._reference_site()
         for name in quorum:
             reference.copy(name, self._at_switch[2])
-        expected = await restart_of_original(reference, quorum, self.clients.memory)
-        await self._compare(expected, rest, is_original=False)
+        await self._compare_takeover(rest, reference, quorum)
 
     async def step_last(self) -> None:
         """Replace the node that still runs the original."""
@@ -136,12 +149,11 @@ class Round:
         node_id = (await site.leader()).show("serverz").get("node_id") if site.setup.has_generated_id else "a"
         await self._wait_for_followers()
         self._stop_original(site.names, reference)
-        expected = await restart_of_original(reference, quorum, self.clients.memory)
         home = site.new_path("imported") / "a"
         home.mkdir(parents=True)
         self._command("server", "import", "stan-file", *self._sources(quorum), *self._target(home, node_id))
         site.homes["a"] = home
-        await self._compare(expected, "a", is_original=False)
+        await self._compare_takeover("a", reference, quorum)
         if others:
             await self.traffic(5)
             site.start(others, is_original=False)
@@ -167,13 +179,7 @@ class Round:
         site = self.site
         site.stop(is_killed=self.chance.random() < 0.3)
         for name in site.names:
-            before = self._digests(name)
-            node = site.spawn(name, self._any_options(name), is_original=True, is_isolated=True)
-            try:
-                await self._expect_refusal(node, "although this server's data is newer")
-            finally:
-                if changed := [path for path, digest in before.items() if self._digests(name).get(path) != digest]:
-                    raise ViolationError(f"the original has changed or deleted {changed}")
+            await self._start_original_by_mistake(name)
         site.start(site.names, is_original=False)
         await self._wait_for_followers()
 
@@ -187,7 +193,8 @@ class Round:
                 "server.admin", "migrate", "undo", "--dir", home / "store", "--to", site.new_path("undone"), "--yes"
             )
         await self._attach(memory)
-        await self._compare(expected, quorum, is_original=True)
+        view = await self._observe(quorum, is_original=True, is_after_snapshot=reference.has_snapshot)
+        require_none(differences(expected, view))
         site.start(set(site.names) - set(quorum), is_original=True)
 
     async def step_finish(self) -> None:
@@ -224,6 +231,7 @@ class Round:
         site = self.site
         ours = "".join(name for name in site.names if not site.nodes[name].is_original)
         ids = {name: site.nodes[name].show("serverz").get("node_id") or name for name in site.names}
+        await self._keep_one_set_of_subjects()
         await self._wait_for_followers()
         site.stop(ours)
         back = site.new_path("exported")
@@ -239,7 +247,15 @@ class Round:
         await clients.nats.close()
         site.stop(ours)
         site.homes |= {name: back / ids[name] for name in ours}
-        await self._compare(expected, ours, is_original=True)
+        require_none(differences(expected, await self._observe(ours, is_original=True), marking=expected))
+
+    async def _keep_one_set_of_subjects(self) -> None:
+        """Close the clients with other subjects than the oldest client's, because the original serves only one set."""
+        prefixes = {client_id: client.subjects.pubPrefix for client_id, client in self.clients.connected.items()}
+        for client_id, prefix in prefixes.items():
+            if prefix != next(iter(prefixes.values())):
+                await self.clients.close(client_id)
+        await wait_for_expiry(await self.site.leader(), self.site.setup)
 
     def _reference_site(self) -> Site:
         return Site(self.site.setup, self.site.new_path("reference"))
@@ -249,27 +265,29 @@ class Round:
         for name in names:
             self.site.copy(name, reference)
 
-    async def _compare(self, expected: View, names: str, *, is_original: bool) -> None:
+    async def _observe(self, names: str, *, is_original: bool, is_after_snapshot: bool = False) -> View:
         await self.close()
-        view, self.clients = await observe(self.site, names, self.clients.memory, is_original=is_original)
-        if found := differences(expected, view, may_mark=self.site.setup.is_clustered and not is_original):
-            raise ViolationError("\n".join(found))
+        view, self.clients = await observe(
+            self.site, names, self.clients.memory, is_original=is_original, is_after_snapshot=is_after_snapshot
+        )
+        return view
+
+    async def _compare_takeover(self, names: str, reference: Site, quorum: str) -> None:
+        """Start this server on `names`, and compare it with a restart of the original on `quorum`."""
+        expected = await restart_of_original(reference, quorum, self.clients.memory)
+        view = await self._observe(names, is_original=False, is_after_snapshot=reference.has_snapshot)
+        require_none(differences(expected, view, marking=view if self.site.setup.is_clustered else None))
 
     async def _attach(self, memory: Memory) -> None:
         await self.close()
         self.clients = await Clients.attach(self.site.nats.url, memory)
 
     async def _check_ledger(self) -> None:
-        leader, acknowledged = await self.site.leader(), dict(self.clients.memory.acknowledged)
-        await wait_for_expiry(leader, self.site.setup)
-        served = {}
-        for channel, messages in (await read_messages(leader, self.clients)).items():
-            if messages is None:
-                acknowledged.pop(channel, None)
-            else:
-                served[channel] = {one.sequence: ledger.label(one.data) for one in messages}
-        if found := ledger.violations(acknowledged, served, has_limits=self.site.setup.has_limits):
-            raise ViolationError("\n".join(found))
+        leader, setup = await self.site.leader(), self.site.setup
+        await wait_for_expiry(leader, setup)
+        channels = await read_messages(leader, self.clients)
+        served = {name: {one.sequence: ledger.label(one.data) for one in found} for name, found in channels.items()}
+        require_none(ledger.violations(self.clients.memory.acknowledged, served, has_limits=setup.has_limits))
 
     async def _wait_for_followers(self) -> None:
         """Wait until all nodes that run the same program as the leader have its messages."""
@@ -281,6 +299,15 @@ class Round:
         for node in self.site.nodes.values():
             if node is not leader and node.is_original == leader.is_original:
                 await until(lambda node=node: ends(node) == ends(leader), f"{node.name} catches up with the leader")
+
+    async def _start_original_by_mistake(self, name: str) -> None:
+        before = self._digests(name)
+        node = self.site.spawn(name, self._any_options(name), is_original=True, is_isolated=True)
+        try:
+            await self._expect_refusal(node, "although this server's data is newer")
+        finally:
+            if changed := sorted(path for path, _ in before.items() - self._digests(name).items()):
+                raise ViolationError(f"the original has changed or deleted {changed}")
 
     async def _expect_refusal(self, node: Node, circumstance: str) -> None:
         await until(lambda: node.has_been_ready or not node.is_running, f"{node.name} exits {circumstance}", 10)
@@ -305,21 +332,25 @@ class Round:
         return {str(path.relative_to(home)): hashlib.sha1(path.read_bytes()).hexdigest() for path in files}
 
     async def _back_up_and_stop(self) -> tuple[Path, str]:
-        """Take a backup, publish more, and stop. The ledger returns to the backup, and all clients must reconnect."""
+        """Take a backup, publish more, and stop. The clients and the ledger return to the time of the backup."""
         site, backup = self.site, self.site.new_path("backup")
         monitors = ",".join(node.monitoring_url.removeprefix("http://") for node in site.nodes.values())
         node_id = site.nodes["a"].show("serverz").get("node_id")
         self._command("server.admin", "backup", "--dir", site.homes["a"] / "store", "--monitor", monitors, backup)
-        acknowledged = copy.deepcopy(self.clients.memory.acknowledged)
+        memory = copy.deepcopy(self.clients.memory)
         await self.traffic(5)
         site.stop()
-        await self._attach(Memory(acknowledged=acknowledged, tokens=self.clients.memory.tokens))
+        await self._attach(replace(memory, tokens=self.clients.memory.tokens))
         return backup, node_id
 
     async def _restore(self, backup: Path, target: Sequence[object]) -> None:
         self._command("server.admin", "restore", backup, *target)
+        if self.chance.random() < 0.4:
+            await self._start_original_by_mistake("a")
         self.site.start("a", is_original=False)
         await self.site.leader()
+        for client_id in list(self.clients.connected):  # their pings fail after a restore
+            await self.clients.close(client_id)
         self.site.start(self.site.names[1:], is_original=False)
         await self._wait_for_followers()
 

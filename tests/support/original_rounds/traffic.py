@@ -7,11 +7,11 @@ from typing import Final
 
 from server.protocol import stan_pb2 as pb
 from tests.support.original_rounds.clients import Clients
-from tests.support.original_rounds.ledger import IDLE
+from tests.support.original_rounds.ledger import FULL, IDLE
 from tests.support.raw_client import RawClient
 
 CLIENT_IDS: Final = ("ann", "bob", "cy", "dee")
-CHANNELS: Final = {"orders": 6, "jobs.eu": 4, "few": 3, "full": 2, IDLE: 2, "rare": 1}
+CHANNELS: Final = {"orders": 6, "jobs.eu": 4, "few": 3, FULL: 2, IDLE: 2, "rare": 1}
 """The weight of each channel. With limits, one of them exceeds `max_channels`."""
 
 ANY_START: Final = (pb.NewOnly, pb.LastReceived, pb.First, pb.First, pb.SequenceStart)
