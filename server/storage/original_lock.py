@@ -1,9 +1,9 @@
 """Detects whether the original server is still using the directory to be imported.
 
 That server always locks its Raft log, but locks its data directory only in an FT group (O459). Outside a cluster or FT
-group, it is detected by the files that it holds open and by the changes that it makes during the import. On Linux, a
-file's owner and root can find out whether any process has the file open for writing, even one of another user or
-container. Otherwise only visible processes are detected.
+group, it is detected by the changes that it makes during the import, and by the files that it holds open. With
+-file_fds_limit, those may be any of its files. On Linux, a file's owner and root can find out whether any process has
+the file open for writing, even one of another user or container. Otherwise only visible processes are detected.
 """
 
 import os
@@ -23,8 +23,9 @@ if sys.platform != "win32":
 
 LOCK_FILE: Final = ".rootdir.lck"
 CLIENTS_FILE: Final = "clients.dat"
-OPEN_FILES: Final = (FOREIGN_FILE, CLIENTS_FILE)
-"""The files that the original server keeps open while it runs, which reveal that its directory is in use."""
+SUBSCRIPTIONS_FILE: Final = "subs.dat"
+RAFT_FILE: Final = "raft.log"
+TRUNCATE_FILE: Final = ".truncate.lck"
 
 PROCESSES: Final = Path("/proc")
 CHANGED_DETAIL: Final = ", which modified it during the import"
@@ -38,10 +39,11 @@ def unused(directory: Path) -> Iterator[tuple[Callable[[], None], bool]]:
     changed. The flag is true if it is certain that no server is using the directory.
     """
     with locked(directory / LOCK_FILE, directory):
-        written = {_is_open_for_writing(directory / name) for name in OPEN_FILES if (directory / name).exists()}
-        is_certain = written == {False}
+        files = [*original_files(directory), *_index_files(directory)]
+        written = set(map(_is_open_for_writing, files)) if _has_reliable_leases(directory) else {None}
+        is_certain = written <= {False}
         if not is_certain:
-            process = _find_writer(directory)
+            process = _find_writer(files)
             if process is not None:
                 raise in_use(directory, f" (process {process})")
             if True in written:
@@ -82,13 +84,31 @@ def locked(path: Path, directory: Path) -> Iterator[None]:
 
 def original_files(directory: Path) -> list[Path]:
     """Return the files with the original's clients, subscriptions and messages."""
-    patterns = (*OPEN_FILES, "*/subs.dat", "*/msgs.*.dat")
+    patterns = (FOREIGN_FILE, CLIENTS_FILE, f"*/{SUBSCRIPTIONS_FILE}", "*/msgs.[0-9]*.dat")
     return sorted(path for pattern in patterns for path in directory.glob(pattern) if path.parent.name != OWN_DIRECTORY)
+
+
+def all_original_files(directory: Path) -> list[Path]:
+    """Return all files of the original's store, except for its archives."""
+    locks = (directory / name for name in (LOCK_FILE, TRUNCATE_FILE))
+    return [*original_files(directory), *_index_files(directory), *filter(Path.exists, locks)]
+
+
+def _index_files(directory: Path) -> list[Path]:
+    return sorted(directory.glob("*/msgs.[0-9]*.idx"))
 
 
 def file_stamps(directory: Path) -> list[tuple[str, int, int]]:
     files = ((path, path.stat()) for path in original_files(directory))
     return [(str(path), status.st_size, status.st_mtime_ns) for path, status in files]
+
+
+def _has_reliable_leases(directory: Path) -> bool:
+    """Return whether the file system is local. A lease does not detect writers on other machines."""
+    with suppress(OSError):
+        mount = mount_of(directory)
+        return mount is not None and not mount.is_network
+    return False
 
 
 def _is_open_for_writing(path: Path) -> bool | None:
@@ -97,38 +117,43 @@ def _is_open_for_writing(path: Path) -> bool | None:
     Linux grants a read lease on a file only if it has no writer.
     """
     if sys.platform == "linux":
-        with suppress(OSError):  # another user owns the file, or its file system does not support leases
-            mount = mount_of(path)
-            if mount is None or mount.is_network:  # a lease does not detect writers on other machines
-                return None
-            with path.open("rb") as file:
-                try:
-                    # A writer that opens the file breaks the lease and signals this process. SIGURG is ignored.
-                    fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
-                    fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-                except BlockingIOError:
-                    return True
-                return False
+        # An OSError means that another user owns the file, or that its file system does not support leases.
+        with suppress(OSError), path.open("rb") as file:
+            try:
+                # A writer that opens the file breaks the lease and signals this process. SIGURG is ignored.
+                fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+            except BlockingIOError:
+                return True
+            return False
     return None
 
 
-def _find_writer(directory: Path) -> int | None:
-    """Return the PID of a process that is writing the original server's files, or None if /proc shows none."""
+def _find_writer(files: list[Path]) -> int | None:
+    """Return the PID of a process that is writing one of `files`, or None if /proc shows none."""
+    names, inodes = {file.name for file in files}, set[tuple[int, int]]()
+    for file in files:
+        with suppress(FileNotFoundError):  # a running server has deleted it
+            inodes.add(_inode(file))
     for process in PROCESSES.glob("[0-9]*"):
         with suppress(OSError):  # the process has exited, or belongs to another user
-            if any(_writes(descriptor, directory) for descriptor in (process / "fd").iterdir()):
+            if any(_writes(descriptor, names, inodes) for descriptor in (process / "fd").iterdir()):
                 return int(process.name)
     return None
 
 
-def _writes(descriptor: Path, directory: Path) -> bool:
-    """Return whether a /proc file descriptor refers to one of the directory's OPEN_FILES and is open for writing.
+def _inode(path: Path) -> tuple[int, int]:
+    status = path.stat()
+    return status.st_dev, status.st_ino
+
+
+def _writes(descriptor: Path, names: set[str], inodes: set[tuple[int, int]]) -> bool:
+    """Return whether a /proc file descriptor refers to one of `inodes` and is open for writing.
 
     Files are compared by inode, because the process may have the directory mounted at another path.
     """
     with suppress(OSError):  # the descriptor has been closed
-        name = descriptor.readlink().name
-        if name in OPEN_FILES and descriptor.samefile(directory / name):
+        if descriptor.readlink().name in names and _inode(descriptor) in inodes:
             details = (descriptor.parents[1] / "fdinfo" / descriptor.name).read_text(encoding="ascii")
             return bool(int(details.partition("flags:")[2].split()[0], 8) & (os.O_WRONLY | os.O_RDWR))
     return False

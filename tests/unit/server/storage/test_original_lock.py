@@ -47,6 +47,16 @@ def test_open_files(tmp_path, mode, is_server):
     assert not examine(opened(store.directory, ReadOptions()), QUIET).may_be_in_use
 
 
+@pytest.mark.parametrize("name", ["subs.dat", "msgs.1.dat", "msgs.1.idx"])
+def test_server_with_only_one_channel_file_open(tmp_path, name):
+    """O531: with -file_fds_limit, the original closes server.dat and clients.dat."""
+    channel = OriginalStore(tmp_path).channel("orders").slice(1, seqs=range(1, 2))
+    with holding("file = open(path, 'ab')", channel.directory / name) as server:
+        with pytest.raises(DataError, match=rf"in use by a running server \(process {server.pid}\)"):
+            examine(opened(tmp_path, ReadOptions()), QUIET)
+        server.communicate(b"\n")
+
+
 def test_replication_log(tmp_path):
     """A clustered node has it locked."""
     OriginalStore(tmp_path / "old", node_id="a")
