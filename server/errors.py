@@ -120,8 +120,9 @@ class ChildStartError(ChildError):
 class AnotherServerError(ServerError):
     """Another streaming server with the same cluster ID responds on the same NATS servers (B146)."""
 
-    def __init__(self, *, cluster_id: str) -> None:
-        super().__init__(f'discovered another streaming server with cluster ID "{cluster_id}"')
+    def __init__(self, *, cluster_id: str, detail: str = "") -> None:
+        text = f'discovered another streaming server with cluster ID "{cluster_id}"'
+        super().__init__(f"{text}: {detail}" if detail else text)
         self.cluster_id = cluster_id
 
 

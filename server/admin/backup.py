@@ -118,7 +118,7 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
         _warn_of_streams(report)
         return report
 
-    with _exit_on_error():
+    with exit_on_error():
         if dry_run:
             find_data_paths(directory, log_path)
             replaces = file != STANDARD_STREAM and file.exists()
@@ -149,7 +149,7 @@ def verify(
     as_json: AsJson = False,
 ) -> None:
     """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
-    with _exit_on_error(), _seekable(path) as source_path:
+    with exit_on_error(), _seekable(path) as source_path:
         found = dataclasses.replace(verify_path(source_path, operator_key(key)), path=str(path))
     _show(found, as_json=as_json)
     if (found.journal_last_index or 0) > found.index:
@@ -178,7 +178,7 @@ def restore(  # noqa: PLR0913, PLR0917  options of a command
     if not clustered and (node_id or log_path):
         fail("--node-id and --log-path require --clustered")
     node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
-    with _exit_on_error(), _seekable(file) as source_path:
+    with exit_on_error(), _seekable(file) as source_path:
         done = restore_file(source_path, directory, node, operator_key(key), dry_run=dry_run)
     _warn_of_streams(done)
     if done.mirrored_channels:
@@ -221,7 +221,7 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
 
     if (directory is None) != bool(sql_driver or sql_source):
         fail("pass either --dir, or --sql_driver and --sql_source")
-    with _exit_on_error():
+    with exit_on_error():
         given = operator_key(key, encrypt=not off, cipher=cipher)
         if given is None:
             fail("encryption key required")
@@ -251,7 +251,7 @@ def _warn_of_streams(result: Report | Restored) -> None:
 
 
 @contextmanager
-def _exit_on_error() -> Iterator[None]:
+def exit_on_error() -> Iterator[None]:
     """Turn expected errors into a one-line message, and SIGTERM into an exit that cleans up partial output."""
     previous_handler = signal.signal(signal.SIGTERM, lambda *_: sys.exit(SIGTERM_STATUS))
     try:

@@ -22,7 +22,7 @@ from server.nats.dial import Security, build_security
 from server.nats.link import Link, new_inbox
 from server.protocol import local_socket
 from server.protocol.responses import CLIENT_REPLACED
-from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
+from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, ORIGINAL_PING, Subjects
 
 CommandParameters = ParamSpec("CommandParameters")
 
@@ -174,7 +174,7 @@ async def request_once(link: Link, subject: str, payload: bytes, timeout_s: floa
 async def refuse_original(link: Link, cluster_id: str, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
     """Raise OriginalServerError if the original serves this cluster ID. Ruling that out can take `timeout_s`."""
     try:
-        reply = await request_once(link, Subjects(cluster_id).ping, original.PING, timeout_s)
+        reply = await request_once(link, Subjects(cluster_id).ping, ORIGINAL_PING, timeout_s)
     except (TimeoutError, ServerError):
         return
     if CLIENT_REPLACED.encode() in reply:

@@ -52,6 +52,8 @@ COMMANDS: Final = {
     "durables reset": "durables:reset_durable",
     "groups ls": "groups.listing:list_groups",
     "groups balance": "groups.balancing:balance",
+    "migrate finish": "migrate:finish",
+    "migrate undo": "migrate:undo",
     "jetstream status": "jetstream.status:status",
     "jetstream verify": "jetstream.verify:verify",
     "jetstream move-durable": "jetstream.move_durable:move_durable",
@@ -77,6 +79,7 @@ SUMMARIES: Final = {
     "dead-letters": "List and replay messages that reached max_deliveries.",
     "durables": "List durables, and remove or reposition offline ones.",
     "groups": "List the cluster groups and balance their load.",
+    "migrate": "Finish or undo the takeover of the original's data directory.",
     "jetstream": "Monitor and complete a migration to JetStream.",
 }
 """The one-line description of each top-level command in `--help`. A command's docstring must begin with the same."""

@@ -14,12 +14,6 @@ from server.monitoring.status.problems import Problem, find_problems
 
 Document = dict[str, Any]
 
-PING: Final = b"\x0a\x00"
-"""A client's ping with an empty connID, which `stan-admin` sends to find out whether the server is the original.
-
-The original replies as to any unknown client, and neither logs nor changes anything. This server does not reply (B72).
-"""
-
 _NEVER_REPORTED: Final = "disk space, load, lost messages, its connection to NATS"
 _NOT_REPORTED_BY_ROLE: Final = {
     "Leader": ", whether its followers are up and up to date",

@@ -4,6 +4,7 @@ The rules that find problems are in `server/monitoring/status/problems.py`. A no
 list its problems, so this module gathers the facts from its endpoints, and applies the same rules.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Final
@@ -26,6 +27,7 @@ from server.monitoring.status.problems import (
     find_problems,
     lost_donor_warnings,
     other_version,
+    several_leaders,
     stalled_move,
     unreachable,
 )
@@ -74,8 +76,8 @@ SERVING_ROLES: Final = ("leader", "ft_active", "standalone")
 def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
     """Show the role, health and totals of each node, and list the current problems.
 
-    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space, or if a channel
-    has no owner.
+    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space, if a channel
+    has no owner, or if a cluster has two leaders.
     """
     with open_monitors(urls) as monitors:
         nodes = read_nodes(monitors)
@@ -92,7 +94,8 @@ class NodeRow:
     health: str
     """`ready`, `degraded`, `no leader`, `not ready` or `unreachable`.
 
-    A degraded node is low on disk space, cannot read some messages, or knows of a channel without an owner.
+    A degraded node is low on disk space, cannot read some messages, knows of a channel without an owner, or is one of
+    two leaders.
     """
     error: str = ""
     """The reason why `health` is not `ready`."""
@@ -143,6 +146,7 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
         newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
     with_leader = [node.cluster for node, *_ in found if node.role == "leader" or node.is_ready]
     leaders = {node.cluster: node for node, *_ in found if node.role == "leader"}
+    serving = Counter(node.cluster for node, *_ in found if node.role == "leader" and node.is_ready)
     nodes = []
     for node, _, applied, donors in found:
         responding = {group or "" for cluster_id, group in with_leader if cluster_id == node.cluster_id}
@@ -150,6 +154,9 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
         for channel, donor in donors.items():
             texts = lost_donor_warnings(node.cluster_group or "", {channel: donor}, responding)
             problems += (stalled_move(channel, text) for text in texts)
+        if node.role == "leader" and node.is_ready and serving[node.cluster] > 1:
+            problems.append(problem := several_leaders())
+            node = replace(node, health="degraded", error=problem.text)
         lag = None if applied is None else max(newest[node.cluster] - applied, 0)
         node = replace(node, lag=lag, problems=distinct(problems))
         nodes.append(replace(node, warning=_warning(node)))
@@ -205,7 +212,7 @@ def _warning(node: NodeRow) -> str:
     def is_in_error(problem: Problem) -> bool:
         is_health = problem.kind in HEALTH_KINDS and not problem.channel
         is_own = problem.place == node.url or (is_health and problem.node == (node.node_id or ""))
-        return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned"))
+        return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned", "several_leaders"))
 
     return "; ".join(
         sentence(problem) for problem in node.problems if problem.severity != UNKNOWN and not is_in_error(problem)

@@ -84,12 +84,7 @@ class Bootstrap:
         """
         node = self._node
         if node.is_new and is_taken_over:
-            # The imported cluster contacts all the original's members. A join request could reach another cluster.
-            self._connection.listen(self._connection.subjects.join, lambda _payload, _reply: None)
             self._loop.call_later(TAKEOVER_REPORT_S, self._report_stalled_takeover)
-            while not any(info.genesis for info in node.peer_infos().values()):
-                await self._wait(JOIN_INTERVAL_S)
-
         elif node.is_new and peers:
             await self._form_with_peers(peers)
         elif node.is_new and bootstrap:
@@ -105,8 +100,8 @@ class Bootstrap:
             return
         # Only a leader answers, but this subscription shows a bootstrapping node that the cluster exists.
         self._connection.listen(self._connection.subjects.join, lambda _payload, _reply: None)
-        while not self.is_member:  # accepted, and waiting for entries or a snapshot
-            await self._wait(ACCEPTED_WAIT_S)
+        while not self.is_member:  # waiting for entries or a snapshot
+            await self._wait(JOIN_INTERVAL_S if node.leader is None and is_taken_over else ACCEPTED_WAIT_S)
             if not self.is_member and not self._was_removed:
                 await self._request_join()
         node.set_hello_targets(())
@@ -121,7 +116,7 @@ class Bootstrap:
         if self._node.is_new and self._node.leader is None:
             logger.warning(
                 "the imported cluster has no leader: start the nodes that took part in the import. If the original has"
-                ' served since then, stop all nodes and move their "stan..data" directories away to import again'
+                " served since then, stop all nodes, and run stan-admin migrate undo on each to import again"
             )
 
     async def _form_with_peers(self, peers: Sequence[str]) -> None:

@@ -15,11 +15,12 @@ from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap, announce_bootstrap
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
+from server.cluster.introductions import Introductions
 from server.cluster.limits import digest_of, limits_mismatch_warning
 from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.step_down import StepDown
-from server.cluster.subjects import TAKEN_OVER, RaftSubjects, machines_subject, signed
+from server.cluster.subjects import RaftSubjects, machines_subject
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions
@@ -38,6 +39,7 @@ class ClusterNode:
     """The cluster components around a Raft node.
 
     Create this first, pass its `network` and `snapshots` to the Raft node, and then call `start`.
+    See `Introductions` for `ping_subject`.
     """
 
     def __init__(
@@ -46,6 +48,7 @@ class ClusterNode:
         *,
         cluster_id: str,
         server_id: str,
+        ping_subject: str,
         data: Data,
         loop: asyncio.AbstractEventLoop,
         on_fatal: Callable[[BaseException], None],
@@ -60,6 +63,8 @@ class ClusterNode:
         self._bootstrap: Bootstrap | None = None
         self._task: asyncio.Task[None] | None = None
         self._members: MemberRequests | None = None
+        self._introductions: Introductions | None = None
+        self._ping_subject = ping_subject
         self._last_session = 0
         self._limits_digest = 0
         self.snapshots = Snapshots(data.store, data.directory, loop)
@@ -85,13 +90,6 @@ class ClusterNode:
             is_cluster_group=bool(options.group),
         )
         secret = options.secret.get_secret_value()
-        self._is_taken_over = data.directory.name == OWN_DIRECTORY
-        if self._is_taken_over:
-
-            def answer_poll(_payload: bytes, reply: bytes) -> None:
-                self.link.publish(reply, signed(secret.encode(), reply, TAKEN_OVER))
-
-            self.link.listen(self.link.subjects.takeover, answer_poll)
         self.network = Network(
             cluster_id=cluster_id,
             secret=secret.encode() if secret else None,
@@ -118,6 +116,14 @@ class ClusterNode:
         self._members = MemberRequests(
             self.link, node, self.level, step_down, allows_changes=self._options.allow_add_remove_node
         )
+        self._introductions = Introductions(
+            self.link,
+            node,
+            lambda: self._data.store.state,
+            secret=self._options.secret.get_secret_value().encode(),
+            ping_subject=self._ping_subject,
+            on_fatal=self._on_fatal,
+        )
         if self._options.bootstrap and not self._options.peers:
             self._announcements = announce_bootstrap(self.link, self._server_id, self._on_fatal)
         self._bootstrap = Bootstrap(node, self.link)
@@ -132,11 +138,15 @@ class ClusterNode:
                 logger.warning("%s", warning)
         if self._members is not None:
             self._members.open()
+        if self._introductions is not None:
+            self._introductions.begin_leadership()
 
     def on_leadership_lost(self) -> None:
         self.level.end_leadership()
         if self._members is not None:
             self._members.close()
+        if self._introductions is not None:
+            self._introductions.end_leadership()
 
     def link_changed(self) -> None:
         if self._bootstrap is not None:
@@ -153,17 +163,20 @@ class ClusterNode:
 
     async def close(self) -> None:
         """Disconnect, and wait for snapshot work in progress. Call this after the Raft node is closed."""
+        if self._introductions is not None:
+            self._introductions.end_leadership()
         await self.link.close()
         self.snapshots.close()
 
     async def _run_bootstrap(self, bootstrap: Bootstrap) -> None:
         assert self._node is not None
+        assert self._data.directory is not None
         try:
             await bootstrap.run(
                 peers=self._options.peers,
                 bootstrap=self._options.bootstrap,
                 has_joined=self._data.has_joined,
-                is_taken_over=self._is_taken_over,
+                is_taken_over=self._data.directory.name == OWN_DIRECTORY,
             )
             if bootstrap.is_member:
                 self._data.mark_joined()

@@ -6,9 +6,6 @@ from typing import Final
 
 PREFIX: Final = "_STAN.raft"
 
-TAKEN_OVER: Final = b"taken over"
-"""A node's answer on `RaftSubjects.takeover` once its cluster has imported the original's data."""
-
 
 @dataclass(frozen=True, slots=True)
 class RaftSubjects:
@@ -59,7 +56,7 @@ class RaftSubjects:
 
     @property
     def takeover(self) -> str:
-        """The subject on which nodes that have replaced the original agree whose data to import (O807)."""
+        """The subject on which nodes agree whose data to import (O807), and find other clusters (O809)."""
         return self.node("takeover/poll")
 
 

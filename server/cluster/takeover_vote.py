@@ -11,6 +11,8 @@ Different nodes may see different quorums, so they vote:
 - A candidate that has the votes of a quorum, counting its own, imports its data. No other can then win.
 
 The new cluster has the original's members, so the winner acknowledges nothing until a quorum has its data.
+
+There is no vote while a node of this server has data. The others then join its cluster, if that loses nothing.
 """
 
 import secrets
@@ -18,6 +20,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from raft.membership import Member
+from server.cluster.introductions import Introduction
+from store.migrate.raft_log import LogEnd
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +66,19 @@ def next_ballot(me: Ballot, others: Collection[Ballot], *, can_import: bool) -> 
     ]
     best = max(viable, key=lambda candidate: (candidate.log_end, candidate.node_id), default=me)
     return me if best is me else replace(me, token="", vote=(best.node_id, best.token))
+
+
+def may_join(log_end: LogEnd, cluster: Introduction) -> bool:
+    """Return whether `cluster` has everything that the original may have acknowledged in a log with this end.
+
+    A log that continues after the imported one is harmless only if the rest was never committed. A leader proves that,
+    if its members are a quorum of the original's: those have not run the original since the import.
+    """
+    if not cluster.is_imported:
+        return False
+    if cluster.origin is None or (log_end.term, log_end.index) <= cluster.origin:
+        return True
+    return cluster.is_leader and 2 * len({*cluster.members} & {*log_end.voters}) > len(log_end.voters)
 
 
 def other_members(winner: Ballot, others: Collection[Ballot]) -> list[Member]:

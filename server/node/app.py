@@ -5,6 +5,7 @@ This module is the composition root. It connects the components to each other an
 
 import asyncio
 import logging
+import os
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,7 +38,7 @@ from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
-from store.files.directory import FOREIGN_FILE, own_directory
+from store.files.directory import FOREIGN_FILE
 
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
@@ -140,10 +141,11 @@ class Server:
 
     async def _serve(self, nats: NatsAccess, router: ClientRouter, lock: StoreLock | None = None) -> None:
         """Recover the store, then serve clients or join the cluster. `lock` is the store lock, if already acquired."""
+        has_just_taken_over = False
         if _has_original_files(self._reloader.options):
             from server.node.takeover import take_over  # noqa: PLC0415  slow to import, and seldom needed
 
-            await take_over(self._reloader.options, nats, self._source)
+            has_just_taken_over = await take_over(self._reloader.options, nats, self._source)
             if self.shutdown.status.done():
                 return
         data = await self._open_data(self._reloader.options, lock)
@@ -160,7 +162,12 @@ class Server:
         exchange = None if not options.partitioning else await self._start_partitioning(options, nats, router, data)
         if data.directory is not None and not is_synced(options) and options.file.auto_sync_ns > 0:
             self._until_shutdown(auto_sync(self._loop, options.file.auto_sync_ns / 1e9, data.log, data.writer)).start()
-        cluster = None if options.cluster is None else await self._join_cluster(options, options.cluster, nats, data)
+        cluster = None
+        if options.cluster is not None:
+            # The original's last leader answers until it notices that it has lost its quorum.
+            may_meet_original = has_just_taken_over or options.partitioning
+            ping_subject = "" if may_meet_original else Subjects(options.cluster_id, options.discover_prefix).ping
+            cluster = await self._join_cluster(options, options.cluster, nats, data, ping_subject)
         jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
         meter = LoadMeter(lambda: self._selector.busy_s, lambda: self._source.load.share)
         extensions = partial(
@@ -262,7 +269,7 @@ class Server:
         return exchange
 
     async def _join_cluster(
-        self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: Data
+        self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: Data, ping_subject: str
     ) -> "ClusterNode":
         from server.cluster.node import ClusterNode  # noqa: PLC0415  often unused
 
@@ -270,6 +277,7 @@ class Server:
             cluster,
             cluster_id=options.cluster_id,
             server_id=self._server_id,
+            ping_subject=ping_subject,
             data=data,
             loop=self._loop,
             on_fatal=self.shutdown.fail,
@@ -311,5 +319,4 @@ class Server:
 
 
 def _has_original_files(options: Options) -> bool:
-    directory = Path(options.dir)
-    return options.store == "FILE" and own_directory(directory) != directory and (directory / FOREIGN_FILE).exists()
+    return options.store == "FILE" and os.path.isfile(Path(options.dir, FOREIGN_FILE))  # noqa: PTH113  ignores all errors

@@ -133,10 +133,11 @@ class NodeMonitoringSource:
         is_leading = self._leadership is not None and self._leadership.is_serving
         is_clustered = self.options().cluster is not None
         needs_raft = is_clustered and self.takeover is None
+        waiting_role = "" if self.takeover is None else ROLES[Role.FOLLOWER]  # the former chart's probe needs a role
         return NodeStatus(
             server_id=self.server_id,
             state=self._state(is_clustered=is_clustered),
-            role=ROLES[raft.role] if is_clustered and raft is not None else "",
+            role=ROLES[raft.role] if is_clustered and raft is not None else waiting_role,
             node_id=self.data.node_id if is_clustered and self.data is not None else "",
             started_ns=self.started_ns,
             is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,

@@ -15,8 +15,9 @@ from typing import Final, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
-from server.cluster.subjects import TAKEN_OVER, RaftSubjects, signed, verified
-from server.cluster.takeover_vote import Ballot, has_won, next_ballot, other_members
+from server.cluster.introductions import POLL_ALL, TAKEN_OVER, Introduction, parse_introduction
+from server.cluster.subjects import RaftSubjects, signed, verified
+from server.cluster.takeover_vote import Ballot, has_won, may_join, next_ballot, other_members
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.units import quote
@@ -49,16 +50,19 @@ class _StoppedError(Exception):
     """A shutdown has interrupted the takeover. The next start continues it."""
 
 
-async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSource) -> None:
-    """Return when this server's store can be opened, or a shutdown has been requested."""
+async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSource) -> bool:
+    """Return when this server's store can be opened, or a shutdown has been requested.
+
+    The result is false if there was nothing to take over.
+    """
     with closing(Takeover(options)) as files, suppress(_StoppedError):
         if not await _in_thread(files.begin):
-            return
+            return False
         logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
         if options.cluster is None:
             await _in_thread(files.read)
             await _in_thread(partial(files.import_data, _Progress(status)))
-            return
+            return True
 
         def on_closed(reason: str) -> None:
             if link.connection in nats.connections:
@@ -75,6 +79,7 @@ async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSo
             status.takeover = None
             nats.connections.remove(link.connection)
             await link.close()
+    return True
 
 
 async def _in_thread(work: Callable[[], _T]) -> _T:
@@ -123,8 +128,11 @@ class _Election:
         self._me: Ballot | None = None
         self._answers: dict[str, tuple[Ballot, int]] = {}
         """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
+        self._clusters: dict[str, tuple[Introduction, int]] = {}
+        """The same for the nodes that already have data."""
         self._polls = 0
         self._is_taken_over = False
+        """Whether a node of release 0.6.0 has data. It does not report more."""
         self._reported = ""
         self._inbox = new_inbox()
         self._sid = link.listen(self._inbox, self._on_answer)
@@ -135,8 +143,16 @@ class _Election:
     async def run(self) -> None:
         failure: Exception | None = None
         last_poll = math.inf
+        log_end = await _in_thread(self._files.log_end)
         await self._poll()
         while not self._is_taken_over:
+            clusters = self._recent(self._clusters)
+            if any(may_join(log_end, cluster) for cluster in clusters):
+                break
+            if clusters:
+                self._report_cluster(clusters[0])
+                await self._poll()
+                continue
             if failure is not None and self._polls > last_poll and self._files.record.vote is None:
                 raise failure
             try:
@@ -168,7 +184,7 @@ class _Election:
                     vote=record.vote,
                 )
             return False
-        others = [ballot for ballot, poll in self._answers.values() if self._polls - poll < PATIENCE_POLLS]
+        others = self._recent(self._answers)
         if can_import and has_won(me, others):
             await self._import(me)
             return True
@@ -184,6 +200,20 @@ class _Election:
         if can_import:
             self._report(changed, others)
         return False
+
+    def _recent(self, answers: dict[str, tuple[_T, int]]) -> list[_T]:
+        return [answer for answer, poll in answers.values() if self._polls - poll < PATIENCE_POLLS]
+
+    def _report_cluster(self, cluster: Introduction) -> None:
+        self._status.takeover = None
+        if self._reported != cluster.genesis:
+            self._reported = cluster.genesis
+            logger.warning(
+                "not joining yet: the cluster of node %s may lack messages that are in this node's files of the"
+                " original. If this persists, either start this node with empty directories, or stop that cluster's"
+                " nodes and run stan-admin migrate undo on each to import the original's data",
+                quote(cluster.node_id),
+            )
 
     def _report(self, me: Ballot, others: list[Ballot]) -> None:
         text = ""
@@ -206,13 +236,13 @@ class _Election:
         )
         importing = asyncio.ensure_future(_in_thread(work))
         while not importing.done():  # nodes that are replaced meanwhile become members from the start
-            self._link.publish(self._subject, b"", self._inbox)
+            self._link.publish(self._subject, POLL_ALL, self._inbox)
             await asyncio.wait([importing], timeout=POLL_INTERVAL_S)
         importing.result()
 
     async def _poll(self) -> None:
         self._polls += 1
-        self._link.publish(self._subject, b"", self._inbox)
+        self._link.publish(self._subject, POLL_ALL, self._inbox)
         await asyncio.sleep(POLL_INTERVAL_S)
         if self._status.shutdown.status.done():
             raise _StoppedError
@@ -224,6 +254,8 @@ class _Election:
     def _on_answer(self, payload: bytes, _reply: bytes) -> None:
         content = verified(self._secret, self._inbox.encode(), payload)
         self._is_taken_over |= content == TAKEN_OVER
+        if (cluster := parse_introduction(content)) is not None:
+            self._clusters[cluster.node_id] = cluster, self._polls
         with suppress(ValidationError):
             ballot = _BALLOT.validate_json(content)
             if ballot.node_id != self._files.record.node_id:

@@ -10,6 +10,12 @@ group, a dot and the name of the target channel follow it."""
 
 DEFAULT_DISCOVER_PREFIX = "_STAN.discover"
 
+ORIGINAL_PING = b"\x0a\x00"
+"""A client's ping with an empty connID, which finds out whether the original is serving.
+
+The original replies as to any unknown client, and neither logs nor changes anything. This server does not reply (B72).
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Subjects:

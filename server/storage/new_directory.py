@@ -24,7 +24,7 @@ from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.config.cluster import ClusterOptions, check_cluster_id
 from server.errors import DataError
 from server.storage.location import JOURNAL_DIRECTORY, ClusterRecord, random_node_id, write_record
-from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory
+from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, stop_original
 from store.files.system import sync_directory
 
 LOST_AND_FOUND: Final = "lost+found"
@@ -118,6 +118,7 @@ class NewDirectory:
         if node.log_path is not None:
             record = ClusterRecord(cluster_id=node.cluster_id, node_id=node.member.node_id, log_path=node.log_path)
             write_record(self.staging, record)
+        stop_original(self.staging)
         sync_directory(self.staging)
         if not journal.is_relative_to(self.staging):
             journal.rename(node.journal)

@@ -40,7 +40,7 @@ from server.storage.repair import Repair
 from store.encryption.key_file import open_key_file, read_key_file
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
-from store.files.directory import DataDirectory, DirectoryLock, own_directory
+from store.files.directory import DataDirectory, DirectoryLock, own_directory, stop_original
 from store.files.system import sync_directory
 from store.lmdb import layout
 from store.lmdb.environment import StoreIdentity, read_meta, read_store_identity
@@ -201,11 +201,7 @@ def _open_files(
             undo.callback(tables.close)
             options = tables.options
         data_path = own_directory(Path(options.dir)) if tables is None else tables.directory
-        create_directory(data_path)
-        directory = DataDirectory(data_path, lock)
-        undo.callback(directory.unlock)
-        if options.cluster is None:  # only the servers of an FT group, or a restarted one, share a directory
-            directory.fence_off(_journal_directory(data_path))
+        directory = _claim(data_path, lock, undo, is_clustered=options.cluster is not None)
         fence = directory.fence
         check_files(directory.store_path)
         repair = Repair(
@@ -272,6 +268,7 @@ def _open_files(
         archiving=archiving,
     )
     try:
+        stop_original(directory.path)
         _finish(data, location)
     except BaseException:
         data.close()
@@ -280,6 +277,16 @@ def _open_files(
         archiving.scripts.start()
     _log_empty_directory(data, is_new=journal.is_new, had_store=location.has_store)
     return data
+
+
+def _claim(path: Path, lock: DirectoryLock | None, undo: ExitStack, *, is_clustered: bool) -> DataDirectory:
+    """Create and lock the data directory, and keep earlier owners from changing it."""
+    create_directory(path)
+    directory = DataDirectory(path, lock)
+    undo.callback(directory.unlock)
+    if not is_clustered:  # only the servers of an FT group, or a restarted one, share a directory
+        directory.fence_off(_journal_directory(path))
+    return directory
 
 
 def _journal_directory(directory: Path) -> Path:

@@ -19,7 +19,17 @@ from typing import Final
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, LockLostError
 from store.files.fence import NO_FENCE, Fence, NfsFence
-from store.files.system import MOVES_OPEN_FILES, has_lock, open_file, read_at, set_direct, try_lock, uptime_ns, write_at
+from store.files.system import (
+    MOVES_OPEN_FILES,
+    has_lock,
+    open_file,
+    read_at,
+    set_direct,
+    sync_directory,
+    try_lock,
+    uptime_ns,
+    write_at,
+)
 from store.files.temporary import SHARED_MEMORY, TemporaryDirectory, default_parent
 from store.files.volume import mount_of, read_volume
 from store.memory_budget import LIMIT_BYTES
@@ -47,6 +57,12 @@ FOREIGN_FILE: Final = "server.dat"
 OWN_DIRECTORY: Final = "stan..data"
 """The subdirectory for this server's files in a directory of the original. No channel can have this name (O531)."""
 
+STOP_FILE: Final = "msgs.newer-server-has-data-here--see-its-export-and-migrate-undo-commands.dat"
+"""An empty file that makes the original exit at startup, with an error that shows this name as an invalid message file.
+
+The original takes every subdirectory of its -dir for a channel, and may delete it as an idle one (O531).
+"""
+
 MEMORY_PREFIX: Final = "streaming-store-"
 
 
@@ -57,6 +73,21 @@ def own_directory(directory: Path) -> Path:
         if is_foreign or (directory / OWN_DIRECTORY).is_dir():
             return directory / OWN_DIRECTORY
     return directory
+
+
+def stop_original(directory: Path) -> None:
+    """Durably put the stop file into this server's data `directory`, and into its store if that exists.
+
+    One of the two is a subdirectory of the original's -dir, whether or not this server has taken that over.
+    """
+    for place in (directory, directory / STORE_DIRECTORY):
+        if place.is_dir() and not (place / STOP_FILE).exists():
+            try:
+                (place / STOP_FILE).touch()
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):  # a server must be able to start on a full disk
+                    raise
+            sync_directory(place)
 
 
 class DirectoryLock:

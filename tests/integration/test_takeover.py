@@ -1,12 +1,17 @@
 """Servers that start on the directories of the original."""
 
+import asyncio
 import fcntl
+import json
 import urllib.request
 
 import pytest
 
+from server.nats.dial import Security
+from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
-from server.storage.migrate.takeover import FENCE_FILE
+from server.protocol.subjects import ORIGINAL_PING
+from store.files.directory import STOP_FILE
 from tests.integration.test_export import export
 from tests.support.original_cluster import OriginalLog, snapshot
 from tests.support.original_store import OriginalStore
@@ -58,7 +63,7 @@ async def test_a_standby_waits_for_the_lock_of_the_original(tmp_path):
             lock.close()
             server.wait_ready()
             assert await stored_before(server.url, b"x") == [b"data"]
-    assert (tmp_path / "stan..data" / FENCE_FILE).exists()
+    assert (tmp_path / "stan..data" / STOP_FILE).exists()
 
 
 @pytest.fixture
@@ -87,13 +92,15 @@ async def test_rolling_replacement(cluster):
     first.wait_for_log("nodes is replaced; missing: a, b")
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/healthz?kind=ready") as response:
         assert response.status == 200
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/streaming/serverz") as response:
+        assert json.load(response)["role"] == "Follower"
     empty = cluster.make("d", extra=["-cluster_bootstrap"])
     empty.spawn()
     empty.wait_for_log("a cluster exists")
     empty.stop()
     second.start()
     assert await stored_before(cluster.url, b"x") == [b"data"] * 3
-    assert all((node.directory / "stan..data" / FENCE_FILE).exists() for node in (first, second))
+    assert all((node.directory / "stan..data" / STOP_FILE).exists() for node in (first, second))
     last.spawn()
     cluster.wait_leader().wait_for_log('node "a" has caught up')
     second.stop()
@@ -109,3 +116,85 @@ async def test_a_damaged_winner_yields_to_an_equal_log(cluster):
     intact.start()
     damaged.wait_for_log("This node cannot import its data")
     assert await stored_before(cluster.url, b"x") == [b"data"] * 3
+
+
+def migrate(verb, node, *words):
+    return run("server.admin", ["migrate", verb, "--dir", str(node.directory), *map(str, words)])
+
+
+def imported_node(cluster, last_seq):
+    """Start node a on an import, into other directories, of the original's node with that many messages."""
+    old, new = original_node(cluster, "a", last_seq), cluster.make("a", name="new")
+    source = [str(old.directory), "--source-log-path", str(old.log_path)]
+    target = ["--dir", str(new.directory), "--clustered", "--log-path", str(new.log_path)]
+    assert run("server", ["import", "stan-file", *source, *target]).returncode == 0
+    new.start()
+    return new
+
+
+async def test_nodes_with_old_files_join_the_cluster_that_has_their_data(cluster):
+    """O807: node c has an entry that was never committed, so it can join only after b."""
+    leader = imported_node(cluster, 3)
+    assert await stored_before(cluster.url, b"x") == [b"data"] * 3
+    ahead, covered = original_node(cluster, "c", 4), original_node(cluster, "b", 3)
+    ahead.spawn()
+    ahead.wait_for_log('not joining yet: the cluster of node "a" may lack messages')
+    assert "has not taken over" in migrate("finish", ahead, "--yes").stderr
+    covered.spawn()
+    leader.wait_for_log('node "c" has caught up')
+    assert not any("Imported" in node.log for node in (ahead, covered))
+
+
+async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
+    """O808."""
+    first, second = original_node(cluster, "a", 3), original_node(cluster, "b", 3)
+    first.spawn()
+    second.spawn()
+    cluster.wait_leader()
+    await stored_before(cluster.url, b"x")
+    assert "is in use" in migrate("undo", first, "--to", tmp_path / "ours", "--yes").stderr
+    assert "pass --yes" in migrate("finish", second).stderr
+    assert json.loads(migrate("finish", second, "--yes", "--json").stdout)["files"] == 9
+    assert [path.name for path in (*second.directory.iterdir(), *second.log_path.glob("*/*"))] == ["stan..data"] * 2
+    second.stop()
+    second.spawn()
+    cluster.wait_leader()
+    assert await stored_before(cluster.url, b"y") == [b"data"] * 3 + [b"x"]
+    for node in (first, second):
+        node.stop()
+    assert "export stan-file" in migrate("undo", second, "--to", tmp_path / "ours", "--yes").stderr
+    assert "must be outside" in migrate("undo", first, "--to", first.directory / "ours", "--yes").stderr
+    assert f"-dir {tmp_path}/ours/store" in migrate("undo", first, "--to", tmp_path / "ours", "--yes").stdout
+    assert not list(first.home.rglob("stan..data*"))
+    assert "5 messages" in export(tmp_path / "ours/store", second.directory, "--dir", tmp_path / "back").stdout
+
+
+async def test_leader_of_a_second_cluster_exits(cluster):
+    """O809: the nodes import their old files while the cluster that has those is stalled."""
+    first = imported_node(cluster, 3)
+    first.pause()
+    rivals = [original_node(cluster, name, 3) for name in "bc"]
+    for node in rivals:
+        node.spawn()
+    rival = cluster.wait_leader()
+    rival.expect_end()
+    first.resume()
+    assert rival.wait_end() == 1
+    assert 'cluster ID "test-cluster": node "a" leads a cluster with other data' in rival.log
+    assert await stored_before(cluster.url, b"x") == [b"data"] * 3
+
+
+async def test_leader_exits_if_the_original_serves(cluster):
+    """O809."""
+    node = cluster.make("a", extra=["-cluster_bootstrap"])
+    link = Link(name="original", servers=[cluster.url], security=Security())
+    await link.connect()
+    link.listen(
+        "_STAN.discover.test-cluster.pings", lambda ping, reply: ping == ORIGINAL_PING and link.publish(reply, b"\n\1x")
+    )
+    await link.connection.barrier()
+    node.spawn()
+    node.expect_end()
+    assert await asyncio.to_thread(node.wait_end) == 1
+    await link.close()
+    assert "the original server is running" in node.log

@@ -37,7 +37,7 @@ def test_a_cluster_keeps_every_guarantee() -> None:
     assert all(counts[f"{action} ok"] for action in ("in_progress", "nak", "term")), counts
 
 
-@pytest.mark.parametrize(("nodes", "seed"), [("1", 0), ("1", 1), ("3", 8), ("5", 0), ("1,1", 6)])
+@pytest.mark.parametrize(("nodes", "seed"), [("1", 0), ("1", 1), ("3", 8), ("5", 1), ("1,1", 6)])
 def test_every_size_keeps_every_guarantee(nodes: str, seed: int) -> None:
     """A few seeds with a standalone server, three and five nodes, and two cluster groups."""
     assert totals(range(seed, seed + 1), nodes)["faults"]

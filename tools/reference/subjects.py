@@ -44,7 +44,7 @@ RAFT_MEANINGS: Final[Mapping[str, str]] = {
     "peers": "operator requests to list the cluster members; the leader replies in JSON",
     "transfer": "leadership transfer requests, optionally naming a node; requires `--cluster_allow_add_remove_node`",
     "forwarded": "the requests of `stan-admin --server local://`, from a follower to the leader",
-    "takeover": "the vote of the nodes that replace a cluster of the original",
+    "takeover": "the vote of the nodes that replace a cluster of the original, and the search for a second cluster",
     "reports": "each node's status and the leader's findings, for the console and `stan-admin status`",
 }
 """Description of each subject in `RaftSubjects`, by name."""

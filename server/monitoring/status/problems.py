@@ -119,6 +119,12 @@ def other_version(node_id: str, version: str, leader_version: str) -> Problem:
     return _at_node(node_id, "version", WARNING, text, _UPGRADE)
 
 
+def several_leaders() -> Problem:
+    text = "several leaders serve this cluster ID"
+    advice = "Unless the leader has just changed, these nodes have different data: stop those that clients must not use"
+    return Problem("several_leaders", ERROR, CLUSTER, text, advice)
+
+
 def stalled_move(channel: str, text: str) -> Problem:
     advice = "Check both cluster groups with `stan-admin groups`"
     return _at_channel(channel, "", "move_stalled", WARNING, text, advice)

@@ -24,7 +24,9 @@ from server.errors import DataError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Subjects
 from server.storage.backup.salvage import RecoveredCopy, open_copy, recovered_copy
 from server.storage.location import find_data_paths
+from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.source import KNOWN_FILES, META_FILE, RAFT_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
+from server.storage.migrate.stages import Event
 from server.storage.original_lock import CLIENTS_FILE
 from server.storage.streams.layout import location_of, streams
 from store.encryption.operator_key import OperatorKey
@@ -79,6 +81,8 @@ def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options
     """
     if os.path.lexists(target):
         raise DataError(f"{quote(str(target))} exists already: choose a directory that the export can create")
+    for node in nodes:
+        SharedDirectory(*node).check(Event.EXPORTED)
     with ExitStack() as stack:
         with _logged_errors() as losses:
             copies = [

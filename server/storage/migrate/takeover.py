@@ -6,20 +6,17 @@ This server's data goes into its *own directory*, a subdirectory of the original
 2. The *takeover record* is marked as committed. Until then, the original may still run again and change its files.
 3. The journal is created, and the staging store is renamed to become the store. A restart repeats this step.
 
+`server.storage.migrate.stages` lists what else can happen to the directory.
 In a cluster only one node imports, and the others commit with an empty store (`server.cluster.takeover_vote`).
 """
 
 import logging
-import os
 import secrets
 import shutil
-import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
-
-from pydantic import BaseModel, Field, ValidationError
 
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.config.model import Options
@@ -35,58 +32,49 @@ from server.storage.location import (
 )
 from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied
 from server.storage.migrate.importing import finish_store
-from server.storage.migrate.source import RAFT_FILE, OriginalData, ReadOptions, list_messages, read_data, read_info
+from server.storage.migrate.shared_directory import SharedDirectory, TakeoverRecord
+from server.storage.migrate.source import (
+    OriginalData,
+    ReadOptions,
+    find_raft_files,
+    list_messages,
+    log_end,
+    read_data,
+    read_info,
+)
+from server.storage.migrate.stages import Event, Stage
 from server.storage.new_directory import NewNode, create_journal
-from server.storage.original_lock import locked, original_files, unused
+from server.storage.original_lock import RAFT_FILE, locked, unused
 from store.encryption.operator_key import OperatorKey
 from store.errors import IdentityError, StoreError
-from store.files.directory import FOREIGN_FILE, LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DirectoryLock
+from store.files.directory import LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DirectoryLock, own_directory, stop_original
 from store.files.system import sync_directory
 from store.files.volume import read_volume
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
+from store.migrate.raft_log import LogEnd
 from store.migrate.target import TERM, TargetStore
 from store.migrate.texts import NOT_UTF8_REASON
 
 logger = logging.getLogger(__name__)
 
-RECORD_FILE: Final = "takeover.json"
 STAGING_DIRECTORY: Final = "importing"
-
-FENCE_FILE: Final = "msgs.taken-over--export-or-move-this-directory-first.dat"
-"""A file that makes the original exit at startup, with an error that shows this name as an invalid message file."""
-
-STAMP_BYTES: Final = 8192
-"""The number of bytes at each end of a file that are checksummed to detect that the original has written to it."""
 
 SPACE_FACTOR: Final = 1.25
 """The estimated size of this server's store, relative to the size of the original's message files."""
-
-
-class TakeoverRecord(BaseModel):
-    """The durable state of one node's takeover."""
-
-    stamps: dict[str, tuple[int, int]]
-    """The size and checksum of each of the original's files. Unlike file times, they survive a copy of the volume."""
-    node_id: str
-    incarnation: str = Field(default_factory=lambda: secrets.token_hex(16))
-    vote: tuple[str, str] | None = None
-    """The node ID and token of the candidate whose data this cluster node has voted to import."""
-    is_committed: bool = False
-    index: int = 0
-    """The log index of the imported store, or 0 if this node gets its data from another."""
 
 
 class Takeover:
     """The takeover of `options.dir`. All methods block, and raise DataError, StoreError or OSError."""
 
     record: TakeoverRecord
+    _shared: SharedDirectory
     _source: OriginalData
 
     def __init__(self, options: Options) -> None:
         self._options = options
         self._directory = Path(options.dir)
-        self._own = self._directory / OWN_DIRECTORY
+        self._own = own_directory(self._directory)
         self._staging = self._own / STAGING_DIRECTORY
         self._locks = ExitStack()
 
@@ -96,32 +84,51 @@ class Takeover:
         self._confirm, self._is_surely_unused = self._locks.enter_context(unused(self._directory))
         if not options.ft_group:  # the active server of an FT group has the lock already
             self._locks.enter_context(_own_lock(self._own))
-        known = _read_record(self._own)
-        if known is not None and known.is_committed:
+        self._shared = shared = SharedDirectory(self._directory)
+        known = shared.read_record()
+        if (node := known or shared.cluster) is not None:
+            shared.raft_directory = self._raft_directory(node.node_id)
+        stage = shared.check(Event.SERVER_STARTED)
+        if stage is Stage.RESTORED:
+            logger.info("Serving the restored data, and not the original's files in %s", quote(options.dir))
+            self.record = shared.new_record("" if node is None else node.node_id)
+            self.record.is_committed = True
+            self.save()
+        elif stage is Stage.COMMITTED and known is not None:
             self.record = known
-            self._check_unchanged()
             self._install()
+        if stage is not Stage.ORIGINAL or (self._own / STORE_DIRECTORY).exists():
             return False
-        if (self._own / STORE_DIRECTORY).exists():  # restored from a backup
-            return False
+        self._begin_import(known)
+        return True
+
+    def _begin_import(self, known: TakeoverRecord | None) -> None:
+        options, shared = self._options, self._shared
         self._info = info = read_info(self._directory, ReadOptions(polynomial=options.file.crc_poly))
         if info.cluster_id != options.cluster_id:
             raise IdentityError("cluster ID", options.cluster_id, info.cluster_id)
         if bool(info.node_id) != (options.cluster is not None):
             raise DataError(NOT_STANDALONE_TEXT if info.node_id else NOT_CLUSTERED_TEXT)
-        self.record = TakeoverRecord(stamps={}, node_id=info.node_id or random_node_id())
+        node_id = info.node_id or random_node_id()
+        shared.raft_directory = raft = self._raft_directory(node_id)
+        if raft is not None:
+            self._locks.enter_context(locked(raft / RAFT_FILE, raft))
+        self.record = shared.new_record(node_id)
         if self._journal.exists():
             raise DataError(
-                f"{quote(str(self._journal))} is the Raft log of an earlier takeover: restore"
-                f" {quote(str(self._own))}, or move both away to import the original's data again"
+                f"{quote(str(self._journal))} is the Raft log of an earlier takeover, and may have messages that exist"
+                f" nowhere else: put {quote(str(self._own))} back, or move the log elsewhere to import the original's"
+                " data again"
             )
-        if self._log_path is not None:
-            self._locks.enter_context(locked(self._journal.with_name(RAFT_FILE), self._journal.parent))
-        self.record.stamps = self._stamps()
         # A vote promises that the original's log has ended. If it has grown, this node must become another member.
         if known is not None and known.stamps == self.record.stamps:
             self.record = known
-        return True
+
+    def log_end(self) -> LogEnd:
+        """Return the end of the original's Raft log. A damaged log counts as empty: only another node can help then."""
+        with suppress(DataError, StoreError):
+            return log_end(find_raft_files(str(self._directory), self._info, self._log_path))
+        return LogEnd()
 
     def read(self) -> OriginalData:
         """Read everything but the messages, and check that nothing would be lost and that the disk has room."""
@@ -153,7 +160,8 @@ class Takeover:
         for change in source.changes:
             logger.info("Import: %s: %s", change.where, change.what)
         channels = target.state.channels.values()
-        logger.info("Imported %d messages in %d channels", sum(channel.count for channel in channels), len(channels))
+        count = sum(channel.count for channel in channels)
+        logger.info("Imported %d messages in %d channels, before limits are applied", count, len(channels))
         self.record.node_id, self.record.incarnation, self.record.index = *me, target.index
         self._commit()
 
@@ -164,63 +172,33 @@ class Takeover:
 
     def save(self) -> None:
         """Write the takeover record durably."""
-        temporary = self._own / f"{RECORD_FILE}.tmp"
-        with temporary.open("w", encoding="utf-8") as file:
-            file.write(self.record.model_dump_json())
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(self._own / RECORD_FILE)
-        sync_directory(self._own)
-        sync_directory(self._directory)
+        self._shared.write_record(self.record)
 
     def close(self) -> None:
         self._locks.close()
 
     @property
     def _log_path(self) -> Path | None:
-        cluster = self._options.cluster
-        return None if cluster is None else cluster.log_path_of(self._options.cluster_id, self.record.node_id)
+        return None if self._shared.raft_directory is None else self._shared.raft_directory.parent
 
     @property
     def _journal(self) -> Path:
-        if self._log_path is None:
-            return self._own / JOURNAL_DIRECTORY
-        return self._log_path / self._options.cluster_id / OWN_DIRECTORY
+        raft = self._shared.raft_directory
+        return self._own / JOURNAL_DIRECTORY if raft is None else raft / OWN_DIRECTORY
 
-    def _stamps(self) -> dict[str, tuple[int, int]]:
-        files = {ascii(path.relative_to(self._directory).as_posix()): path for path in original_files(self._directory)}
-        if (log := self._journal.with_name(RAFT_FILE)).exists():
-            files[ascii(RAFT_FILE)] = log
-        return {name: _stamp(path) for name, path in files.items()}
-
-    def _check_unchanged(self) -> None:
-        """Raise DataError if the original has written to its files since the import. Deleted files do not count."""
-        is_fenced = (self._own / FENCE_FILE).exists()  # a failed start of the original may still have trimmed files
-        for name, stamp in self._stamps().items():
-            known = self.record.stamps.get(name, (0, 0))
-            if stamp != known and not (is_fenced and stamp[0] < known[0]):
-                rest = "" if self._log_path is None else f" and {quote(str(self._journal))} of every node"
-                raise DataError(
-                    f"the original server has written to {name} since this server took over its data, so each may have"
-                    f" messages that the other lacks. To continue with the original's data, move"
-                    f" {quote(str(self._own))}{rest} elsewhere. To continue with this server's data, rename"
-                    f" {quote(str(self._directory / FOREIGN_FILE))}"
-                )
+    def _raft_directory(self, node_id: str) -> Path | None:
+        cluster, cluster_id = self._options.cluster, self._options.cluster_id
+        return None if cluster is None else cluster.log_path_of(cluster_id, node_id) / cluster_id
 
     def _commit(self) -> None:
         self._confirm()
+        stop_original(self._own)
         self.record.is_committed = True
         self.save()
         self._install()
 
     def _install(self) -> None:
         options, record = self._options, self.record
-        # One leftover standby or reverted node could make the original serve its outdated files and reuse sequences.
-        # With max_inactivity, it would delete the own directory as an unused channel.
-        must_fence = options.ft_group or options.cluster or options.limits.max_inactivity_ns
-        if must_fence and not (self._own / FENCE_FILE).exists():
-            (self._own / FENCE_FILE).touch()
-            sync_directory(self._own)
         if not self._staging.exists():
             return
         member = Member(record.node_id, record.incarnation)
@@ -238,12 +216,10 @@ class Takeover:
 
 def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None, progress: Progress) -> int:
     """Copy the messages of a running original into the staging store, and return how many that now holds."""
-    own = directory / OWN_DIRECTORY
+    own = own_directory(directory)
     source = list_messages(directory, read_info(directory, reading), reading)
     with _own_lock(own):
-        known = _read_record(own)
-        if (known is not None and known.is_committed) or (directory / STORE_DIRECTORY / DATA_FILE).exists():
-            raise DataError(f"this server has already taken over {quote(str(directory))}")
+        SharedDirectory(directory).check(Event.COPIED_AHEAD)
         _check_space(source, own / STAGING_DIRECTORY)
         with _staged(own / STAGING_DIRECTORY, source, key) as (target, _):
             copy_ahead(source, target, progress)
@@ -309,21 +285,6 @@ def _clear(directory: Path) -> None:
     if directory.exists():
         shutil.rmtree(directory)
     directory.mkdir(mode=0o700)
-
-
-def _read_record(own: Path) -> TakeoverRecord | None:
-    file = own / RECORD_FILE
-    try:
-        return TakeoverRecord.model_validate_json(file.read_bytes()) if file.exists() else None
-    except ValidationError as error:
-        raise DataError(f"{quote(str(file))} is damaged: {error.errors()[0]['msg']}; restore it from a copy") from error
-
-
-def _stamp(path: Path) -> tuple[int, int]:
-    with path.open("rb") as file:
-        head, size = file.read(STAMP_BYTES), file.seek(0, os.SEEK_END)
-        file.seek(max(size - STAMP_BYTES, 0))
-        return size, zlib.crc32(head + file.read())
 
 
 def _check_lossless(source: OriginalData) -> None:

@@ -102,7 +102,7 @@ def test_numbers(run, calls):
 def test_empty_variables(variable, run, calls, monkeypatch):
     """O670: the default would be another cluster. The variable is irrelevant if the option is given, and for --help."""
     monkeypatch.setenv(variable, "")
-    for name in DESTROYING:
+    for name in (name for name in DESTROYING if not name.startswith("migrate")):  # those connect to no server
         status, error = run(name)
         assert status == 1
         assert error.startswith(f"stan-admin: {variable} cannot be '', allowed: ")

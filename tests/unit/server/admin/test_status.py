@@ -160,7 +160,7 @@ def test_feature_level():
     head, row, _down, warning, _unchecked = lines(node)
     assert dict(zip(head.split(), row.split(), strict=True))["LEVEL"] == "2"
     assert 'the next feature level is waiting for "b" to be upgraded' in warning
-    assert [(one.feature_level_used, one.is_ready) for one in read_nodes([node, Node("b")])] == [
+    assert [(one.feature_level_used, one.is_ready) for one in read_nodes([node, Node("b", "Follower")])] == [
         (0, True),
         (None, True),
     ]
@@ -191,6 +191,13 @@ def test_node_without_a_leader_is_not_well():
     node.metrics["stan_leader_known"] = 0
     (found,) = read_nodes([node])
     assert (found.is_ready, found.health, found.error) == (False, "no leader", "no leader is known")
+
+
+def test_two_leaders_of_one_cluster_are_not_ready():
+    """O809."""
+    nodes = Node("a"), Node("b"), Node("c", "Follower"), Node("d", group="other")
+    assert [node.is_ready for node in read_nodes(nodes)] == [False, False, True, True]
+    assert sum("several leaders serve this cluster ID" in line for line in lines(*nodes)) == 1
 
 
 def test_diverged_node_says_nothing_about_the_others():

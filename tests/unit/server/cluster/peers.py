@@ -89,6 +89,7 @@ class Peer:
         self._cluster = cluster = ClusterNode(
             options,
             cluster_id=self._options.cluster_id,
+            ping_subject="",
             server_id=f"ID{self.node_id}",
             data=data,
             servers=(self._url,),

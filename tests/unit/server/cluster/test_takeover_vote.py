@@ -5,8 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+from server.cluster.introductions import Introduction
 from server.cluster.subjects import signed, verified
-from server.cluster.takeover_vote import Ballot, has_won, next_ballot, other_members
+from server.cluster.takeover_vote import Ballot, has_won, may_join, next_ballot, other_members
+from store.migrate.raft_log import LogEnd
 
 
 def ballot(name, index, voters="abc", **fields):
@@ -55,3 +57,39 @@ def test_removed_nodes_and_newer_logs_are_not_in_the_first_quorum():
 def test_answers_need_the_secret_and_the_inbox():
     answer = signed(b"s", b"in", b"yes")
     assert [verified(*given, answer) for given in ((b"s", b"in"), (b"", b"in"), (b"s", b"other"))] == [b"yes", b"", b""]
+
+
+LEADER = Introduction(
+    node_id="a", started_ns=5, genesis="01", members=("a", "b", "c"), is_leader=True, is_imported=True, origin=(2, 10)
+)
+
+
+@pytest.mark.parametrize(
+    ("end", "changes", "expected"),
+    [
+        ((2, 10), {"is_leader": False, "members": ("x",)}, True),
+        ((2, 11), {}, True),
+        ((2, 11), {"is_leader": False}, False),
+        ((3, 1), {"members": ("a",)}, False),
+        ((1, 1), {"is_imported": False, "origin": None}, False),
+        ((9, 99), {"origin": None, "is_leader": False}, True),
+    ],
+)
+def test_node_joins_only_a_cluster_that_covers_its_log(end, changes, expected):
+    """O807."""
+    assert may_join(LogEnd(*end, ("a", "b", "c")), replace(LEADER, **changes)) is expected
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"genesis": "00", "started_ns": 6}, (False, True)),
+        ({"genesis": "00"}, (True, False)),
+        ({"started_ns": 6}, (False, False)),
+        ({"genesis": "00", "is_leader": False}, (False, False)),
+    ],
+)
+def test_exactly_one_of_two_rival_leaders_yields(changes, expected):
+    """O809."""
+    other = replace(LEADER, **changes)
+    assert (LEADER.yields_to(other), other.yields_to(LEADER)) == expected

@@ -17,6 +17,7 @@ from store.archive.files import SliceWriter
 from store.archive.slices import ArchiveSlice
 from store.errors import WriteError
 from store.files import volume
+from store.files.directory import STOP_FILE
 from store.files.fence import LOCKED_BYTES, WORKSPACES_DIRECTORY, NfsFence
 from store.files.system import descriptors_writing
 from store.lmdb.backend import LmdbBackend
@@ -58,7 +59,7 @@ def test_server_fences_only_on_nfs(tmp_path, monkeypatch, file_system):
             assert is_fenced(data.writer._files.position[0]) == is_nfs
             assert not (is_nfs and data.writer._files._appender.is_direct)
             assert (directory / WORKSPACES_DIRECTORY).exists() == is_nfs
-        assert names(directory / "store") == ["data.mdb", "lock.mdb"]
+        assert names(directory / "store") == ["data.mdb", "lock.mdb", STOP_FILE]
         assert read_applied(directory / "store")[0].node_id == data.node_id
 
 
@@ -106,7 +107,7 @@ def test_compaction(tmp_path, is_taken_over):
         else:
             install()
         assert os.path.samestat(os.fstat(original.fileno()), (store / "data.mdb").stat()) == is_taken_over
-        assert names(store) == ["data.mdb", "lock.mdb"]
+        assert names(store) == ["data.mdb", "lock.mdb", STOP_FILE]
         assert is_taken_over or is_fenced(store / "data.mdb")
 
 

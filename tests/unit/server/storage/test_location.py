@@ -28,7 +28,7 @@ from server.storage.location import (
 )
 from server.storage.opening import open_data
 from store.errors import IdentityError
-from store.files.directory import STORE_DIRECTORY
+from store.files.directory import STOP_FILE, STORE_DIRECTORY
 from tests.unit.store.builders import configuration, no_op
 
 GENESIS = bytes(16)
@@ -107,7 +107,12 @@ def test_first_start(opened, tmp_path):
     )
     assert data.recovered_channels is None
     data.close()
-    assert sorted(path.name for path in (tmp_path / "data").iterdir()) == [RECORD_FILE, STORE_DIRECTORY, "store.lock"]
+    assert sorted(path.name for path in (tmp_path / "data").iterdir()) == [
+        RECORD_FILE,
+        STOP_FILE,
+        STORE_DIRECTORY,
+        "store.lock",
+    ]
     assert read_record(tmp_path / "data") == ClusterRecord(
         cluster_id="c", node_id="a", log_path=tmp_path / "logs" / "a", has_joined=False
     )

@@ -75,7 +75,7 @@ def test_the_original_has_run_again(old, ft_group):
     (old.directory / "stan..data").mkdir()
     start(old.directory, ft_group=ft_group)
     old.channel("store").slice(1, seqs=range(4, 5))
-    with pytest.raises(DataError, match=r"has written to 'store/msgs.1.dat'.* move .* rename "):
+    with pytest.raises(DataError, match=r"has written to .* migrate finish --dir .* migrate undo --dir "):
         start(old.directory)
     shutil.rmtree(old.directory / "stan..data")
     assert start(old.directory) == {"store": [1, 2, 3, 4]}

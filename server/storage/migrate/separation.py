@@ -1,0 +1,180 @@
+"""Removes the data of one server from a directory that has been taken over: `migrate finish` and `undo` (O808).
+
+Data that is to be kept is first complete and durable in its new place, and only then removed from the old one.
+"""
+
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.location import write_record
+from server.storage.migrate.shared_directory import SharedDirectory
+from server.storage.migrate.stages import Event, Stage
+from server.storage.new_directory import LOST_AND_FOUND
+from server.storage.original_lock import RAFT_FILE, all_original_files, locked, unused
+from store.files.directory import FOREIGN_FILE, DirectoryLock
+from store.files.system import sync_directory
+from store.files.temporary import TemporaryDirectory
+
+STORE: Final = "store"
+LOG: Final = "log"
+"""The subdirectories of the target for the moved data's -dir and -cluster_log_path."""
+
+REMOVING_SUFFIX: Final = ".removing"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Separated:
+    """What was removed from a directory. The field names are JSON keys."""
+
+    files: int
+    bytes: int
+    moved_dir: str | None
+    """The -dir of the data in its new place, or None if it was not moved."""
+    moved_log_path: str | None
+
+
+def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: bool = False) -> Separated:
+    """Delete the original's files, or move them to `target`. This server may be running. Blocks.
+
+    Raises DataError, OSError.
+    """
+    shared = SharedDirectory(path, log_path)
+    with ExitStack() as stack:
+        stack.enter_context(unused(path))
+        _check_log_is_mounted(shared)
+        shared.check(Event.FINISHED if target is None else Event.SEPARATED)
+        # Without server.dat, the original would take what an interrupted command leaves for a new node's data.
+        found = sorted(all_original_files(path), key=lambda file: file.name != FOREIGN_FILE)
+        places = {file: STORE / file.relative_to(path) for file in found}
+        if (raft := shared.raft_directory) is not None:
+            stack.enter_context(locked(raft / RAFT_FILE, raft))
+            in_log = filter(Path.is_file, (raft / RAFT_FILE, *raft.glob("snapshots/*/*")))
+            places |= {file: LOG / file.relative_to(raft.parent) for file in in_log}
+        result = _describe(shared, places, target)
+        if dry_run:
+            return result
+        if places and target is not None:
+            with _creating(target) as draft:
+                _copy(places, draft)
+        for file in places:
+            file.unlink(missing_ok=True)
+        if shared.own != path:  # otherwise these may be this server's, where a failed start of the original left files
+            _remove_if_empty({file.parent for file in found} - {path, path / LOST_AND_FOUND})
+        if raft is not None:
+            _remove_if_empty((*raft.glob("snapshots/*"), raft / "snapshots"))
+        return result
+
+
+def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = False) -> Separated:
+    """Move the data of this server, which must be stopped, to `target`. The original can then start. Blocks.
+
+    Raises DataError, StoreError, OSError.
+    """
+    shared = SharedDirectory(path, log_path)
+    _check_log_is_mounted(shared)
+    stage = shared.check(Event.UNDONE)
+    if shared.own == path:
+        raise DataError(
+            f"this server did not take over {quote(str(path))}: move the original's files out of it with stan-admin"
+            " migrate finish --to PATH, and start the original on those"
+        )
+    cluster, sources = shared.cluster, {shared.own: Path(STORE)}
+    if cluster is not None:
+        journal = replace(cluster, log_path=log_path or cluster.log_path).journal_directory
+        sources[journal] = Path(LOG, cluster.cluster_id)
+    with ExitStack() as stack:
+        if shared.own.exists():
+            stack.callback(DirectoryLock(shared.own).release)
+        places = {
+            file: place / file.relative_to(source)
+            for source, place in sources.items()
+            for file in source.rglob("*")
+            if file.is_file()
+        }
+        result = _describe(shared, places, target)
+        if dry_run:
+            return result
+        if places:
+            with _creating(target) as draft:
+                _copy(places, draft)
+                if cluster is not None and stage is not Stage.ORIGINAL:
+                    write_record(draft / STORE, replace(cluster, log_path=(target / LOG).absolute()))
+    for source in sources:
+        _remove_tree(source)
+    return result
+
+
+def _check_log_is_mounted(shared: SharedDirectory) -> None:
+    if shared.raft_directory is not None and not shared.raft_directory.is_dir():
+        raise DataError(
+            f"the node's Raft log {quote(str(shared.raft_directory))} does not exist: run this command where the server"
+            " runs, or pass --log-path"
+        )
+
+
+def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | None) -> Separated:
+    """Return the result of removing the files in `places`. Raises DataError if `target` cannot take them."""
+    if target is not None:
+        if os.path.lexists(target):
+            raise DataError(f"--to {quote(str(target))} exists already: choose a directory that can be created")
+        for source in filter(None, (shared.path, shared.raft_directory)):
+            if target.resolve().is_relative_to(source.resolve()):
+                raise DataError(f"--to {quote(str(target))} must be outside {quote(str(source))}")
+    moved = {place.parts[0]: str(target / place.parts[0]) for place in places.values()} if target else {}
+    return Separated(
+        files=len(places),
+        bytes=sum(file.stat().st_size for file in places),
+        moved_dir=moved.get(STORE),
+        moved_log_path=moved.get(LOG),
+    )
+
+
+@contextmanager
+def _creating(target: Path) -> Iterator[Path]:
+    """Yield a directory that durably becomes `target` if the `with` block succeeds."""
+    target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with TemporaryDirectory(".stan-migrate-", target.parent) as temporary:
+        draft = temporary / "draft"
+        draft.mkdir(mode=0o700)
+        yield draft
+        for directory in (*filter(Path.is_dir, draft.rglob("*")), draft):
+            sync_directory(directory)
+        draft.rename(target)
+        sync_directory(target.parent)
+
+
+def _copy(places: dict[Path, Path], target: Path) -> None:
+    """Link or copy each file to its place in `target`."""
+    for file, place in places.items():
+        copy = target / place
+        copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            copy.hardlink_to(file)
+        except OSError:  # another file system, or one without links
+            shutil.copy2(file, copy)
+        with copy.open("ab") as output:
+            os.fsync(output.fileno())
+
+
+def _remove_if_empty(directories: Iterable[Path]) -> None:
+    for directory in directories:
+        with suppress(OSError):
+            directory.rmdir()
+
+
+def _remove_tree(directory: Path) -> None:
+    """Remove `directory` so that no server ever finds a part of it, and what an interrupted attempt has left."""
+    removing = directory.with_name(directory.name + REMOVING_SUFFIX)
+    for _ in range(2):
+        if removing.exists():
+            shutil.rmtree(removing)
+        if directory.exists():
+            directory.rename(removing)
+            sync_directory(directory.parent)

@@ -1,0 +1,142 @@
+"""Finds the stage of a data directory that may have files of both servers, and keeps its takeover record (O531)."""
+
+import os
+import secrets
+import shlex
+import zlib
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel, Field, ValidationError
+
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.location import read_record
+from server.storage.migrate import stages
+from server.storage.migrate.stages import Event, Facts, Stage
+from server.storage.original_lock import RAFT_FILE, SUBSCRIPTIONS_FILE, original_files
+from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, own_directory
+from store.files.system import sync_directory
+from store.lmdb.environment import DATA_FILE
+
+RECORD_FILE: Final = "takeover.json"
+
+STAMP_BYTES: Final = 8192
+"""The number of bytes at each end of a file that are checksummed to detect that the original has written to it."""
+
+EMPTY_BYTES: Final = 4
+"""The size of a file of the original that has no records."""
+
+HEAD_BYTES: Final = 12
+"""The size of the beginning of such a file, up to and including the checksum of its first record."""
+
+
+class TakeoverRecord(BaseModel):
+    """The durable state of one node's takeover."""
+
+    stamps: dict[str, tuple[int, int]]
+    """The size and checksum of each of the original's files. Unlike file times, they survive a copy of the volume."""
+    heads: dict[str, int] = {}
+    """The checksum of the beginning of each file, which tells a truncated file from a new one. 0.6.0 recorded none."""
+    node_id: str
+    incarnation: str = Field(default_factory=lambda: secrets.token_hex(16))
+    vote: tuple[str, str] | None = None
+    """The node ID and token of the candidate whose data this cluster node has voted to import."""
+    is_committed: bool = False
+    index: int = 0
+    """The log index of the imported store, or 0 if this node gets its data from another."""
+
+
+class SharedDirectory:
+    """A server's -dir. All methods block, and raise DataError or OSError.
+
+    `log_path` is a cluster node's -cluster_log_path, if it is not the one that the directory records.
+    """
+
+    def __init__(self, path: Path, log_path: Path | None = None) -> None:
+        self.path = path
+        self.own = own_directory(path)
+        self.cluster = read_record(self.own)
+        self.raft_directory: Path | None = None
+        """The directory with the original's Raft log and snapshots, if this is known to be a cluster node."""
+        if self.cluster is not None:
+            self.raft_directory = (log_path or self.cluster.log_path) / self.cluster.cluster_id
+
+    def check(self, event: Event) -> Stage:
+        """Return the directory's stage. Raises DataError if `event` is refused in it."""
+        stage = self.stage()
+        stages.check(stage, event, shlex.quote(str(self.path)))
+        return stage
+
+    def stage(self) -> Stage:
+        record = self.read_record()
+        is_committed = record is not None and record.is_committed
+        has_store = (self.own / STORE_DIRECTORY / DATA_FILE).exists()
+        if not has_store and not is_committed:
+            return stages.stage_of(Facts((self.path / FOREIGN_FILE).exists(), False, False, False))
+        # A failed start of the original rewrites server.dat and creates empty files, so neither proves anything.
+        files = {
+            name: path
+            for name, path in self._files().items()
+            if path.name != FOREIGN_FILE and path.stat().st_size > EMPTY_BYTES
+        }
+        if record is not None and is_committed:
+            has_written = any(_is_changed(record, name, path) for name, path in files.items())
+        else:  # the original leaves this file in every subdirectory that it has opened as a channel
+            channel = self.path / STORE_DIRECTORY if self.own == self.path else self.own
+            has_written = (channel / SUBSCRIPTIONS_FILE).exists()
+        is_waiting = is_committed and self.cluster is not None and not self.cluster.has_joined
+        return stages.stage_of(Facts(bool(files), is_committed, has_store and not is_waiting, has_written))
+
+    def new_record(self, node_id: str) -> TakeoverRecord:
+        """Return a record of the original's files as they are now."""
+        files = self._files()
+        return TakeoverRecord(
+            stamps={name: _stamp(path) for name, path in files.items()},
+            heads={name: _head(path) for name, path in files.items()},
+            node_id=node_id,
+        )
+
+    def read_record(self) -> TakeoverRecord | None:
+        file = self.own / RECORD_FILE
+        try:
+            return TakeoverRecord.model_validate_json(file.read_bytes()) if file.exists() else None
+        except ValidationError as error:
+            text = f"{quote(str(file))} is damaged: {error.errors()[0]['msg']}; restore it from a copy"
+            raise DataError(text) from error
+
+    def write_record(self, record: TakeoverRecord) -> None:
+        temporary = self.own / f"{RECORD_FILE}.tmp"
+        with temporary.open("w", encoding="utf-8") as file:
+            file.write(record.model_dump_json())
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(self.own / RECORD_FILE)
+        sync_directory(self.own)
+        sync_directory(self.path)
+
+    def _files(self) -> dict[str, Path]:
+        files = {ascii(path.relative_to(self.path).as_posix()): path for path in original_files(self.path)}
+        if self.raft_directory is not None and (log := self.raft_directory / RAFT_FILE).exists():
+            files[ascii(RAFT_FILE)] = log
+        return files
+
+
+def _is_changed(record: TakeoverRecord, name: str, path: Path) -> bool:
+    """Return whether the original has written to a file. Even a failed start may truncate or delete files."""
+    stamp, known = _stamp(path), record.stamps.get(name, (0, 0))
+    if stamp[0] < known[0] and name in record.heads:
+        return _head(path) != record.heads[name]
+    return stamp != known
+
+
+def _head(path: Path) -> int:
+    with path.open("rb") as file:
+        return zlib.crc32(file.read(HEAD_BYTES))
+
+
+def _stamp(path: Path) -> tuple[int, int]:
+    with path.open("rb") as file:
+        head, size = file.read(STAMP_BYTES), file.seek(0, os.SEEK_END)
+        file.seek(max(size - STAMP_BYTES, 0))
+        return size, zlib.crc32(head + file.read())

@@ -1,0 +1,148 @@
+"""The stages of a data directory that both the original and this server may use, and its transitions (O531). Pure.
+
+The table keeps three invariants:
+
+1. No start of the original deletes or changes this server's data. The original takes every subdirectory for a channel,
+   so a stop file (`store.files.directory.STOP_FILE`) makes it exit wherever this server has data.
+2. If each server may have messages that the other lacks, neither serves the directory until the operator has chosen.
+3. No event deletes the only copy of a message. Only `finish` deletes anything, and only what has been imported.
+"""
+
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from server.errors import DataError
+
+
+class Stage(Enum):
+    """Whose data a directory has."""
+
+    EMPTY = auto()
+    ORIGINAL = auto()
+    """Only the original has data. This server may have an unfinished copy of it, or a vote."""
+    COMMITTED = auto()
+    """The takeover is decided, but the store is not in place yet, or has not received the cluster's data."""
+    TAKEN_OVER = auto()
+    """This server has data, and the original has not written to its own files since."""
+    RESTORED = auto()
+    """A backup was restored beside the original's files, whose state has not been recorded yet."""
+    FORKED = auto()
+    """Both servers have written. Either release 0.6.0 left no stop file, or the operator moved data away and back."""
+    OWN = auto()
+    """Only this server has data. A failed start of the original may have left empty files."""
+
+
+class Event(Enum):
+    """What an operator can do with a directory."""
+
+    SERVER_STARTED = auto()
+    ORIGINAL_STARTED = auto()
+    COPIED_AHEAD = auto()
+    RESTORED = auto()
+    """A backup is restored into the directory for this server's files, which the operator has emptied."""
+    EXPORTED = auto()
+    FINISHED = auto()
+    """`migrate finish` deletes the original's files."""
+    SEPARATED = auto()
+    """`migrate finish --to` moves the original's files elsewhere."""
+    UNDONE = auto()
+    """`migrate undo` moves this server's data elsewhere."""
+
+
+class Facts(NamedTuple):
+    """What is in a directory."""
+
+    has_original: bool
+    """Whether the original's files exist. Beside data of this server, files without content do not count."""
+    is_committed: bool
+    """Whether the takeover record is committed. It describes the original's files as they were at that time."""
+    has_data: bool
+    """Whether this server's store is in place and, in a cluster, has received the cluster's data."""
+    original_has_written: bool
+
+
+def stage_of(facts: Facts) -> Stage:
+    if not facts.has_data and not facts.is_committed:
+        return Stage.ORIGINAL if facts.has_original else Stage.EMPTY
+    if facts.has_original and facts.original_has_written:
+        return Stage.FORKED
+    if not facts.has_data:
+        return Stage.COMMITTED
+    if not facts.has_original:
+        return Stage.OWN
+    return Stage.TAKEN_OVER if facts.is_committed else Stage.RESTORED
+
+
+_STOPPED: Final = "the original exits at the stop file"
+_NO_DATA: Final = "{dir} has no data: specify the server's -dir"
+_NOT_TAKEN_OVER: Final = "this server has not taken over {dir} yet: start it first, and wait until it serves"
+_TAKEN_OVER: Final = "this server has already taken over {dir}"
+_NO_WAY_BACK: Final = (
+    "{dir} has no data of the original to go back to: convert this server's with nats-streaming-server export stan-file"
+)
+_FORKED: Final = (
+    "the original server has written to {dir} since this server took it over, so each may have messages that the other"
+    " lacks. To continue with this server's data, run: stan-admin migrate finish --dir {dir} --to PATH. To continue"
+    " with the original's, run on every node: stan-admin migrate undo --dir {dir} --to PATH. Both keep the other data"
+    " in PATH"
+)
+
+_WITH_BOTH: Final[dict[Event, Stage | str]] = {
+    Event.SERVER_STARTED: Stage.TAKEN_OVER,
+    Event.ORIGINAL_STARTED: _STOPPED,
+    Event.COPIED_AHEAD: _TAKEN_OVER,
+    Event.RESTORED: Stage.RESTORED,
+    Event.FINISHED: Stage.OWN,
+    Event.SEPARATED: Stage.OWN,
+    Event.UNDONE: Stage.ORIGINAL,
+}
+
+TABLE: Final[dict[Stage, dict[Event, Stage | str]]] = {
+    Stage.EMPTY: {
+        Event.SERVER_STARTED: Stage.OWN,
+        Event.ORIGINAL_STARTED: Stage.ORIGINAL,
+        Event.COPIED_AHEAD: _NO_DATA,
+        Event.RESTORED: Stage.OWN,
+        Event.EXPORTED: _NO_DATA,
+        Event.FINISHED: _NO_DATA,
+        Event.SEPARATED: _NO_DATA,
+        Event.UNDONE: _NO_DATA,
+    },
+    Stage.ORIGINAL: {
+        Event.SERVER_STARTED: Stage.TAKEN_OVER,  # through COMMITTED
+        Event.ORIGINAL_STARTED: Stage.ORIGINAL,
+        Event.COPIED_AHEAD: Stage.ORIGINAL,
+        Event.RESTORED: Stage.RESTORED,
+        Event.EXPORTED: _NOT_TAKEN_OVER,
+        Event.FINISHED: _NOT_TAKEN_OVER,
+        Event.SEPARATED: _NOT_TAKEN_OVER,
+        Event.UNDONE: Stage.ORIGINAL,
+    },
+    Stage.COMMITTED: {
+        **_WITH_BOTH,
+        Event.EXPORTED: _NOT_TAKEN_OVER,
+        Event.FINISHED: _NOT_TAKEN_OVER,
+        Event.SEPARATED: _NOT_TAKEN_OVER,
+    },
+    Stage.TAKEN_OVER: {**_WITH_BOTH, Event.EXPORTED: Stage.TAKEN_OVER},
+    Stage.RESTORED: {**_WITH_BOTH, Event.EXPORTED: Stage.RESTORED},
+    Stage.FORKED: {**_WITH_BOTH, Event.SERVER_STARTED: _FORKED, Event.EXPORTED: _FORKED, Event.FINISHED: _FORKED},
+    Stage.OWN: {
+        Event.SERVER_STARTED: Stage.OWN,
+        Event.ORIGINAL_STARTED: _STOPPED,
+        Event.COPIED_AHEAD: _TAKEN_OVER,
+        Event.RESTORED: Stage.OWN,
+        Event.EXPORTED: Stage.OWN,
+        Event.FINISHED: Stage.OWN,
+        Event.SEPARATED: Stage.OWN,
+        Event.UNDONE: _NO_WAY_BACK,
+    },
+}
+"""For each event in each stage, the next stage, or the reason why the event is refused and changes nothing."""
+
+
+def check(stage: Stage, event: Event, directory: str) -> None:
+    """Raise DataError if `event` is refused in `stage`. `directory` is the name to use in the error."""
+    outcome = TABLE[stage][event]
+    if isinstance(outcome, str):
+        raise DataError(outcome.format(dir=directory))

@@ -1,0 +1,227 @@
+"""Every short sequence of an operator's steps, against the table of stages and on real directories."""
+
+import shutil
+from contextlib import closing, suppress
+from itertools import count, product
+from typing import NamedTuple
+
+import pytest
+
+from server.config.model import Options
+from server.errors import DataError
+from server.storage.backup.create import make_backup
+from server.storage.backup.restore import restore
+from server.storage.migrate import separation
+from server.storage.migrate.exporting import ExportOptions, export_data
+from server.storage.migrate.importing import examine
+from server.storage.migrate.shared_directory import SharedDirectory
+from server.storage.migrate.source import ReadOptions, opened
+from server.storage.migrate.stages import TABLE, Event, Stage
+from server.storage.migrate.takeover import Takeover, import_ahead
+from store.errors import StoreError
+from store.files.directory import STOP_FILE, own_directory
+from tests.support.original_store import VERSION, OriginalStore
+from tests.unit.server.storage.migrate.test_importing import QUIET, imported
+
+
+class Messages(NamedTuple):
+    """The messages that each server has in the directory, and those that were moved away or replaced by a restore."""
+
+    original: frozenset = frozenset()
+    ours: frozenset | None = None
+    elsewhere: frozenset = frozenset()
+
+    def after(self, event, new):
+        original, ours, elsewhere = self
+        return {
+            Event.SERVER_STARTED: Messages(original, (original if ours is None else ours) | {new}, elsewhere),
+            Event.ORIGINAL_STARTED: Messages(original | {new}, ours, elsewhere),
+            Event.RESTORED: Messages(frozenset(), frozenset(), elsewhere | original | (ours or set())),
+            Event.FINISHED: Messages(frozenset(), ours, elsewhere),
+            Event.SEPARATED: Messages(frozenset(), ours, elsewhere | original),
+            Event.UNDONE: Messages(original, None, elsewhere | (ours or set())),
+        }.get(event, self)
+
+    @property
+    def everywhere(self):
+        return self.original | (self.ours or set()) | self.elsewhere
+
+
+def test_table_is_complete():
+    assert {(stage, event) for stage, row in TABLE.items() for event in row} == set(product(Stage, Event))
+
+
+@pytest.mark.parametrize(
+    ("first", "start"),
+    [
+        (Stage.EMPTY, Messages()),
+        (Stage.COMMITTED, Messages(frozenset("a"))),
+        (Stage.FORKED, Messages(frozenset("ab"), frozenset("ac"))),
+    ],
+)
+def test_invariants_hold_for_six_events(first, start):
+    """O531, O808."""
+    reached = {(first, start)}
+    for new in range(6):
+        for (stage, before), event in product(tuple(reached), Event):
+            outcome = TABLE[stage][event]
+            if isinstance(outcome, str):
+                continue
+            after = before.after(event, new)
+            assert after.everywhere >= before.everywhere, (stage, event)
+            if event is Event.ORIGINAL_STARTED:
+                assert before.ours is None, stage
+            if event in (Event.SERVER_STARTED, Event.EXPORTED):
+                assert after.ours >= before.original, stage
+            reached.add((outcome, after))
+    assert {stage for stage, _ in reached} >= {Stage.OWN, Stage.TAKEN_OVER, Stage.RESTORED, Stage.ORIGINAL}
+
+
+def serve(directory):
+    if (directory / "server.dat").exists():
+        with closing(Takeover(Options(store="FILE", dir=str(directory)))) as files:
+            if files.begin():
+                files.read()
+                files.import_data(QUIET)
+    if own_directory(directory) == directory and not (directory / "store").exists():
+        restore(BACKUP[0], directory)  # `imported` expects a store that has been initialised
+    return imported(directory)[1]
+
+
+def start_original(directory):
+    """Do what the original does with max_inactivity: exit at a stop file, or else delete idle channels and write."""
+    directory.mkdir(exist_ok=True)
+    if not (directory / "server.dat").exists():
+        OriginalStore(directory, subject_id="new")
+    subdirectories = list(filter(lambda path: path.is_dir(), directory.iterdir()))
+    for channel in subdirectories:
+        if not (channel / STOP_FILE).exists() and not (channel / "subs.dat").exists():
+            (channel / "subs.dat").write_bytes(VERSION)
+    if any((channel / STOP_FILE).exists() for channel in subdirectories):
+        raise DataError("stop file")
+    for channel in subdirectories:
+        if not any(channel.glob("msgs.*.dat")):
+            shutil.rmtree(channel)
+    last = original_messages(directory)
+    OriginalStore(directory).channel("orders").slice(1, seqs=range(last + 1, last + 2))
+
+
+def original_messages(directory):
+    with suppress(DataError):
+        return examine(opened(directory, ReadOptions()), QUIET).messages
+    return 0
+
+
+def replace_by_backup(directory):
+    own = own_directory(directory)
+    shutil.rmtree(own, ignore_errors=True)
+    restore(BACKUP[0], own)
+
+
+BACKUP = []
+
+ACTIONS = {
+    Event.SERVER_STARTED: serve,
+    Event.ORIGINAL_STARTED: start_original,
+    Event.COPIED_AHEAD: lambda directory: import_ahead(directory, ReadOptions(), None, QUIET),
+    Event.RESTORED: replace_by_backup,
+    Event.EXPORTED: lambda directory: export_data([(directory, None)], directory.parent / "to", ExportOptions()),
+    Event.FINISHED: lambda directory: separation.finish(directory, None, None),
+    Event.SEPARATED: lambda directory: separation.finish(directory, None, directory.parent / "to"),
+    Event.UNDONE: lambda directory: separation.undo(directory, None, directory.parent / "to"),
+}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def backup(tmp_path_factory):
+    home = tmp_path_factory.mktemp("backup")
+    start_original(home / "data")
+    serve(home / "data")
+    make_backup(home / "data", home / "file", wait_s=10)
+    BACKUP[:] = [home / "file"]
+
+
+def directory_in(stage, directory):
+    directory.mkdir(parents=True)
+    if stage is not Stage.EMPTY:
+        start_original(directory)
+    if stage in (Stage.COMMITTED, Stage.FORKED):
+        serve(directory)
+    if stage is Stage.COMMITTED:
+        (directory / "stan..data/store").rename(directory / "stan..data/importing")
+    if stage is Stage.FORKED:
+        (directory / "stan..data").rename(directory.parent / "away")
+        start_original(directory)
+        (directory.parent / "away").rename(directory / "stan..data")
+    return directory
+
+
+def content(directory):
+    """Return the files that hold data. A failed start of the original creates others."""
+    files = (path for path in directory.rglob("*") if path.is_file() and path.name not in ("server.dat", "store.lock"))
+    return {path.relative_to(directory): data for path in files if len(data := path.read_bytes()) > len(VERSION)}
+
+
+@pytest.mark.parametrize("first", [Stage.EMPTY, Stage.ORIGINAL, Stage.COMMITTED, Stage.FORKED])
+@pytest.mark.parametrize("length", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_directories_follow_the_table(tmp_path, first, length):
+    """O531, O808."""
+    numbers = count()
+
+    def explore(directory, events):
+        stage, before = SharedDirectory(directory).stage(), content(directory)
+        for event in Event if len(events) < length else ():
+            copy = shutil.copytree(directory, tmp_path / str(next(numbers)) / "data")
+            path, outcome = (*events, event.name), TABLE[stage][event]
+            if isinstance(outcome, str):
+                with pytest.raises((DataError, StoreError)):
+                    ACTIONS[event](copy)
+                assert content(copy) == before, path
+                outcome = stage
+            else:
+                ACTIONS[event](copy)
+                if event in (Event.SEPARATED, Event.UNDONE):
+                    assert content(copy) | content(copy.parent / "to/store") == {
+                        name.relative_to("stan..data")
+                        if event is Event.UNDONE and "stan..data" in name.parts
+                        else name: data
+                        for name, data in before.items()
+                    }, path
+            assert SharedDirectory(copy).stage() is outcome, path
+            explore(copy, path)
+            shutil.rmtree(copy.parent)
+
+    start = directory_in(first, tmp_path / "first/data")
+    assert SharedDirectory(start).stage() is first
+    explore(start, ())
+
+
+@pytest.mark.parametrize("is_taken_over", [False, True])
+def test_original_has_served_beside_a_store_without_a_record_or_stop_file(tmp_path, is_taken_over):
+    """O531: release 0.6.0 left such directories after a restore, and wherever it had not taken over."""
+    directory = directory_in(Stage.ORIGINAL if is_taken_over else Stage.EMPTY, tmp_path / "data")
+    replace_by_backup(directory)
+    for file in list(directory.rglob(STOP_FILE)):
+        file.unlink()
+    original = OriginalStore(directory)
+    original.channel("stan..data" if is_taken_over else "store")
+    original.channel("new").slice(1, seqs=range(1, 3))
+    with pytest.raises(DataError, match="the original server has written to"):
+        serve(directory)
+    separation.finish(directory, None, tmp_path / "theirs")
+    assert list(serve(directory)) == ["orders"]
+    assert original_messages(tmp_path / "theirs/store") == 2 + is_taken_over
+
+
+@pytest.mark.parametrize(("is_recreated", "stage"), [(False, Stage.TAKEN_OVER), (True, Stage.FORKED)])
+def test_truncated_file_is_not_a_write_but_a_recreated_one_is(tmp_path, is_recreated, stage):
+    """O531."""
+    original = OriginalStore(tmp_path)
+    channel = original.channel("orders").slice(1, seqs=range(1, 4)).unindexed(1, b"\x20\0")
+    serve(tmp_path)
+    file = channel.directory / "msgs.1.dat"
+    file.write_bytes(file.read_bytes()[:-2])
+    if is_recreated:
+        file.unlink()
+        channel.slice(1, seqs=range(1, 2), data=b"other")
+    assert SharedDirectory(tmp_path).stage() is stage
