@@ -18,7 +18,8 @@ from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.stages import Event, Stage
 from server.storage.new_directory import LOST_AND_FOUND
 from server.storage.original_lock import RAFT_FILE, all_original_files, locked, unused
-from store.files.directory import FOREIGN_FILE, DirectoryLock
+from store.errors import DirectoryInUseError
+from store.files.directory import FOREIGN_FILE, LOCK_FILE, hold_shared_lock
 from store.files.system import sync_directory
 from store.files.temporary import TemporaryDirectory
 
@@ -89,9 +90,9 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
     if cluster is not None:
         journal = replace(cluster, log_path=log_path or cluster.log_path).journal_directory
         sources[journal] = Path(LOG, cluster.cluster_id)
-    with ExitStack() as stack:
-        if shared.own.exists():
-            stack.callback(DirectoryLock(shared.own).release)
+    with hold_shared_lock(shared.own / LOCK_FILE) as is_free:
+        if not is_free:
+            raise DirectoryInUseError(str(path))
         places = {
             file: place / file.relative_to(source)
             for source, place in sources.items()

@@ -107,7 +107,7 @@ def test_compaction(tmp_path, is_taken_over):
         else:
             install()
         assert os.path.samestat(os.fstat(original.fileno()), (store / "data.mdb").stat()) == is_taken_over
-        assert names(store) == ["data.mdb", "lock.mdb", STOP_FILE]
+        assert names(store) == ["data.mdb", "lock.mdb"]
         assert is_taken_over or is_fenced(store / "data.mdb")
 
 
