@@ -3,7 +3,7 @@
 The original logs a request first, and decides whether to refuse it when it applies the entry. The replay makes the same
 decisions, so the result is what a restart of the original would recover. Three things need more than that:
 
-- The log does not record the limit on subscriptions. Later entries show whether a request was refused (`_Refusals`).
+- The log does not record the limit on subscriptions. Later entries show whether it was exceeded (`_outcomes`).
 - A restart loses the pending messages of a queue member that left just before the original stopped (`_Reassignment`).
 - A restart resolves a start position against the channel's final content, and can skip messages as a result. The replay
   resolves it against the channel as it was at the request.
@@ -38,31 +38,24 @@ AT_SEQUENCE: Final = 3
 FIRST: Final = 4
 
 
-@dataclass(slots=True)
-class _Refusals:
-    """Finds the requests that created no subscription, in a first pass over the log.
+def _outcomes(operations: Iterable[RaftOperation]) -> dict[str, bool | None]:
+    """Return whether each request, by ack inbox, can have created a subscription, or None if the log does not show it.
 
-    Each request carries the channel's next free subscription ID, so a request created nothing if the next one carries
-    the same ID. No such evidence exists for a channel's last request. It counts as accepted, because dropping it could
-    leave a connected subscriber without messages.
+    A request carries the channel's next free subscription ID, so it created nothing if the channel's next request
+    carries the same ID. A later entry with its ack inbox proves that a leader accepted it, perhaps under new limits.
     """
-
-    ack_inboxes: set[str] = field(default_factory=set)
-    _last: dict[tuple[str, int], AddSubscription] = field(default_factory=dict)
-    """The latest request for each channel, by the channel's name and ID."""
-    _served: set[str] = field(default_factory=set)
-    """Ack inboxes with logged deliveries, which prove that a leader accepted the request, perhaps with new limits."""
-
-    def read(self, operations: Iterable[RaftOperation]) -> None:
-        with suppress(CorruptionError):  # the second pass raises it, after it has applied the readable entries
-            for operation in operations:
-                self._served.update(progress.ack_inbox for progress in operation.progress)
-                if (added := operation.subscribe).id:
-                    channel = added.request.channel, operation.channel_id
-                    if channel in self._last and self._last[channel].id == added.id:
-                        self.ack_inboxes.add(self._last[channel].ack_inbox)
-                    self._last[channel] = added
-        self.ack_inboxes -= self._served
+    outcomes: dict[str, bool | None] = {}
+    latest: dict[tuple[str, int], AddSubscription] = {}
+    with suppress(CorruptionError):  # the replay raises it, after it has applied the readable entries
+        for operation in operations:
+            outcomes |= {progress.ack_inbox: True for progress in operation.progress}
+            outcomes[operation.end.ack_inbox] = True
+            if (added := operation.subscribe).id:
+                channel = added.request.channel, operation.channel_id
+                if (previous := latest.get(channel)) is not None and outcomes[previous.ack_inbox] is None:
+                    outcomes[previous.ack_inbox] = previous.id != added.id
+                latest[channel], outcomes[added.ack_inbox] = added, None
+    return outcomes
 
 
 @dataclass(slots=True)
@@ -93,12 +86,16 @@ class Replay:
 
     clients: dict[str, ClientInfo]
     channels: dict[str, ChannelState]
+    max_subs: Callable[[str], int] = lambda _: 0
+    """A function that returns a channel's configured limit on subscriptions, or 0 if it has none or it is unknown."""
     changes: list[Change] = field(default_factory=list)
     """Subscriptions that could not be imported, for the import report."""
     deletions: dict[str, int] = field(default_factory=dict)
     """The channels that the log deletes, each with the position of the operation that last deleted it."""
     _position: int = 0
-    _refusals: _Refusals = field(default_factory=_Refusals)
+    _outcomes: dict[str, bool | None] = field(default_factory=dict)
+    _created: dict[str, set[int]] = field(default_factory=dict)
+    """IDs of the subscriptions that the log has created, by channel. The original counts only these towards a limit."""
     _reassignments: dict[str, dict[str, _Reassignment]] = field(default_factory=dict)
     """The latest reassignment in each queue group, by channel and queue group."""
     _starting_by_time: set[str] = field(default_factory=set)
@@ -112,7 +109,7 @@ class Replay:
 
         Raises CorruptionError, in which case the operations before the damage remain applied.
         """
-        self._refusals.read(log())
+        self._outcomes = _outcomes(log())
         try:
             for operation in log():
                 self._apply(operation)
@@ -155,6 +152,7 @@ class Replay:
 
     def _delete(self, name: str) -> None:
         self.channels.pop(name, None)
+        self._created.pop(name, None)
         self._reassignments.pop(name, None)
         self.deletions[name] = self._position
 
@@ -179,7 +177,7 @@ class Replay:
         """Add a subscription, or resume an offline durable or durable queue group, unless the original refused to."""
         request = operation.request
         if not is_text(request):
-            self._note_dropped(request)
+            self._note_dropped(request, NOT_UTF8_REASON)
             return
         channel = self._channel(request.channel, channel_id)
         if channel is None or request.client_id not in self.clients:
@@ -195,10 +193,26 @@ class Replay:
             stored = channel.subscriptions.pop(offline)
             state.id, state.last_sent, state.is_durable = stored.state.id, stored.state.last_sent, True
             _add(channel, StoredSubscription(state, stored.pending))
-        elif (state.queue_group or not known) and operation.ack_inbox not in self._refusals.ack_inboxes:
+        elif (state.queue_group or not known) and self._had_room(channel, operation):
             positions = [stored.state.last_sent for stored in known.values()]
             state.last_sent = max(positions) if known else self._start(channel, operation)
             _add(channel, StoredSubscription(state))
+            self._created.setdefault(request.channel, set()).add(state.id)
+
+    def _had_room(self, channel: ChannelState, operation: AddSubscription) -> bool:
+        """Return whether the limit on subscriptions allowed a new one.
+
+        The configured limit may not be the one that applied, and a wrong refusal leaves a subscriber without messages.
+        It therefore decides only if the log does not, and only if the channel is exactly at that limit.
+        """
+        if (outcome := self._outcomes.get(operation.ack_inbox, True)) is not None:
+            return outcome
+        name = operation.request.channel
+        count = len(self._created.get(name, set()) & {stored.state.id for stored in channel.subscriptions.values()})
+        if not 0 < count == self.max_subs(name):
+            return True
+        self._note_dropped(operation.request, f"the original refuses it with max_subs {count}")
+        return False
 
     def _start(self, channel: ChannelState, operation: AddSubscription) -> int:
         """Return the sequence after which a new subscription starts."""
@@ -208,8 +222,8 @@ class Replay:
         starts = {LAST_RECEIVED: last_seq - 1, AT_SEQUENCE: request.start_sequence - 1, FIRST: 0}
         return min(max(starts.get(request.start_position, last_seq), 0), last_seq)
 
-    def _note_dropped(self, request: SubscriptionRequest) -> None:
-        change = Change(described(request.channel, request), f"dropped: {NOT_UTF8_REASON}")
+    def _note_dropped(self, request: SubscriptionRequest, reason: str) -> None:
+        change = Change(described(request.channel, request), f"dropped: {reason}")
         if change not in self.changes:
             self.changes.append(change)
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from server.config.channel_limits import LimitRules
 from server.errors import DataError
 from server.storage.original_lock import CLIENTS_FILE, LOCK_FILE, file_stamps, locked, unused
 from store.errors import CorruptionError
@@ -94,6 +95,11 @@ class ReadOptions:
     """Whether to treat all payloads as plaintext, even if they look encrypted."""
     log_path: Path | None = None
     """The original server's Raft log directory (its -cluster_log_path option), if it was clustered."""
+    limits: LimitRules | None = None
+    """The original server's channel limits, if they are known. Its Raft log includes requests that exceeded them."""
+
+    def max_subs(self, channel: str) -> int:
+        return 0 if self.limits is None else self.limits.limits_of(channel).max_subs
 
 
 @dataclass(slots=True, kw_only=True)
@@ -251,7 +257,8 @@ def read_cluster(source: OriginalData) -> None:
     source.raft_log, source.snapshot_index = raft_files.log, raft_files.snapshot_end.index
     source.compared = {source.info.node_id: source.place}
     snapshot = raft_files.snapshot
-    replay = Replay({}, {}) if snapshot is None else Replay(*read_snapshot(snapshot.read_bytes(), str(snapshot)))
+    clients, channels = ({}, {}) if snapshot is None else read_snapshot(snapshot.read_bytes(), str(snapshot))
+    replay = Replay(clients, channels, source.reading.max_subs)
     with _salvaging(source):
         replay.run(source.log)
         source.log_end = log_end(raft_files)

@@ -57,10 +57,11 @@ def delete(channel_id=0):
     return of_channel(channel_id, operation(DELETE, 9, channel="foo"))
 
 
-def replayed(*entries, replay=None):
+def replayed(*entries, replay=None, max_subs=0):
     """Replay `entries`. By default the clients a, b and c are connected, and `foo` has ID 7 and messages 1 to 3."""
     if replay is None:
         replay, entries = Replay({}, {}), (*map(connect, "abc"), of_channel(7, publish(3)), *entries)
+    replay.max_subs = {"foo": max_subs}.__getitem__
     replay.run(lambda: map(RaftOperation.FromString, entries))
     return replay
 
@@ -162,6 +163,32 @@ def test_durables_whose_joined_names_are_equal():
 def test_too_many_subscriptions(entries, expected):
     """O530: a request was refused if the next one was offered the same ID, unless it resumed a durable."""
     assert "".join(subscriptions(replayed(*entries))) == expected
+
+
+@pytest.mark.parametrize(
+    ("max_subs", "later", "expected"),
+    [
+        pytest.param(2, [], "ij", id="at the limit"),
+        pytest.param(3, [], "ijk", id="below the limit"),
+        pytest.param(1, [], "ijk", id="limit was higher"),
+        pytest.param(0, [], "ijk", id="limit is unknown"),
+        pytest.param(2, [progress("k", [1])], "ijk", id="served"),
+        pytest.param(2, [end(CLOSE, "a", "k")], "ijk", id="closed"),
+        pytest.param(2, [subscribe("a", "l", number=4)], "ijkl", id="ID was used"),
+    ],
+)
+def test_configured_limit_decides_only_without_evidence(max_subs, later, expected):
+    """O530: no later request shows whether a channel's last one was refused."""
+    entries = [subscribe("a", inbox, durable=inbox, number=number) for number, inbox in enumerate("ijk", 1)]
+    replay = replayed(*entries, *later, max_subs=max_subs)
+    assert "".join(subscriptions(replay)) == expected
+    dropped = ["dropped: the original refuses it with max_subs 2"] * ("k" not in expected)
+    assert [change.what for change in replay.changes] == dropped
+
+
+def test_restored_subscriptions_do_not_count_towards_the_limit():
+    replay = replayed(subscribe("a", "j", number=2), replay=from_snapshot(sub_state(1, "a", "i")), max_subs=1)
+    assert list(subscriptions(replay)) == ["i", "j"]
 
 
 def test_refused_member_does_not_keep_a_queue_group_online():

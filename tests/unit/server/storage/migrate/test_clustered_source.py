@@ -5,6 +5,7 @@ Messages come from its files, and everything else from its Raft log.
 
 import pytest
 
+from server.config.model import StoreLimits
 from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
@@ -54,6 +55,15 @@ def test_log_behind_the_snapshot(log, tmp_path):
     (durable,) = state.subscriptions.values()
     assert (durable.floor, durable.last_sent, list(durable.acked.ranges())) == (4, 7, [])
     assert not state.progress_is_exact
+
+
+def test_limit_of_the_channel_decides_on_the_last_request(log, tmp_path):
+    for number, inbox in enumerate("ij", 2):
+        log.entry(operation(SUBSCRIBE, 3, protobuf(protobuf("me", "foo", "", inbox, 1, 30), f"ack.{inbox}", number)))
+    log.write()
+    limits = StoreLimits(channels={"foo": {"max_subs": 1}}).rules()
+    with opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log", limits=limits)) as source:
+        assert [stored.state.inbox for stored in source.channels["foo"].subscriptions.values()] == ["in", "i"]
 
 
 def test_names_that_are_no_utf8(log, tmp_path):
