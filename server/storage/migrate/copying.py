@@ -3,9 +3,10 @@
 The *source* is that data, and the *target* receives the messages. A *run* is a series of consecutive messages.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Protocol
 
@@ -14,7 +15,7 @@ from store.encryption.payloads import PayloadCipher
 from store.entries.message import timestamp_ns
 from store.errors import CorruptionError, EncryptedSourceError
 from store.machine.state import Channel, State
-from store.migrate.messages import Loss, MessageReader, Run, packed
+from store.migrate.messages import FILL_MAX, Loss, MessageReader, Run, packed
 from store.migrate.original_pb2 import Message
 from store.migrate.record import VERSION_FIELD, Buffer, read_record
 from store.migrate.slice_index import ENTRY, SliceIndex
@@ -213,15 +214,34 @@ def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target
     """Copy the messages that are only in a clustered node's Raft log so far, and may have been acknowledged."""
     if all(source.channels[name].last_seq < max(reader.next_seq, 1) for name, reader in readers.items()):
         return
+    published: set[str] = set()
     for position, operation in enumerate(source.log()):
-        batch = operation.publish.messages
-        for last in map(Message.FromString, batch[-1:]):
-            reader = readers.get(last.subject)
-            if reader is None or last.sequence < reader.next_seq or position < source.deletions.get(last.subject, 0):
+        batch: Iterable[bytes] = operation.publish.messages
+        for last in map(Message.FromString, operation.publish.messages[-1:]):
+            name = last.subject
+            if name not in readers or position < source.deletions.get(name, 0):
                 continue
-            if not source.channels[last.subject].is_newer_than(operation.channel_id):
+            if source.channels[name].is_newer_than(operation.channel_id):
+                continue
+            reader = readers[name]
+            if last.sequence >= reader.next_seq:
+                if name in published:  # a gap before the log's first batch may be messages that this node lacks
+                    batch = chain(_skipped(reader.next_seq, operation.publish.messages[0]), batch)
                 for run in packed(run for encoded in batch for run in reader.take(encoded, str(source.raft_log))):
-                    _append(target, reader.channel, run)
+                    _append(target, name, run)
+            published.add(name)
+
+
+def _skipped(next_seq: int, encoded: bytes) -> Iterator[bytes]:
+    """Yield the empty messages that the original stores for the sequences from `next_seq` up to the message `encoded`.
+
+    Its leader uses up the sequences of a whole batch of publishes when it refuses one of them, as for max_channels.
+    """
+    following = Message.FromString(encoded)
+    if following.sequence - next_seq > FILL_MAX:
+        return  # the reader reports this as damage
+    for seq in range(next_seq, following.sequence):
+        yield Message(sequence=seq, subject=following.subject, timestamp=following.timestamp).SerializeToString()
 
 
 def _append(target: Target, name: str, run: Run) -> None:

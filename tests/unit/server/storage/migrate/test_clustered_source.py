@@ -21,7 +21,7 @@ from tests.support.original_cluster import (
     operation,
     snapshot,
 )
-from tests.support.original_store import OriginalStore, message, protobuf, sub_state
+from tests.support.original_store import EPOCH_NS, OriginalStore, message, protobuf, sub_state
 from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 CLIENT = protobuf("me", "hb", b"conn", 1, 5, 3)
@@ -113,6 +113,24 @@ def test_node_that_lacks_messages(log, tmp_path):
     """Another one may have them."""
     log.entry(publish("foo", 9)).write()
     with pytest.raises(CorruptionError, match="a message with sequence 7, found a gap from 7 to 8"):
+        examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), QUIET)
+
+
+def test_sequences_that_the_leader_skipped(log, tmp_path):
+    """O530: no node has messages that are missing between two log entries. The original stores empty ones."""
+    log.entry(publish("foo", 6)).entry(publish("foo", 9, 10)).write()
+    report = import_data(
+        opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), tmp_path / "new", None, QUIET
+    )
+    empty = {seq: message(seq, "foo", b"", time_ns=EPOCH_NS + 9_000_000) for seq in (7, 8)}
+    assert imported(tmp_path / "new")[1]["foo"] == {seq: message(seq, "foo") for seq in range(3, 11)} | empty
+    assert report.losses == []
+
+
+def test_damaged_sequence_in_the_log_is_not_filled(log, tmp_path):
+    """The original's log has no checksums."""
+    log.entry(publish("foo", 6)).entry(operation(PUBLISH, 2, field(1, message(2**40, "foo", time_ns=1)))).write()
+    with pytest.raises(CorruptionError, match="a message with sequence 7, found a gap"):
         examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), QUIET)
 
 
