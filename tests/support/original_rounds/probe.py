@@ -5,7 +5,6 @@ A *consumer* is a subscription or a whole queue group, because timing decides wh
 """
 
 import contextlib
-import itertools
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -125,10 +124,13 @@ class Probe:
 
     async def _recovered_state(self) -> None:
         """Wait without acks until the subscribers have received what is pending, and what they have room for."""
-        consumers = await self._settled(
-            lambda one: len(self._received(one)) == one.pending_count and (one.is_full or not one.has_backlog)
-        )
-        for name, one in consumers.items():
+
+        def has_all(one: Consumer) -> bool:
+            received = self._received(one)
+            is_current = max(received, default=0) <= one.last_sent  # the endpoint may lag behind the deliveries
+            return is_current and len(received) == one.pending_count and (one.is_full or not one.has_backlog)
+
+        for name, one in (await self._settled(has_all)).items():
             self._view[f"{name}: members"] = sorted([member[key] for key in MEMBER_FIELDS] for member in one.members)
             self._view[f"{name}: last_sent"] = one.last_sent
             # The original counts messages that limits have removed until the consumer resumes. It never delivers them.
@@ -204,25 +206,3 @@ class Probe:
         new = {seq: is_marked for seq, is_marked in self._received(consumer).items() if seq not in self._seen[name]}
         self._seen[name].update(new)
         return [f"{seq}{'r' * is_marked}" for seq, is_marked in sorted(new.items())]
-
-
-def differences(reference: View, actual: View, *, marking: View | None = None) -> list[str]:
-    """Describe each observation that differs.
-
-    `marking` is one of the two views, and belongs to this server. It may mark a delivery as redelivered that the other
-    view has as new, because this server marks all that may have been delivered (B366): after a crash or a restore, and
-    after the import of a cluster, whose log lacks the last second of deliveries.
-    """
-    plain = reference if marking is actual else actual
-
-    def agree(name: str) -> bool:
-        if marking is not None and DELIVERIES in name and name in plain and name in marking:
-            pairs = itertools.zip_longest(plain[name], marking[name])
-            return all(marked in (one, f"{one}r") for one, marked in pairs)
-        return reference.get(name) == actual.get(name)
-
-    return [
-        f"{name}: expected {reference.get(name, 'nothing')}, found {actual.get(name, 'nothing')}"
-        for name in reference | actual
-        if not agree(name)
-    ]

@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import Final
 
 from tests.support.original_rounds.clients import Memory, Subscriber
+from tests.support.original_rounds.comparison import restart_of_original
 from tests.support.original_rounds.ledger import label
 from tests.support.original_rounds.plan import WITH_SNAPSHOT, Setup
 from tests.support.original_rounds.probe import View
 from tests.support.original_rounds.site import Site, until
-from tests.support.original_rounds.steps import Round, restart_of_original
+from tests.support.original_rounds.steps import Round
 
 DIRECTORY: Final = Path(__file__).resolve().parents[2] / "releases" / "original"
 EXPECTED: Final = "expected.json"

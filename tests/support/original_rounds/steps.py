@@ -15,9 +15,10 @@ from typing import Final
 from tests.support import warm_python
 from tests.support.original_rounds import ledger
 from tests.support.original_rounds.clients import Clients, Memory
-from tests.support.original_rounds.probe import Probe, View, channels_of, differences, read_messages, wait_for_expiry
+from tests.support.original_rounds.comparison import differences, observe, restart_of_original
+from tests.support.original_rounds.probe import View, channels_of, read_messages, wait_for_expiry
 from tests.support.original_rounds.site import KEY, POLL_S, Node, Site, ViolationError, until
-from tests.support.original_rounds.traffic import ANY_START, FIXED_START, Traffic
+from tests.support.original_rounds.traffic import Traffic
 
 OWN: Final = "stan..data"
 ORIGINAL_FILES: Final = ("server.dat", "clients.dat", "*/subs.dat", "*/msgs.[0-9]*")
@@ -32,38 +33,6 @@ def require_none(problems: Sequence[str]) -> None:
         raise ViolationError("\n".join(problems))
 
 
-async def observe(
-    site: Site, names: str, memory: Memory, *, is_original: bool, is_after_snapshot: bool = False
-) -> tuple[View, Clients]:
-    """Start these nodes for the clients in `memory`. Return the view, and the clients for further use."""
-    clients = await Clients.attach(site.nats.url, memory)
-    try:
-        site.start(names, is_original=is_original)
-        probe = Probe(await site.leader(), clients, site.setup, is_after_snapshot=is_after_snapshot)
-        return await probe.run(), clients
-    except BaseException:
-        await clients.nats.close()
-        raise
-
-
-async def restart_of_original(reference: Site, names: str, memory: Memory, *, is_corrected: bool = True) -> View:
-    """Return the view of the original when it restarts on a copy of its directories.
-
-    A restarting cluster node resolves start positions such as "new only" again, against the messages that its store
-    has by then, and so skips messages. The corrected reference has an empty store, which the original refills from its
-    log in the right order. It cannot do that after a snapshot, so subscriptions then start at the first message.
-    """
-    if is_corrected and reference.setup.is_clustered and not reference.has_snapshot:
-        for channel in [path for name in names for path in reference.homes[name].glob("store/*") if path.is_dir()]:
-            shutil.rmtree(channel)
-    with reference:
-        view, clients = await observe(
-            reference, names, memory, is_original=True, is_after_snapshot=reference.has_snapshot
-        )
-        await clients.nats.close()
-    return view
-
-
 class Round:
     """Each method `step_NAME` is a step of `plan.STEPS`. It begins and ends with a serving installation."""
 
@@ -72,6 +41,7 @@ class Round:
         self.chance = random.Random(f"round {seed}")
         self.timeline: list[str] = []
         self.clients: Clients | None = None
+        self._steps: Sequence[str] = ()
         self._at_switch: tuple[str, Memory, Site] | None = None
         """The nodes that were replaced first, the clients at that time, and a copy of the original's files."""
 
@@ -83,6 +53,7 @@ class Round:
         await self.traffic(self.chance.randint(15, 60))
 
     async def run(self, steps: Sequence[str]) -> None:
+        self._steps = steps
         for number, step in enumerate(steps, 1):
             self.timeline.append(step)
             await getattr(self, f"step_{step.replace('-', '_')}")()
@@ -96,8 +67,8 @@ class Round:
 
     async def traffic(self, count: int) -> Traffic:
         leader = await self.site.leader()
-        starts = FIXED_START if leader.is_original and self.site.has_snapshot else ANY_START
-        traffic = Traffic(self.clients, self.chance, self.timeline, starts)
+        is_after_snapshot = leader.is_original and self.site.has_snapshot
+        traffic = Traffic(self.clients, self.chance, self.timeline, is_after_snapshot=is_after_snapshot)
         await traffic.run(count)
         if leader.is_original and self.site.setup.is_clustered:
             # A restart loses the messages of a queue member that has left, unless their transfer is in the log.
@@ -162,8 +133,7 @@ class Round:
                 if len(serving := site.serving()) > 1 or (serving and serving[0] is not site.nodes["a"]):
                     raise ViolationError(f"old files serve beside a newer cluster: {[one.name for one in serving]}")
                 await asyncio.sleep(5 * POLL_S)
-            joined = [name for name in others if site.nodes[name].has_been_ready and channels_of(site.nodes[name])]
-            site.stop(waiting := [name for name in others if name not in joined])
+            site.stop(waiting := [name for name in others if not channels_of(site.nodes[name])])
             site.homes |= {name: home.with_name(name) for name in waiting}
             site.start(waiting, is_original=False)
             await self._wait_for_followers()
@@ -235,12 +205,10 @@ class Round:
         await self._wait_for_followers()
         site.stop(ours)
         back = site.new_path("exported")
-        words = (
-            ["--dir", back, "--nodes", ",".join(ids.values())]
-            if site.setup.is_clustered
-            else ["--dir", back / "a/store"]
-        )
-        (back.parent if site.setup.is_clustered else back / "a").mkdir(parents=True, exist_ok=True)
+        words = ["--dir", back, "--nodes", ",".join(ids.values())]
+        if not site.setup.is_clustered:
+            (back / "a").mkdir(parents=True)
+            words = ["--dir", back / "a/store"]
         self._command("server", "export", "stan-file", *self._sources(ours), *words)
         await self.close()
         expected, clients = await observe(site, ours, self.clients.memory, is_original=False)
@@ -320,7 +288,9 @@ class Round:
         usual = self.site.options(name, is_original=True)
         file.write_text('streaming {store_limits {channels {">": {max_inactivity: "1ms"}}}}')
         words = chance.choice((usual, usual, [*usual, "-sc", str(file)], ["-sc", str(file)], []))
-        extras = (["-mi", "1ms"], ["-mm", "1"], ["-file_truncate_bad_eof"], ["-file_parallel_recovery", "4"])
+        extras = [["-mi", "1ms"], ["-file_truncate_bad_eof"], ["-file_parallel_recovery", "4"]]
+        if "undo" not in self._steps:  # even a failed start applies the limit to the original's own files
+            extras.append(["-mm", "1"])
         return [*words, *(word for extra in extras if chance.random() < 0.25 for word in extra)]
 
     def _digests(self, name: str) -> dict[str, str]:

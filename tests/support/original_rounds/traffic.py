@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-from collections.abc import Sequence
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
@@ -14,8 +13,7 @@ CLIENT_IDS: Final = ("ann", "bob", "cy", "dee")
 CHANNELS: Final = {"orders": 6, "jobs.eu": 4, "few": 3, FULL: 2, IDLE: 2, "rare": 1}
 """The weight of each channel. With limits, one of them exceeds `max_channels`."""
 
-ANY_START: Final = (pb.NewOnly, pb.LastReceived, pb.First, pb.First, pb.SequenceStart)
-FIXED_START: Final = (pb.First,)
+STARTS: Final = (pb.NewOnly, pb.LastReceived, pb.First, pb.First, pb.SequenceStart)
 
 ACK_WAIT_S: Final = 1
 """The shortest ack wait. A client can observe a pending set only through redeliveries."""
@@ -25,13 +23,20 @@ PAUSE_S: Final = 1.15
 
 
 class Traffic:
-    """Each public method other than `run` is one action of an application."""
+    """Each public method other than `run` is one action of an application.
 
-    def __init__(self, clients: Clients, chance: random.Random, timeline: list[str], starts: Sequence[int]) -> None:
+    `is_after_snapshot` avoids requests that a restart of the original misreads after a Raft snapshot. It resolves start
+    positions again, and does not count the snapshot's subscriptions towards `max_subs`.
+    """
+
+    def __init__(
+        self, clients: Clients, chance: random.Random, timeline: list[str], *, is_after_snapshot: bool
+    ) -> None:
         self._clients = clients
         self._chance = chance
         self._timeline = timeline
-        self._starts = starts
+        self._starts = (pb.First,) if is_after_snapshot else STARTS
+        self._channels = CHANNELS | {FULL: 0} if is_after_snapshot else CHANNELS
 
     async def run(self, count: int) -> None:
         weights = {
@@ -140,7 +145,7 @@ class Traffic:
         return self._clients.connected[client_id]
 
     def _channel(self) -> str:
-        return self._chance.choices(list(CHANNELS), list(CHANNELS.values()))[0]
+        return self._chance.choices(list(self._channels), list(self._channels.values()))[0]
 
     def _inbox(self) -> str:
         return self._chance.choice(list(self._clients.memory.subscribers) or [""])
