@@ -138,6 +138,7 @@ class Takeover:
             key=bytes(encryption.key.texts[0]) if encryption.is_on else b"",
             is_plain=encryption.encrypt is False and not encryption.key,
             log_path=self._log_path,
+            limits=self._options.limits.rules(),
         )
         self._source = source = read_data(self._directory, self._info, reading)
         source.confirm = self._confirm
