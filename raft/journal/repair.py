@@ -37,6 +37,8 @@ class ReadableRecords:
     """The sequence number of the last frame that was read."""
     term: int = 0
     entries: dict[int, LogEntry] = field(default_factory=dict)
+    losses: list[str] = field(default_factory=list)
+    """A description of each loss that has been found so far."""
     _newest: int = 0
     """The highest sequence number in any valid frame header.
 
@@ -59,7 +61,7 @@ class ReadableRecords:
         return self._gap_at or (self._stopped_at if is_short else None)
 
     def feed(self, file: Path, data: bytes) -> None:
-        """Read the frames of the next segment, and log each unreadable byte range between two frames."""
+        """Read the frames of the next segment, and record each unreadable byte range between two frames."""
         at = 0
         while True:
             frame = read_frame(data, at, self.seed)
@@ -74,17 +76,15 @@ class ReadableRecords:
                 at = newer[0]
                 continue
             if self._stopped_at is not None and header.sequence > self.sequence + 1:
-                logger.error(
-                    "dropped unreadable journal data: from byte %d of %s up to byte %d of %s",
-                    self._stopped_at[1], self._stopped_at[0], at, file,
-                )  # fmt: skip
+                start = f"byte {self._stopped_at[1]} of {self._stopped_at[0]}"
+                self.losses.append(f"dropped unreadable journal data: from {start} up to byte {at} of {file}")
                 self._gap_at = self._gap_at or self._stopped_at
             self._stopped_at, self.sequence = None, header.sequence
             try:
                 for record in decode_records(frame.content, header.record_bytes, file=file, offset=at + HEADER_BYTES):
                     self._apply(decrypt_record(record, self.cipher, file=file, offset=at + HEADER_BYTES))
             except CorruptionError as error:
-                logger.error("dropped unreadable journal data: %s", error)  # noqa: TRY400
+                self.losses.append(f"dropped unreadable journal data: {error}")
                 self._gap_at = self._gap_at or (file, at)
             at += header.frame_bytes
 
@@ -108,26 +108,29 @@ class ReadableRecords:
         self.entries = {known: entry for known, entry in self.entries.items() if known < index}
 
     def entries_after(self, applied_index: int) -> list[LogEntry]:
-        """Return the consecutive entries after `applied_index`, up to the first missing one, and log any loss."""
+        """Return the consecutive entries after `applied_index`, up to the first missing one, and record any loss."""
         found: list[LogEntry] = []
         while (entry := self.entries.get(applied_index + len(found) + 1)) is not None:
             found.append(entry)
         last, last_readable = applied_index + len(found), max(self.entries, default=0)
         if last_readable > last:
-            logger.error(
-                "dropped entries %d to %d of the journal: the first is unreadable, and the others depend on it",
-                last + 1, last_readable,
-            )  # fmt: skip
+            self.losses.append(
+                f"dropped entries {last + 1} to {last_readable} of the journal: the first is unreadable, and the others"
+                " depend on it"
+            )
         if self.lost_end is not None:
-            logger.error(
-                "dropped the end of the journal, which is unreadable from byte %d of %s: any entries after %d are lost",
-                self.lost_end[1], self.lost_end[0], last,
-            )  # fmt: skip
+            file, offset = self.lost_end
+            self.losses.append(
+                f"dropped the end of the journal, which is unreadable from byte {offset} of {file}: any entries after"
+                f" {last} are lost"
+            )
         return found
 
 
-def read_entries_after(directory: Path, applied_index: int, cipher: EntryCipher | None = None) -> list[LogEntry]:
-    """Return the consecutive readable entries after `applied_index` from a possibly corrupt journal.
+def read_entries_after(
+    directory: Path, applied_index: int, cipher: EntryCipher | None = None
+) -> tuple[list[LogEntry], list[str]]:
+    """Return the consecutive readable entries after `applied_index` from a possibly corrupt journal, and the losses.
 
     The journal is not modified, and must not be written to meanwhile. `cipher` decrypts encrypted entries. Raises
     CorruptionError if the identity file is missing or corrupt, and OSError.
@@ -135,7 +138,8 @@ def read_entries_after(directory: Path, applied_index: int, cipher: EntryCipher 
     identity = read_identity(directory)
     if identity is None:
         raise CorruptionError(directory / IDENTITY_FILE, 0, expected="the identity of a journal", found="no file")
-    return _readable(directory, journal_seed(identity.incarnation), cipher).entries_after(applied_index)
+    readable = _readable(directory, journal_seed(identity.incarnation), cipher)
+    return readable.entries_after(applied_index), readable.losses
 
 
 def _readable(directory: Path, seed: int, cipher: EntryCipher | None) -> ReadableRecords:
@@ -167,6 +171,8 @@ def repair_journal(directory: Path, applied_index: int, applied_term: int, ciphe
     numbers = sorted(segment_numbers(directory))
     readable = _readable(directory, seed, cipher)
     entries = readable.entries_after(applied_index)
+    for loss in readable.losses:
+        logger.error("%s", loss)
     term = max(readable.term, applied_term, *(entry.term for entry in entries))
     _write(
         directory, lock, readable, _build_log(entries, applied_index, applied_term, term), max(numbers, default=0) + 1

@@ -3,14 +3,16 @@
 import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from raft.errors import RaftError
 from server.admin.output import AsJson, clean, counted, show
+from server.cli.file_errors import explained_file_errors
 from server.cli.import_command import KeyFile, new_app, read_key
 from server.cli.printing import fail, print_output
+from server.cli.progress import shown_phases
 from server.config.cluster import ClusterOptions
 from server.config.pasted_text import check_path
 from server.config.units import quote
@@ -20,6 +22,8 @@ from server.storage.migrate.exporting import ExportOptions, ExportReport, export
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.errors import StoreError
+
+SPACE_ADVICE: Final = "the export needs room for a copy of each source directory, and for the data of each node"
 
 app = new_app("export", "Export the data of this server for NATS Streaming Server (the original).")
 app.callback()(lambda: None)  # otherwise Typer would omit the name of the only subcommand
@@ -64,7 +68,8 @@ def stan_file(
             node_ids=_node_ids(nodes),
             discover_prefix=discover_prefix,
         )
-        report = export_data(_with_log_paths(sources, source_log_path), directory, options)
+        with explained_file_errors(directory, SPACE_ADVICE), shown_phases() as begin:
+            report = export_data(_with_log_paths(sources, source_log_path), directory, options, begin)
     except (ServerError, StoreError, RaftError, OptionError, OSError) as error:
         raise typer.Exit(fail(f"nats-streaming-server export: {clean(str(error))}")) from error
     if as_json:

@@ -3,7 +3,7 @@
 import json
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Annotated, Final, NoReturn
@@ -13,12 +13,15 @@ from pydantic import SecretStr
 
 from raft.errors import RaftError
 from server.admin.output import AsJson, clean, show
+from server.cli.file_errors import explained_file_errors
 from server.cli.printing import fail, print_output
+from server.cli.progress import shown_phases
 from server.config.encryption import KEY_VARIABLE, EncryptionOptions, KeyText
 from server.config.files import read_secret
 from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.errors import OptionError, ServerError
+from server.storage.migrate.copying import Progress
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.report import ImportReport, LogReport
 from server.storage.migrate.source import OriginalData, ReadOptions
@@ -116,7 +119,7 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     if ahead:
         if any((sources[1:], directory, dry_run, drop_damaged, source_log_path, clustered, node_id, log_path)):
             _abort("--ahead takes one directory, and only --key-file, --not-encrypted, --file-crc-poly and --json")
-        with _exit_on_error(is_clustered=False), _progress() as progress:
+        with _exit_on_error(sources[0], is_clustered=False), _progress() as progress:
             reading = _read_options(drop_damaged, key_file, not_encrypted, None, file_crc_poly)
             key = EncryptionOptions(encrypt=True, key=KeyText(reading.key.decode())).operator_key()
             count = import_ahead(sources[0], reading, key, progress)
@@ -127,7 +130,7 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     log_paths: Sequence[Path | None] = source_log_path or [None] * (len(sources) == 1)
     if len(log_paths) != len(sources):
         _abort("pass one --source-log-path for each directory, in the same order")
-    with _exit_on_error(is_clustered=source_log_path is not None):
+    with _exit_on_error(directory, is_clustered=source_log_path is not None):
         nodes = [
             (source, _read_options(drop_damaged, key_file, not_encrypted, path, file_crc_poly))
             for source, path in zip(sources, log_paths, strict=True)
@@ -164,7 +167,7 @@ def stan_sql(  # noqa: PLR0913, PLR0917  options of a command
     from server.storage.migrate.database import opened  # noqa: PLC0415  only this command needs it
 
     node = _cluster_settings(directory, clustered, node_id, log_path, dry_run=dry_run)
-    with _exit_on_error(is_clustered=source_log_path is not None):
+    with _exit_on_error(directory, is_clustered=source_log_path is not None):
         read_options = _read_options(drop_damaged, key_file, not_encrypted, source_log_path, IEEE)
         options = SqlOptions(driver=sql_driver, source=SecretStr(sql_source))
         _run_import(opened(options, read_options), directory, node, as_json=as_json)
@@ -233,10 +236,11 @@ def read_key(file: Path | None) -> bytes:
 
 
 @contextmanager
-def _exit_on_error(*, is_clustered: bool) -> Iterator[None]:
+def _exit_on_error(target: Path | None, *, is_clustered: bool) -> Iterator[None]:
     """Turn an expected exception into a one-line error, with advice where there is any, and exit with status 1."""
     try:
-        yield
+        with explained_file_errors(target, "free some space, and run the same command again to continue"):
+            yield
     except CorruptionError as error:
         if is_clustered:
             _abort(f"{error}; import another node: this one is damaged, or was stopped while receiving a snapshot")
@@ -249,29 +253,21 @@ def _exit_on_error(*, is_clustered: bool) -> Iterator[None]:
 
 
 @contextmanager
-def _progress() -> Iterator[Callable[[int, int], None]]:
-    if not sys.stderr.isatty():
-        yield lambda _done, _total: None
-        return
-    from rich.console import Console  # noqa: PLC0415  only a terminal needs it
-    from rich.progress import (  # noqa: PLC0415
-        BarColumn,
-        DownloadColumn,
-        Progress,
-        TimeRemainingColumn,
-        TransferSpeedColumn,
-    )
-
-    columns = (BarColumn(bar_width=None), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True, expand=True) as bar:
-        task = bar.add_task("")
-        shown = 0
+def _progress() -> Iterator[Progress]:
+    """Show the three phases of an import. Only the second, which reads the messages, reports how far it is."""
+    with shown_phases() as begin:
+        advance = begin("Reading the clients and subscriptions", None)
+        shown: int | None = None
 
         def update(done: int, total: int) -> None:
-            nonlocal shown
-            if done - shown >= REFRESH_BYTES or done == total:
+            nonlocal advance, shown
+            if shown is None:
+                advance, shown = begin("Reading the messages", total), 0
+            if shown < total <= done:
+                advance, shown = begin("Finishing", None), total
+            elif done - shown >= REFRESH_BYTES:
+                advance(done - shown)
                 shown = done
-                bar.update(task, completed=done, total=total)
 
         yield update
 

@@ -1,4 +1,4 @@
-"""Repairs a damaged store by dropping unreadable data and logging each loss (O556).
+"""Repairs a damaged store by dropping unreadable data and reporting each loss (O556).
 
 No other process may have the store open. Repair is only for a standalone server, because the repaired state does not
 match the Raft log.
@@ -10,7 +10,7 @@ channel's messages. Damage to LMDB's own page structure cannot be repaired.
 """
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -44,11 +44,20 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+OnLoss = Callable[[str], None]
 
-def repair_store(directory: Path, operator_key: OperatorKey | None = None) -> tuple[int, int] | None:
+
+def repair_store(
+    directory: Path,
+    operator_key: OperatorKey | None = None,
+    on_loss: OnLoss = logger.error,
+    on_read: Callable[[int], None] = lambda _size: None,
+) -> tuple[int, int] | None:
     """Repair the store in `directory`. Return the index and term of its last entry, or None if there is no store.
 
-    This reads the whole store. `operator_key` decrypts an encrypted store.
+    This reads the whole store. `operator_key` decrypts an encrypted store. `on_loss` receives a description of each
+    loss before the data is dropped, so that an interrupted repair conceals none. `on_read` receives the size of each
+    block of messages that is checked.
 
     Raises CorruptionError if the store cannot be repaired, or EncryptionKeyError, FormatVersionError or StoreError.
     """
@@ -61,26 +70,26 @@ def repair_store(directory: Path, operator_key: OperatorKey | None = None) -> tu
         with open_handle(directory) as handle:
             if handle.stat()["entries"] == 0:
                 return None
-            return _repair(
-                environment_of(handle, str(path), lambda keys: stored_keyring(keys, operator_key), is_synced=True)
-            )
+            opened = environment_of(handle, str(path), lambda keys: stored_keyring(keys, operator_key), is_synced=True)
+            return _repair(opened, on_loss, on_read)
 
 
-def _repair(environment: Environment) -> tuple[int, int]:
-    _restore_channels(environment)
+def _repair(environment: Environment, on_loss: OnLoss, on_read: Callable[[int], None]) -> tuple[int, int]:
+    _restore_channels(environment, on_loss)
     damages: list[CorruptionError] = []
     state, index, term = load(environment, damages.append)
     for damage in damages:
-        logger.error("dropped a record that cannot be used: %s", damage)
+        on_loss(f"dropped a record that cannot be used: {damage}")
     if damages:
+        on_loss("all clients are closed and must connect again: the dropped records may include subscriptions")
         _close_clients(state)
         _write_records(environment, state, index, term)
     with environment.handle.begin(write=True) as transaction:
-        _repair_messages(environment, transaction, state)
+        _repair_messages(environment, transaction, state, on_loss, on_read)
     return index, term
 
 
-def _restore_channels(environment: Environment) -> None:
+def _restore_channels(environment: Environment, on_loss: OnLoss) -> None:
     """Rebuild each damaged channel record for which a readable message provides the channel's name.
 
     This runs first, because a channel's subscriptions and messages cannot be loaded without its record.
@@ -97,11 +106,10 @@ def _restore_channels(environment: Environment) -> None:
             channel = _rebuild_channel(environment, transaction, *layout.ID_KEY.unpack(key))
             if channel is not None:
                 transaction.put(key, records.seal(key, records.encode_channel(channel)), db=database)
-                logger.error(
-                    "rebuilt the record of channel %s from its messages %d to %d,"
-                    " which may include messages that limits had removed: %s",
-                    channel.name, channel.first_seq, channel.last_seq, damage,
-                )  # fmt: skip
+                on_loss(
+                    f"rebuilt the record of channel {channel.name} from its messages {channel.first_seq} to"
+                    f" {channel.last_seq}, which may include messages that limits had removed: {damage}"
+                )
 
 
 def _rebuild_channel(
@@ -118,7 +126,7 @@ def _rebuild_channel(
         found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
         if found_id != channel_id:
             break
-        with suppress(CorruptionError):  # `_repair_messages` logs damaged blocks later
+        with suppress(CorruptionError):  # `_repair_messages` reports damaged blocks later
             data = decode_block(*cursor.item(), environment.data_path, environment.keyring)
             name = name or message.subject(block.split(data)[0])
             if not first:
@@ -139,7 +147,6 @@ def _rebuild_channel(
 
 
 def _close_clients(state: State) -> None:
-    logger.error("all clients are closed and must connect again: the dropped records may include subscriptions")
     for client_id in list(state.clients):
         clients.close(state, CloseClient(client_id))
     for group in list(state.groups.values()):
@@ -191,28 +198,32 @@ class _Messages:
             self.next_seq = seq
 
 
-def _repair_messages(environment: Environment, transaction: "lmdb.Transaction[bytes]", state: State) -> None:
+def _repair_messages(
+    environment: Environment,
+    transaction: "lmdb.Transaction[bytes]",
+    state: State,
+    on_loss: OnLoss,
+    on_read: Callable[[int], None],
+) -> None:
     """Delete damaged blocks and blocks of unknown channels, and fill the gaps with placeholders."""
     database = environment.databases[layout.MESSAGES]
     found = {number: _Messages(channel.first_seq) for number, channel in state.channels_by_id.items()}
     dropped_keys = []
     for key, value in transaction.cursor(database):
+        on_read(len(value))
         channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
         try:
             data = decode_block(key, value, environment.data_path, environment.keyring)
         except CorruptionError as error:
-            logger.error("dropped messages that cannot be read: %s", error)  # noqa: TRY400
+            on_loss(f"dropped messages that cannot be read: {error}")
             dropped_keys.append(key)
             continue
         if channel_id in found:
             found[channel_id].add(first_seq, data)
         else:
             last_seq = first_seq + block.count(data) - 1
-            logger.error(
-                "dropped messages %d to %d: the record of their channel (ID %d) is lost",
-                first_seq,
-                last_seq,
-                channel_id,
+            on_loss(
+                f"dropped messages {first_seq} to {last_seq}: the record of their channel (ID {channel_id}) is lost"
             )
             dropped_keys.append(key)
     for key in dropped_keys:
@@ -223,7 +234,7 @@ def _repair_messages(environment: Environment, transaction: "lmdb.Transaction[by
         if not messages.lost:
             continue
         for first_seq, last_seq, time_ns in messages.lost:
-            logger.error("messages %d to %d of channel %s are lost", first_seq, last_seq, channel.name)
+            on_loss(f"messages {first_seq} to {last_seq} of channel {channel.name} are lost")
             for key, data in _placeholders(channel, first_seq, last_seq, time_ns):
                 transaction.put(key, data, db=database)
                 messages.size += block.message_bytes(data)

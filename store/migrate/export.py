@@ -10,9 +10,12 @@ every term and index of such a node, and is used in three ways:
 """
 
 import json
+import struct
 import zlib
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, count
+from operator import add, attrgetter
 from typing import Final
 
 import msgpack
@@ -23,7 +26,7 @@ from store.migrate import original_pb2 as pb
 from store.migrate.bolt import bolt_file
 from store.migrate.raft_log import LOGS, VOTER
 from store.migrate.record import HEAD, SIZE_BITS, VERSION, VERSION_FIELD, crc_by_table
-from store.migrate.slice_index import CHECKSUM_BYTES, ENTRY
+from store.migrate.slice_index import ENTRY
 from store.migrate.stored import CLIENT_ADDED, SNAPSHOT_SIZE_BYTES, SUB_NEW, SUB_SENT
 
 FILE_HEAD: Final = VERSION_FIELD.pack(VERSION)
@@ -37,6 +40,8 @@ POSITION_MARGIN: Final = 1_000_000
 SNAPSHOT_BYTES_MIN: Final = 1800
 """The original's timeout for installing a snapshot, including all its messages, is proportional to this size."""
 
+_INDEX_FIELDS: Final = struct.Struct(ENTRY.format[:-1])
+_INDEX_CHECKSUM: Final = struct.Struct("<I")
 _NO_OP: Final = 1
 _CRC64_ECMA: Final = 0xC96C5795D7870F42
 
@@ -45,9 +50,18 @@ def record(payload: bytes, kind: int = 0) -> bytes:
     return HEAD.pack(kind << SIZE_BITS | len(payload), zlib.crc32(payload)) + payload
 
 
-def index_entry(seq: int, offset: int, timestamp_ns: int, size: int) -> bytes:
-    fields = ENTRY.pack(seq, offset, timestamp_ns, size, 0)[:-CHECKSUM_BYTES]
-    return fields + zlib.crc32(fields).to_bytes(CHECKSUM_BYTES, "little")
+def message_records(first_seq: int, offset: int, messages: Sequence[bytes]) -> tuple[bytes, bytes]:
+    """Return the records of consecutive `messages`, to be written at `offset` of a message file, and their index.
+
+    An export spends most of its time here, so each step processes all messages without a loop in Python.
+    """
+    sizes = list(map(len, messages))
+    heads = map(HEAD.pack, sizes, map(zlib.crc32, messages))
+    offsets = accumulate(map(HEAD.size.__add__, sizes), initial=offset)
+    times = map(attrgetter("timestamp"), map(pb.Message.FromString, messages))
+    entries = list(map(_INDEX_FIELDS.pack, count(first_seq), offsets, times, sizes))
+    checksums = map(_INDEX_CHECKSUM.pack, map(zlib.crc32, entries))
+    return b"".join(map(add, heads, messages)), b"".join(map(add, entries, checksums))
 
 
 def record_file(records: Iterable[tuple[int, Message]]) -> bytes:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,9 @@ from store.migrate.stored import read_snapshot
 from tests.conformance.steps import settle
 from tests.integration.test_import import import_folder
 from tests.integration.test_jetstream_source import Application
+from tests.support.admin_process import Terminal
 from tests.support.nats_process import NatsProcess
+from tests.support.original_store import OriginalStore
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
@@ -125,6 +128,21 @@ async def test_unrecorded_deliveries_and_stale_copies_are_reported(tmp_path, mon
         monkeypatch.setattr(exporting, "open_copy", with_a_stale_copy)
         with pytest.raises(DataError, match='stale copy of channel "a"'):
             exporting.export_data([(server.directory, None)], tmp_path / "other", exporting.ExportOptions())
+
+
+def test_a_terminal_shows_every_phase(tmp_path):
+    OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 4))
+    old, new, back = (str(tmp_path / name) for name in ("old", "new", "back"))
+    for words, phases in (
+        (("import", "stan-file", old, "--dir", new), "Reading the clients.*Reading the messages.*Finishing.*start the"),
+        (
+            ("export", "stan-file", new, "--dir", back, "--nodes", "a,b"),
+            "Copying /.*Checking /.*Applying.*Writing the messages.*for each node.*Flushing.*Removing.*3 messages",
+        ),
+    ):
+        with Terminal(*words, module="server", columns=250) as terminal:
+            assert terminal.wait_end() == 0
+            assert re.search(phases, terminal.text, re.DOTALL), terminal.text
 
 
 @pytest.mark.parametrize("group", ["", "g"])

@@ -60,13 +60,13 @@ def in_process(*arguments: str, **variables: str) -> Done:
 class Terminal:
     """A command that runs on its own terminal, with all output recorded. Use it as a context manager."""
 
-    def __init__(self, *arguments: str, columns: int = 80, lines: int = 24) -> None:
+    def __init__(self, *arguments: str, columns: int = 80, lines: int = 24, module: str = "server.admin") -> None:
         self._ours, self._its = os.openpty()
         fcntl.ioctl(self._its, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
         self.modes = termios.tcgetattr(self._its)
         self.text = ""
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), self._its)
-        self._process = WarmProcess("server.admin", arguments, environment=environment(), **streams)
+        self._process = WarmProcess(module, arguments, environment=environment(), **streams)
 
     def __enter__(self) -> Self:
         return self

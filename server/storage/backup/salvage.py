@@ -6,10 +6,10 @@ Rules:
   report counts them.
 - The entries are applied by the state machine in log order, as on any node, but to a copy of the store. The node's own
   files are not modified.
-- Unreadable data is skipped, and each loss is logged.
+- Unreadable data is skipped, and each loss is reported.
 """
 
-import shutil
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
@@ -25,6 +25,7 @@ from server.errors import DataError
 from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
 from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
+from server.storage.phases import BeginPhase, copy_file, no_phases
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
@@ -37,6 +38,8 @@ from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_sto
 from store.lmdb.repair import repair_store
 from store.machine.tail import Block
 from store.store import Callbacks, Store, open_store
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +66,8 @@ def back_up_survivor(
     """
     created = current_timestamp()
     with recovered_copy(find_data_paths(directory, log_path), file.parent, operator_key) as copy:
+        for loss in copy.losses:
+            logger.error("%s", loss)
         backup = write_backup(copy.directory / STORE_DIRECTORY, file, created, location_of(directory))
     return SurvivorReport(
         **asdict(backup),
@@ -84,10 +89,14 @@ class RecoveredCopy:
     messages: int
     log_end: tuple[int, int]
     """The term and index of the last log entry that the copy includes."""
+    losses: Sequence[str]
+    """A description of each piece of unreadable data that the copy lacks."""
 
 
 @contextmanager
-def recovered_copy(paths: DataPaths, parent: Path, operator_key: OperatorKey | None) -> Iterator[RecoveredCopy]:
+def recovered_copy(
+    paths: DataPaths, parent: Path, operator_key: OperatorKey | None, begin: BeginPhase = no_phases
+) -> Iterator[RecoveredCopy]:
     """Yield a temporary copy, in `parent`, of a stopped node's store with the rest of its journal applied.
 
     Raises DataError, StoreError, RaftError, OSError.
@@ -95,15 +104,18 @@ def recovered_copy(paths: DataPaths, parent: Path, operator_key: OperatorKey | N
     with _lock_stopped_node(paths), TemporaryDirectory(DIRECTORY_PREFIX, parent) as temporary:
         copy = temporary / STORE_DIRECTORY
         copy.mkdir()
-        shutil.copyfile(paths.store / DATA_FILE, copy / DATA_FILE)
-        applied = repair_store(copy, operator_key)
+        size, losses = (paths.store / DATA_FILE).stat().st_size, list[str]()
+        copy_file(paths.store / DATA_FILE, copy / DATA_FILE, begin(f"Copying {paths.path}", size))
+        applied = repair_store(copy, operator_key, losses.append, begin(f"Checking {paths.path}", size))
         identity = read_store_identity(copy)
         if applied is None or identity is None:
             raise DataError(f'"{paths.path}" contains no data yet: its server has never been ready')
         _check_journal(paths.journal, identity)
         keyring = _journal_keyring(copy, paths.journal, operator_key)
         index, term = applied
-        entries = list(consistent_prefix(read_entries_after(paths.journal, index, keyring), term))
+        begin(f"Applying the Raft log of {paths.path}", None)
+        readable, journal_losses = read_entries_after(paths.journal, index, keyring)
+        entries = list(consistent_prefix(readable, term))
         messages = _apply(temporary, identity, entries, operator_key)
         yield RecoveredCopy(
             source=paths.path,
@@ -113,6 +125,7 @@ def recovered_copy(paths: DataPaths, parent: Path, operator_key: OperatorKey | N
             entries=entries,
             messages=messages,
             log_end=(entries[-1].term if entries else term, index + len(entries)),
+            losses=[loss.replace(str(copy), str(paths.store)) for loss in losses] + journal_losses,
         )
 
 

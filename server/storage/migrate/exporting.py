@@ -4,30 +4,27 @@ The node's own files are only read. The result is built next to its target and t
 finds half an export.
 """
 
-import logging
 import os
-import shutil
-import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from itertools import groupby
-from logging.handlers import BufferingHandler
+from itertools import count, groupby
 from operator import attrgetter, itemgetter
 from pathlib import Path
-from sys import maxsize
 from typing import Final
 
 from raft.membership import decode_configuration
+from server.clock import now_ns
 from server.config.units import quote
 from server.errors import DataError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Subjects
 from server.storage.backup.salvage import RecoveredCopy, open_copy, recovered_copy
-from server.storage.location import find_data_paths
+from server.storage.location import DataPaths, find_data_paths
 from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.source import KNOWN_FILES, META_FILE, RAFT_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
 from server.storage.migrate.stages import Event
 from server.storage.original_lock import CLIENTS_FILE
+from server.storage.phases import Advance, BeginPhase, copy_file, no_phases
 from server.storage.streams.layout import location_of, streams
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
@@ -45,6 +42,12 @@ from store.store import Store
 
 SLICE_BYTES: Final = 64 * 1024 * 1024
 """The size at which a new message file begins. The original frees disk space only in whole files."""
+
+RUN_MESSAGES: Final = 4096
+RUN_BYTES: Final = 1024 * 1024
+
+Run = tuple[int, list[bytes]]
+"""Consecutive encoded messages, preceded by the sequence of the first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,22 +76,24 @@ class ExportReport:
     changes: list[Change] = field(default_factory=list)
 
 
-def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options: ExportOptions) -> ExportReport:
+def export_data(
+    nodes: Sequence[tuple[Path, Path | None]], target: Path, options: ExportOptions, begin: BeginPhase = no_phases
+) -> ExportReport:
     """Export the node with the most recent Raft log to the new directory `target`.
 
     Each of `nodes` is a data directory, paired with the path of its Raft log or with None to use the recorded path.
     Raises DataError, StoreError, RaftError, OSError.
     """
-    if os.path.lexists(target):
-        raise DataError(f"{quote(str(target))} exists already: choose a directory that the export can create")
     for node in nodes:
         SharedDirectory(*node).check(Event.EXPORTED)
+    sources = [find_data_paths(*node) for node in nodes]
+    _check_target(target, [directory for directory, _ in nodes], sources)
+    target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as stack:
-        with _logged_errors() as losses:
-            copies = [
-                stack.enter_context(recovered_copy(find_data_paths(*node), target.parent, options.operator_key))
-                for node in nodes
-            ]
+        copies = [
+            stack.enter_context(recovered_copy(paths, target.parent, options.operator_key, begin)) for paths in sources
+        ]
+        losses = [loss for copy in copies for loss in copy.losses]
         newest = max(copies, key=attrgetter("log_end"))
         store = stack.enter_context(open_copy(newest.directory, newest.identity, options.operator_key))
         losses += (*_missing_nodes(store, copies), *_stale_copies(store.state))
@@ -103,24 +108,22 @@ def export_data(nodes: Sequence[tuple[Path, Path | None]], target: Path, options
         if streams(jetstream := location_of(newest.source)):
             report.changes.append(Change(str(jetstream), "left out: the streams of the embedded JetStream"))
         temporary = stack.enter_context(TemporaryDirectory(".stan-export-", target.parent))
-        result = _write(store, temporary, options, report)
-        _sync_tree(result)
+        result = _write(store, temporary, options, report, begin)
+        _sync_tree(result, begin)
         result.rename(target)
         sync_directory(target.parent)
+        begin("Removing the temporary copies", None)
     return report
 
 
-@contextmanager
-def _logged_errors() -> Iterator[list[str]]:
-    """Collect the errors logged in the `with` block. Copying a node's store reports unreadable data only in the log."""
-    handler, errors = BufferingHandler(maxsize), list[str]()
-    handler.setLevel(logging.ERROR)
-    logging.getLogger().addHandler(handler)
-    try:
-        yield errors
-    finally:
-        logging.getLogger().removeHandler(handler)
-        errors += (record.getMessage() for record in handler.buffer)
+def _check_target(target: Path, directories: Sequence[Path], sources: Sequence[DataPaths]) -> None:
+    if os.path.lexists(target):
+        raise DataError(f"{quote(str(target))} exists already: choose a directory that the export can create")
+    for source in (*directories, *(paths.journal for paths in sources)):
+        if Path(os.path.realpath(target)).is_relative_to(source.resolve()):
+            raise DataError(
+                f"{quote(str(target))} is inside {quote(str(source))}, which must stay unchanged: choose another target"
+            )
 
 
 def _missing_nodes(store: Store, copies: Sequence[RecoveredCopy]) -> Iterator[str]:
@@ -140,7 +143,7 @@ def _stale_copies(state: State) -> Iterator[str]:
             yield f"the stale copy of channel {quote(name)} may have messages that its owner lacks, and is not exported"
 
 
-def _write(store: Store, temporary: Path, options: ExportOptions, report: ExportReport) -> Path:
+def _write(store: Store, temporary: Path, options: ExportOptions, report: ExportReport, begin: BeginPhase) -> Path:
     """Write the exported files into a new subdirectory of `temporary`, and return its path."""
     state, files, cipher = store.state, temporary / "store", None
     if report.is_encrypted and options.operator_key is not None:
@@ -157,20 +160,22 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
     snapshot = export.snapshot_of(state, served)
     report.channels, report.clients = len(served), len(snapshot.clients)
     files.mkdir(mode=0o700)
+    advance = begin("Writing the messages", sum(channel.total_bytes for channel in served))
     for channel, stored in zip(served, snapshot.channels, strict=True):
         if channel.name in KNOWN_FILES:
             raise DataError(f"the original cannot store channel {quote(channel.name)}, because it has such a file")
-        messages = _messages(store, channel, report, fills_gaps=bool(options.node_ids))
-        _write_messages(files / channel.name, _sealed(channel.name, messages, cipher) if cipher else messages, stored)
+        runs = _runs(store, channel, report, advance, fills_gaps=bool(options.node_ids))
+        _write_messages(files / channel.name, _sealed(channel.name, runs, cipher) if cipher else runs, stored)
         records = () if options.node_ids else export.subscription_records(stored)
         (files / channel.name / SUBSCRIPTIONS_FILE).write_bytes(export.record_file(records))
     (files / CLIENTS_FILE).write_bytes(export.record_file(export.client_records(snapshot)))
     if not options.node_ids:
         (files / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
         return files
-    position = export.log_position(state.origin, time.time_ns())
-    _write_nodes(temporary / "nodes", files, snapshot, info, options.node_ids, position)
-    return temporary / "nodes"
+    nodes = temporary / "nodes"
+    _distribute(files, nodes, options.node_ids, begin)
+    _write_nodes(nodes, snapshot, info, options.node_ids, export.log_position(state.origin, now_ns()))
+    return nodes
 
 
 def _server_info(state: State, options: ExportOptions) -> ServerInfo:
@@ -243,21 +248,21 @@ def _differences(state: State, channel: Channel) -> Iterator[str]:
         yield "left out: the redelivery delays of its pending messages"
 
 
-def _messages(store: Store, channel: Channel, report: ExportReport, *, fills_gaps: bool) -> Iterator[tuple[int, bytes]]:
-    """Yield each sequence and encoded message. A removed last message is yielded empty, to keep its sequence in use.
+def _runs(store: Store, channel: Channel, report: ExportReport, advance: Advance, *, fills_gaps: bool) -> Iterator[Run]:
+    """Yield the channel's messages. A removed last message is yielded empty, to keep its sequence in use.
 
     `fills_gaps` yields the lost messages empty too. A cluster needs that, because a node of the original that meets a
     gap while it copies a channel from the leader discards the whole channel.
     """
 
-    def empty(seqs: range, time_ns: int, note: str) -> Iterator[tuple[int, bytes]]:
+    def empty(seqs: range, time_ns: int, note: str) -> Iterator[Run]:
         report.changes.append(Change(f"channel {quote(channel.name)}", note))
         for seq in seqs:
-            yield seq, Message(sequence=seq, subject=channel.name, timestamp=time_ns).SerializeToString()
+            yield seq, [Message(sequence=seq, subject=channel.name, timestamp=time_ns).SerializeToString()]
 
     last = 0
     while last < channel.last_seq:
-        first, messages = store.read_messages(channel, last + 1, 4096, 1024 * 1024)
+        first, messages = store.read_messages(channel, last + 1, RUN_MESSAGES, RUN_BYTES)
         if not messages:
             first = channel.last_seq
         time_ns = timestamp_ns(messages[0]) if messages else channel.last_timestamp_ns
@@ -268,31 +273,36 @@ def _messages(store: Store, channel: Channel, report: ExportReport, *, fills_gap
             text = f"the removed message {first} is stored empty, because the original would reuse its sequence"
             yield from empty(range(first, first + 1), time_ns, text)
             return
-        yield from enumerate(messages, first)
+        yield first, messages
         last = first + len(messages) - 1
         report.messages += len(messages)
+        advance(sum(map(len, messages)))
 
 
-def _sealed(channel: str, messages: Iterator[tuple[int, bytes]], cipher: PayloadCipher) -> Iterator[tuple[int, bytes]]:
+def _sealed(channel: str, runs: Iterator[Run], cipher: PayloadCipher) -> Iterator[Run]:
     prefix = os.urandom(4)  # with the sequence, this gives a nonce of the original's form, which an import recognises
-    for seq, encoded in messages:
-        message = Message.FromString(encoded)
-        cipher.begin(channel, prefix + seq.to_bytes(8))
-        message.data = cipher.seal(channel, message.data)
-        yield seq, message.SerializeToString()
+    code, encrypt = cipher.encryptor(channel)
+
+    def seal(seq: int, encoded: bytes) -> bytes:
+        message, nonce = Message.FromString(encoded), prefix + seq.to_bytes(8)
+        if payload := message.data:
+            message.data = code + nonce + encrypt(nonce, payload, None)
+        return message.SerializeToString()
+
+    return ((first, list(map(seal, count(first), messages))) for first, messages in runs)
 
 
-def _write_messages(directory: Path, messages: Iterator[tuple[int, bytes]], stored: ChannelSnapshot) -> None:
+def _write_messages(directory: Path, runs: Iterator[Run], stored: ChannelSnapshot) -> None:
     """Write a channel's message files and their indexes, and set the range of sequences in `stored`."""
 
-    def numbered() -> Iterator[tuple[int, int, bytes]]:
+    def numbered() -> Iterator[tuple[int, int, list[bytes]]]:
         number, size = 0, SLICE_BYTES
-        for seq, message in messages:
-            if size >= SLICE_BYTES or seq != stored.last_seq + 1:  # the sequences in one file must be consecutive
+        for first, messages in runs:
+            if size >= SLICE_BYTES or first != stored.last_seq + 1:  # the sequences in one file must be consecutive
                 number, size = number + 1, 0
-            stored.first_seq, stored.last_seq = stored.first_seq or seq, seq
-            size += len(message)
-            yield number, seq, message
+            stored.first_seq, stored.last_seq = stored.first_seq or first, first + len(messages) - 1
+            size += sum(map(len, messages))
+            yield number, first, messages
 
     directory.mkdir()
     for number, part in groupby(numbered(), itemgetter(0)):
@@ -300,21 +310,36 @@ def _write_messages(directory: Path, messages: Iterator[tuple[int, bytes]], stor
         with path.open("wb") as data, path.with_suffix(".idx").open("wb") as index:
             index.write(export.FILE_HEAD)
             offset = data.write(export.FILE_HEAD)
-            for _, seq, message in part:
-                index.write(export.index_entry(seq, offset, timestamp_ns(message), len(message)))
-                offset += data.write(export.record(message))
+            for _, first, messages in part:
+                records, entries = export.message_records(first, offset, messages)
+                offset += data.write(records)
+                index.write(entries)
+
+
+def _distribute(files: Path, target: Path, node_ids: Sequence[str], begin: BeginPhase) -> None:
+    """Give each node's directory in `target` the file store `files`. The last node gets `files` itself, not a copy."""
+    sizes = _file_sizes(files)
+    advance = begin("Copying the messages for each node", sum(sizes.values()) * (len(node_ids) - 1))
+    target.mkdir(mode=0o700)
+    for node_id in node_ids[:-1]:
+        store = target / node_id / "store"
+        store.mkdir(mode=0o700, parents=True)
+        for path in sizes:
+            copy = store / path.relative_to(files)
+            copy.parent.mkdir(exist_ok=True)
+            copy_file(path, copy, advance)
+    (target / node_ids[-1]).mkdir()
+    files.rename(target / node_ids[-1] / "store")
 
 
 def _write_nodes(
-    target: Path, files: Path, snapshot: RaftSnapshot, info: ServerInfo, node_ids: Sequence[str], position: int
+    target: Path, snapshot: RaftSnapshot, info: ServerInfo, node_ids: Sequence[str], position: int
 ) -> None:
-    """Create a directory in `target` for each node, with the file store `files` and the subscriptions' `snapshot`."""
+    """Add its ID, the Raft log and the subscriptions' `snapshot` to each node's directory in `target`."""
     content, meta = export.snapshot_files(snapshot, position, info.cluster_id, node_ids)
     log = export.log_file(position, (channel.name for channel in snapshot.channels))
-    target.mkdir(mode=0o700)
     for node_id in node_ids:
         node, info.node_id = target / node_id, node_id
-        shutil.copytree(files, node / "store")
         (node / "store" / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
         directory = node / "log" / info.cluster_id / "snapshots" / export.snapshot_id(position)
         directory.mkdir(parents=True)
@@ -323,10 +348,17 @@ def _write_nodes(
         (node / "log" / info.cluster_id / RAFT_FILE).write_bytes(log)
 
 
-def _sync_tree(root: Path) -> None:
+def _file_sizes(root: Path) -> dict[Path, int]:
+    return {path: path.stat().st_size for path in root.rglob("*") if path.is_file()}
+
+
+def _sync_tree(root: Path, begin: BeginPhase) -> None:
+    sizes = _file_sizes(root)
+    advance = begin("Flushing to disk", sum(sizes.values()))
     for path in (*root.rglob("*"), root):
-        if path.is_dir():
-            sync_directory(path)
-        else:
+        if path in sizes:
             with path.open("r+b") as file:
                 os.fsync(file.fileno())
+            advance(sizes[path])
+        else:
+            sync_directory(path)

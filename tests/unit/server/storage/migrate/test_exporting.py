@@ -1,18 +1,24 @@
 """What an export writes for nodes with older directories, and for connected clients."""
 
+import logging
+import zlib
 from dataclasses import replace
 
 import pytest
 
+from server.errors import DataError
 from server.storage.migrate import exporting
 from server.storage.migrate.exporting import ExportOptions, export_data
 from server.storage.migrate.importing import import_data
 from server.storage.migrate.source import ReadOptions, opened
+from store.entries.message import timestamp_ns
 from store.entries.operations import ConnectClient
 from store.migrate.bolt import BoltFile
 from store.migrate.original_pb2 import RaftSnapshot
+from store.migrate.record import read_record
+from store.migrate.slice_index import ENTRY
 from store.migrate.target import apply_all
-from tests.support.original_store import OriginalStore
+from tests.support.original_store import OriginalStore, message
 
 NODES = ExportOptions(node_ids=("a", "b", "c"))
 
@@ -44,7 +50,7 @@ def test_each_export_outranks_the_one_that_it_continues(tmp_path, monkeypatch):
     OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 4))
     source, log_path, earlier = tmp_path / "old", None, 10**12
     for number, now_s in enumerate((1_800_000_000, 1_700_000_000, 0)):
-        monkeypatch.setattr(exporting.time, "time_ns", lambda now_s=now_s: now_s * 10**9)
+        monkeypatch.setattr(exporting, "now_ns", lambda now_s=now_s: now_s * 10**9)
         export_data(imported(source, tmp_path / f"new{number}", log_path), back := tmp_path / f"back{number}", NODES)
         source, log_path = back / "b/store", back / "b/log"
         end = read(source, log_path).log_end
@@ -124,3 +130,38 @@ def test_the_discover_prefix_defaults_to_the_imported_one(tmp_path, monkeypatch,
     change_state(monkeypatch, change)
     export_data(imported(tmp_path / "old", tmp_path / "new"), tmp_path / "back", ExportOptions(discover_prefix=prefix))
     assert read(tmp_path / "back").info.discovery == expected
+
+
+def test_losses_are_found_with_logging_disabled(tmp_path):
+    """O806: they name the node's own file, not its temporary copy."""
+    OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 4), data=b"vulnerable")
+    nodes, file = imported(tmp_path / "old", tmp_path / "new"), tmp_path / "new/store/data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"vulnerable", b"VULNERABLE"))
+    logging.disable()
+    try:
+        with pytest.raises(DataError, match="pass --drop-damaged"):
+            export_data(nodes, tmp_path / "back", ExportOptions())
+        report = export_data(nodes, tmp_path / "back", ExportOptions(is_salvaging=True))
+    finally:
+        logging.disable(logging.NOTSET)
+    assert str(file) in report.losses[0]
+    assert report.losses[1:] == ["messages 1 to 3 of channel foo are lost"]
+
+
+def test_messages_span_runs_and_files(tmp_path, monkeypatch):
+    """O806: every node gets the same messages, and an index that leads to them."""
+    monkeypatch.setattr(exporting, "RUN_MESSAGES", 7)
+    monkeypatch.setattr(exporting, "SLICE_BYTES", 1000)
+    OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(100, 200))
+    export_data(imported(tmp_path / "old", tmp_path / "new"), tmp_path / "back", NODES)
+    for node_id in NODES.node_ids:
+        paths = sorted((tmp_path / "back" / node_id / "store/foo").glob("*.idx"))
+        found = {}
+        for path in paths:
+            data = path.with_suffix(".dat").read_bytes()
+            for seq, offset, time_ns, size, checksum in ENTRY.iter_unpack(path.read_bytes()[4:]):
+                found[seq] = read_record(data, offset, "", zlib.crc32, is_typed=False).payload
+                assert (time_ns, size) == (timestamp_ns(found[seq]), len(found[seq]))
+                assert checksum == zlib.crc32(ENTRY.pack(seq, offset, time_ns, size, 0)[:-4])
+        assert len(paths) > 1
+        assert found == {seq: message(seq, "foo") for seq in range(100, 200)}
