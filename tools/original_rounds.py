@@ -3,8 +3,7 @@
     TEST_ORIGINAL_SERVER=PATH python tools/original_rounds.py --rounds 200 --seed 1 [--topology NAME] [--steps NAMES]
 
 With `--seed S`, round k uses the seed S + k - 1. The script prints one line per round. A failed round keeps its logs,
-its data and `timeline.log`, and prints the command that repeats it. The exit status is 1 if any round failed. A round
-is inconclusive, and does not fail, if a stall of the machine has cost a leader its lease.
+its data and `timeline.log`, and prints the command that repeats it. The exit status is 1 if any round failed.
 """
 
 import argparse
@@ -43,7 +42,7 @@ async def play(one: Round, steps: Sequence[str]) -> None:
 
 
 def one_round(options: argparse.Namespace, seed: int) -> str:
-    """Run a round, print its result, and return `passed`, `failed` or `inconclusive`."""
+    """Run a round, print its result, and return `passed` or `failed`."""
     setup = choose_setup(seed, options.topology)
     steps, started, problem = options.steps or choose_steps(seed, setup), time.monotonic(), ""
     with tempfile.TemporaryDirectory(prefix="original-") as directory:
@@ -103,7 +102,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         verdicts = Counter(pool.map(partial(one_round, options), seeds))
     finally:
         pool.shutdown(cancel_futures=True)
-    print(", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("passed", "failed", "inconclusive")))
+    print(", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("passed", "failed")))
     return int(verdicts["failed"] > 0)
 
 

@@ -117,6 +117,9 @@ class Round:
         """Import into another directory. The other nodes start on their old files by mistake, and then on none."""
         site, reference = self.site, self._reference_site()
         quorum, others = site.names[:2], site.names[1:]
+        if site.setup.is_clustered and site.setup.has_limits:
+            # `import` does not know `max_subs`, so only a later request shows it that one was refused (O530).
+            await (await self.traffic(0)).invalid_durable_name(ledger.FULL)
         node_id = (await site.leader()).show("serverz").get("node_id") if site.setup.has_generated_id else "a"
         await self._wait_for_followers()
         self._stop_original(site.names, reference)

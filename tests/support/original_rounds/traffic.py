@@ -122,9 +122,12 @@ class Traffic:
             case 2:
                 self._note("an unknown client disconnects", (await self._clients.stranger("unknown").close()).error)
             case 3:
-                await self.subscribe(client, durable_name="with:colon", queue_group="g")
+                await self.invalid_durable_name()
             case 4:
                 await self.subscribe(client, max_in_flight=0)
+
+    async def invalid_durable_name(self, channel: str = "") -> None:
+        await self.subscribe(None, channel, durable_name="with:colon", queue_group="g")
 
     async def reuse_client_id(self) -> None:
         """Connect with the ID of a connected client, which is refused unless that client has crashed."""

@@ -1,7 +1,7 @@
-"""Data written by several releases of the original is imported completely. Skipped if that data is not available.
+"""Data that the real original wrote is imported completely.
 
-The environment variable TEST_ORIGINAL_DATA names the directory with that data: archives, and `expected.json`, which
-lists what must be served.
+The recordings of release 0.25.6 are in this repository. The tests of other releases need TEST_ORIGINAL_DATA, which
+names a directory with archives, and with an `expected.json` that lists what must be served.
 """
 
 import json
@@ -14,13 +14,28 @@ import pytest
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from store.errors import EncryptedSourceError
+from tests.support.original_rounds import recordings
+from tests.support.original_rounds.comparison import differences, observe
+from tests.support.original_rounds.site import Site
 from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 FOLDER = Path(os.environ["TEST_ORIGINAL_DATA"]) if os.environ.get("TEST_ORIGINAL_DATA") else None
 ARCHIVES = {path.name.removesuffix(".tar.xz"): path for path in sorted(FOLDER.glob("v*.tar.xz"))} if FOLDER else {}
 assert ARCHIVES or not FOLDER, f"no archives in {FOLDER}"
 
-pytestmark = pytest.mark.skipif(not FOLDER, reason="TEST_ORIGINAL_DATA is not set")
+needs_archives = pytest.mark.skipif(not FOLDER, reason="TEST_ORIGINAL_DATA is not set")
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+@pytest.mark.parametrize("name", recordings.SETUPS)
+async def test_a_takeover_serves_what_the_original_served(name, tmp_path):
+    """O531: connected clients get the same messages, positions and pending sets as after the original's restart."""
+    with Site(recordings.SETUPS[name], tmp_path) as site:
+        memory, expected = recordings.unpack(name, site)
+        view, clients = await observe(site, "a", memory, is_original=False, is_after_snapshot=site.has_snapshot)
+        await clients.nats.close()
+    assert differences(expected, view, marking=view if site.setup.is_clustered else None) == []
 
 
 def extracted(name, directory):
@@ -31,6 +46,7 @@ def extracted(name, directory):
     return directory / name
 
 
+@needs_archives
 @pytest.mark.parametrize("name", [name for name in ARCHIVES if "encrypted" in name])
 @pytest.mark.parametrize("is_salvaging", [False, True])
 def test_encrypted_messages_need_their_key(name, is_salvaging, tmp_path):
@@ -42,6 +58,7 @@ def test_encrypted_messages_need_their_key(name, is_salvaging, tmp_path):
         assert found.value.has_key == bool(key)
 
 
+@needs_archives
 @pytest.mark.parametrize("name", [name for name in ARCHIVES if "encrypted" not in name])
 def test_everything_is_taken_over(name, tmp_path):
     """O530: messages, a durable and a queue group; of a clustered node it is said who may have more."""
