@@ -66,7 +66,8 @@ def _separate(
         check_path(str(to or ""), "--to")
         planned = run(dry_run=True)
         what = f"{counted(planned.files, 'file')} of {owner} ({planned.bytes:,} bytes)"
-        effect = f'{what} from "{directory}"' + ("" if to is None else f' to "{to}"')
+        log = "" if planned.log_directory is None else f' and "{planned.log_directory}"'
+        effect = f'{what} from "{directory}"{log}' + ("" if to is None else f' to "{to}"')
         if dry_run:
             finish_dry_run(f"{'Moves' if to else 'Deletes'} {effect}", dataclasses.asdict(planned), as_json=as_json)
         if planned.files:
@@ -74,6 +75,6 @@ def _separate(
         done = run()
     text = f"{'Moved' if to else 'Deleted'} {effect}" if done.files else f'"{directory}" has no files of {owner}'
     if done.moved_dir is not None:
-        log = () if done.moved_log_path is None else ("-cluster_log_path", done.moved_log_path)
-        text += f". To use that data, start {owner} with: {shlex.join(('-dir', done.moved_dir, *log))}"
+        option = () if done.moved_log_path is None else ("-cluster_log_path", done.moved_log_path)
+        text += f". To use that data, start {owner} with: {shlex.join(('-dir', done.moved_dir, *option))}"
     show_result(done, text, as_json=as_json)

@@ -2,12 +2,13 @@
 
 Every node that has data answers a poll with an `Introduction`. Two kinds of node send polls:
 - A node that has only the original's files must not import them beside a cluster (`server.cluster.takeover_vote`).
-- A leader looks for the leader of another cluster. Of the two, the one that started later exits.
+- A leader looks for the leader of another cluster. Of the two, the one with the older messages exits.
 """
 
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 from pydantic import TypeAdapter, ValidationError
@@ -26,7 +27,7 @@ POLL_ALL: Final = b"all"
 POLL_LEADERS: Final = b"leaders"
 
 TAKEN_OVER: Final = b"taken over"
-"""The answer between this release and 0.6.0, whose polls are empty: the cluster has imported the original's data."""
+"""The answer that release 0.6.0 sends, and expects for its empty polls: the original's data is imported."""
 
 POLL_INTERVAL_S: Final = 1.0
 
@@ -36,19 +37,31 @@ class Introduction:
     """What a node reports about itself and its cluster."""
 
     node_id: str
-    started_ns: int
     genesis: str
     members: tuple[str, ...]
-    is_leader: bool
+    elected_ns: int
+    """When the node became the leader, or 0 if it is not the leader."""
+    newest_at_election_ns: int
+    newest_ns: int
+    """The timestamp of the newest message that the node has stored."""
     is_imported: bool
     """Whether the cluster's data descends from an import of the original's."""
     origin: tuple[int, int] | None
     """The term and index up to which that import covered the original's Raft log, or None if that is unknown."""
 
+    @property
+    def is_leader(self) -> bool:
+        return self.elected_ns > 0
+
     def yields_to(self, other: "Introduction") -> bool:
-        """Return whether this node must exit. Of two leaders, exactly one does, whatever their clocks show."""
-        are_rivals = self.is_leader and other.is_leader and self.genesis != other.genesis
-        return are_rivals and (self.started_ns, self.genesis) > (other.started_ns, other.genesis)
+        """Return whether this node must exit. A new leader displaces another only if it began with a newer message.
+
+        What it has stored since does not count, or two leaders that receive the same publishes would each seem newer.
+        """
+        if not (self.is_leader and other.is_leader) or self.genesis == other.genesis:
+            return False
+        earlier, later = sorted((self, other), key=lambda leader: (leader.elected_ns, leader.genesis))
+        return self is (earlier if later.newest_at_election_ns > earlier.newest_ns else later)
 
 
 _INTRODUCTION: Final = TypeAdapter(Introduction)
@@ -83,9 +96,8 @@ class Introductions:
         self._secret = secret
         self._ping_subject = ping_subject
         self._on_fatal = on_fatal
-        self._started_ns = now_ns()
+        self._elected_ns = self._newest_at_election_ns = 0
         self._timer: RepeatingTimer | None = None
-        """The timer of the polls, which exists while this node is the leader."""
         self._inbox, self._ping_inbox = new_inbox(), new_inbox()
         link.listen(link.subjects.takeover, self._on_poll)
         link.listen(self._inbox, self._on_answer)
@@ -93,15 +105,19 @@ class Introductions:
 
     def begin_leadership(self) -> None:
         self.end_leadership()
+        self._elected_ns, self._newest_at_election_ns = now_ns(), self._newest_ns()
         self._timer = RepeatingTimer(asyncio.get_running_loop(), POLL_INTERVAL_S, self._poll)
         self._timer.run_now()
-        if self._ping_subject:  # only once, so that an original that starts later cannot stop this leader
+        if self._ping_subject:  # only once, so that a stray original does not stop a leader that is serving
             self._link.publish(self._ping_subject, ORIGINAL_PING, self._ping_inbox)
 
     def end_leadership(self) -> None:
         if self._timer is not None:
             self._timer.stop()
-            self._timer = None
+        self._timer, self._elected_ns = None, 0
+
+    def _newest_ns(self) -> int:
+        return max(map(attrgetter("last_timestamp_ns"), self._state().channels.values()), default=0)
 
     def _poll(self) -> None:
         self._link.publish(self._link.subjects.takeover, POLL_LEADERS, self._inbox)
@@ -112,16 +128,17 @@ class Introductions:
             return None
         return Introduction(
             node_id=self._node.member.node_id,
-            started_ns=self._started_ns,
             genesis=configuration.genesis.hex(),
             members=tuple(configuration.node_ids),
-            is_leader=self._timer is not None,
+            elected_ns=self._elected_ns,
+            newest_at_election_ns=self._newest_at_election_ns,
+            newest_ns=self._newest_ns(),
             is_imported=state.former_subjects is not None,
             origin=None if state.origin is None else (state.origin.term, state.origin.index),
         )
 
     def _on_poll(self, payload: bytes, reply: bytes) -> None:
-        if payload == POLL_LEADERS and (self._timer is None or reply == self._inbox.encode()):
+        if payload == POLL_LEADERS and (not self._elected_ns or reply == self._inbox.encode()):
             return
         me = self._me()
         if me is not None and (payload or me.is_imported):
@@ -129,12 +146,12 @@ class Introductions:
             self._link.publish(reply, signed(self._secret, reply, answer))
 
     def _on_answer(self, payload: bytes, _reply: bytes) -> None:
-        me, other = self._me(), parse_introduction(verified(self._secret, self._inbox.encode(), payload))
-        if me is not None and other is not None and me.yields_to(other):
-            self._exit(f'node "{other.node_id}" leads a cluster with other data')
+        other = parse_introduction(verified(self._secret, self._inbox.encode(), payload))
+        if other is not None and (me := self._me()) is not None and me.yields_to(other):
+            self._exit(f'node "{other.node_id}" leads a cluster with other data. Stop all nodes of one of the two')
 
     def _on_original(self, _payload: bytes, _reply: bytes) -> None:
-        self._exit("the original server is running")
+        self._exit("the original server is running. Stop it, or all nodes of this cluster")
 
     def _exit(self, detail: str) -> None:
         self._on_fatal(AnotherServerError(cluster_id=self._link.subjects.cluster_id, detail=detail))

@@ -71,14 +71,16 @@ def next_ballot(me: Ballot, others: Collection[Ballot], *, can_import: bool) -> 
 def may_join(log_end: LogEnd, cluster: Introduction) -> bool:
     """Return whether `cluster` has everything that the original may have acknowledged in a log with this end.
 
-    A log that continues after the imported one is harmless only if the rest was never committed. A leader proves that,
-    if its members are a quorum of the original's: those have not run the original since the import.
+    A log that continues after the imported one is harmless only if the rest was never committed. That needs two proofs.
+    The term is the same, so the original was not restarted after the import. And the cluster has a leader and a quorum
+    of the original's members, so the original has had no quorum since.
     """
     if not cluster.is_imported:
         return False
     if cluster.origin is None or (log_end.term, log_end.index) <= cluster.origin:
         return True
-    return cluster.is_leader and 2 * len({*cluster.members} & {*log_end.voters}) > len(log_end.voters)
+    has_quorum = cluster.is_leader and 2 * len({*cluster.members} & {*log_end.voters}) > len(log_end.voters)
+    return has_quorum and log_end.term == cluster.origin[0]
 
 
 def other_members(winner: Ballot, others: Collection[Ballot]) -> list[Member]:

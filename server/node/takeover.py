@@ -51,9 +51,9 @@ class _StoppedError(Exception):
 
 
 async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSource) -> bool:
-    """Return when this server's store can be opened, or a shutdown has been requested.
+    """Run the takeover until this server's store can be opened, or a shutdown has been requested.
 
-    The result is false if there was nothing to take over.
+    Return whether this start ran the import or the vote.
     """
     with closing(Takeover(options)) as files, suppress(_StoppedError):
         if not await _in_thread(files.begin):
@@ -129,7 +129,7 @@ class _Election:
         self._answers: dict[str, tuple[Ballot, int]] = {}
         """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
         self._clusters: dict[str, tuple[Introduction, int]] = {}
-        """The same for the nodes that already have data."""
+        """The latest introduction of each node that already has data, with its poll number."""
         self._polls = 0
         self._is_taken_over = False
         """Whether a node of release 0.6.0 has data. It does not report more."""
@@ -208,11 +208,15 @@ class _Election:
         self._status.takeover = None
         if self._reported != cluster.genesis:
             self._reported = cluster.genesis
+            advice = "stop that cluster, and run stan-admin migrate undo on its nodes to import these files"
+            if not cluster.is_imported:
+                advice = "its data was not imported from the original, so stop it, and move its directories away"
             logger.warning(
                 "not joining yet: the cluster of node %s may lack messages that are in this node's files of the"
-                " original. If this persists, either start this node with empty directories, or stop that cluster's"
-                " nodes and run stan-admin migrate undo on each to import the original's data",
+                " original. If this persists, %s. To keep that cluster's data instead, move this node's directories"
+                " away",
                 quote(cluster.node_id),
+                advice,
             )
 
     def _report(self, me: Ballot, others: list[Ballot]) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import fcntl
 import json
+import shutil
 import urllib.request
 
 import pytest
@@ -153,6 +154,11 @@ async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
     cluster.wait_leader()
     await stored_before(cluster.url, b"x")
     assert "is in use" in migrate("undo", first, "--to", tmp_path / "ours", "--yes").stderr
+    copy = cluster.make("a", name="copy")
+    shutil.copytree(first.directory, copy.directory)
+    assert "in use" in migrate("undo", copy, "--to", tmp_path / "ours", "--yes").stderr
+    other_log = "--log-path", second.log_path
+    assert "does not have the Raft log" in migrate("undo", copy, "--to", tmp_path / "ours", *other_log, "--yes").stderr
     assert "pass --yes" in migrate("finish", second).stderr
     assert json.loads(migrate("finish", second, "--yes", "--json").stdout)["files"] == 9
     assert [path.name for path in (*second.directory.iterdir(), *second.log_path.glob("*/*"))] == ["stan..data"] * 2

@@ -84,8 +84,10 @@ def export_data(
     Each of `nodes` is a data directory, paired with the path of its Raft log or with None to use the recorded path.
     Raises DataError, StoreError, RaftError, OSError.
     """
-    for node in nodes:
-        SharedDirectory(*node).check(Event.EXPORTED)
+    for directory, log_path in nodes:
+        # Release 0.6.0 had operators rename server.dat to choose its data, so a start checks nothing without it either.
+        if (directory / FOREIGN_FILE).exists():
+            SharedDirectory(directory, log_path).check(Event.EXPORTED)
     sources = [find_data_paths(*node) for node in nodes]
     _check_target(target, [directory for directory, _ in nodes], sources)
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

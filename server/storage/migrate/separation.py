@@ -11,13 +11,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from raft.errors import JournalInUseError
+from raft.journal.identity import LOCK_FILE as JOURNAL_LOCK_FILE
+from raft.journal.identity import read_identity
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import write_record
+from server.storage.location import ClusterRecord, write_record
 from server.storage.migrate.shared_directory import SharedDirectory
-from server.storage.migrate.stages import Event, Stage
+from server.storage.migrate.stages import Event
 from server.storage.new_directory import LOST_AND_FOUND
-from server.storage.original_lock import RAFT_FILE, all_original_files, locked, unused
+from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, all_original_files, locked, unused
 from store.errors import DirectoryInUseError
 from store.files.directory import FOREIGN_FILE, LOCK_FILE, hold_shared_lock
 from store.files.system import sync_directory
@@ -36,6 +39,8 @@ class Separated:
 
     files: int
     bytes: int
+    log_directory: str | None
+    """The directory in a cluster node's log path from which some of the files were removed."""
     moved_dir: str | None
     """The -dir of the data in its new place, or None if it was not moved."""
     moved_log_path: str | None
@@ -51,8 +56,8 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         stack.enter_context(unused(path))
         _check_log_is_mounted(shared)
         shared.check(Event.FINISHED if target is None else Event.SEPARATED)
-        # Without server.dat, the original would take what an interrupted command leaves for a new node's data.
-        found = sorted(all_original_files(path), key=lambda file: file.name != FOREIGN_FILE)
+        # These go first, so that `undo` refuses what an interrupted command has left.
+        found = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
         places = {file: STORE / file.relative_to(path) for file in found}
         if (raft := shared.raft_directory) is not None:
             stack.enter_context(locked(raft / RAFT_FILE, raft))
@@ -66,7 +71,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
                 _copy(places, draft)
         for file in places:
             file.unlink(missing_ok=True)
-        if shared.own != path:  # otherwise these may be this server's, where a failed start of the original left files
+        if shared.own != path:  # in a directory that was not taken over, the subdirectories may be this server's
             _remove_if_empty({file.parent for file in found} - {path, path / LOST_AND_FOUND})
         if raft is not None:
             _remove_if_empty((*raft.glob("snapshots/*"), raft / "snapshots"))
@@ -76,40 +81,58 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
 def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = False) -> Separated:
     """Move the data of this server, which must be stopped, to `target`. The original can then start. Blocks.
 
-    Raises DataError, StoreError, OSError.
+    Raises DataError, StoreError, RaftError, OSError.
     """
     shared = SharedDirectory(path, log_path)
     _check_log_is_mounted(shared)
-    stage = shared.check(Event.UNDONE)
+    shared.check(Event.UNDONE)
     if shared.own == path:
         raise DataError(
             f"this server did not take over {quote(str(path))}: move the original's files out of it with stan-admin"
             " migrate finish --to PATH, and start the original on those"
         )
     cluster, sources = shared.cluster, {shared.own: Path(STORE)}
-    if cluster is not None:
-        journal = replace(cluster, log_path=log_path or cluster.log_path).journal_directory
-        sources[journal] = Path(LOG, cluster.cluster_id)
-    with hold_shared_lock(shared.own / LOCK_FILE) as is_free:
-        if not is_free:
+    with ExitStack() as stack:
+        if not stack.enter_context(hold_shared_lock(shared.own / LOCK_FILE)):
             raise DirectoryInUseError(str(path))
-        places = {
-            file: place / file.relative_to(source)
-            for source, place in sources.items()
-            for file in source.rglob("*")
-            if file.is_file()
-        }
+        if cluster is not None:
+            journal = replace(cluster, log_path=log_path or cluster.log_path).journal_directory
+            _check_journal(journal, cluster, shared)
+            if not stack.enter_context(hold_shared_lock(journal / JOURNAL_LOCK_FILE)):
+                raise JournalInUseError(journal)
+            sources[journal] = Path(LOG, cluster.cluster_id)
+        places = {file: place / file.relative_to(one) for one, place in sources.items() for file in _files_in(one)}
         result = _describe(shared, places, target)
         if dry_run:
             return result
         if places:
             with _creating(target) as draft:
                 _copy(places, draft)
-                if cluster is not None and stage is not Stage.ORIGINAL:
+                if cluster is not None:
                     write_record(draft / STORE, replace(cluster, log_path=(target / LOG).absolute()))
-    for source in sources:
-        _remove_tree(source)
+    _remove_trees(sources)
     return result
+
+
+def _check_journal(journal: Path, cluster: ClusterRecord, shared: SharedDirectory) -> None:
+    """Raise DataError unless `journal` has this node's Raft log, and nothing of the original's."""
+    found, record = read_identity(journal), shared.read_record()
+    is_own = found is not None and found.node_id == cluster.node_id and not (journal / RAFT_FILE).exists()
+    if is_own and found is not None and record is not None and not record.is_restored:
+        is_own = found.incarnation == record.incarnation
+    if not is_own:
+        raise DataError(
+            f"{quote(str(journal))} does not have the Raft log that this server wrote as node {quote(cluster.node_id)}:"
+            " put that log back, or pass its location in --log-path"
+        )
+
+
+def _files_in(directory: Path) -> Iterator[Path]:
+    for path in (directory, *directory.rglob("*")):
+        if path.is_symlink() and path.is_dir():
+            raise DataError(f"{quote(str(path))} is a symbolic link: replace it with the directory that it points to")
+        if path.is_file():
+            yield path
 
 
 def _check_log_is_mounted(shared: SharedDirectory) -> None:
@@ -121,10 +144,10 @@ def _check_log_is_mounted(shared: SharedDirectory) -> None:
 
 
 def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | None) -> Separated:
-    """Return the result of removing the files in `places`. Raises DataError if `target` cannot take them."""
+    """Return the result of removing the files in `places`. Raises DataError if `target` is not a valid destination."""
     if target is not None:
         if os.path.lexists(target):
-            raise DataError(f"--to {quote(str(target))} exists already: choose a directory that can be created")
+            raise DataError(f"--to {quote(str(target))} already exists: choose a directory that can be created")
         for source in filter(None, (shared.path, shared.raft_directory)):
             if target.resolve().is_relative_to(source.resolve()):
                 raise DataError(f"--to {quote(str(target))} must be outside {quote(str(source))}")
@@ -132,6 +155,7 @@ def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | 
     return Separated(
         files=len(places),
         bytes=sum(file.stat().st_size for file in places),
+        log_directory=str(shared.raft_directory) if any(place.parts[0] == LOG for place in places.values()) else None,
         moved_dir=moved.get(STORE),
         moved_log_path=moved.get(LOG),
     )
@@ -170,12 +194,14 @@ def _remove_if_empty(directories: Iterable[Path]) -> None:
             directory.rmdir()
 
 
-def _remove_tree(directory: Path) -> None:
-    """Remove `directory` so that no server ever finds a part of it, and what an interrupted attempt has left."""
-    removing = directory.with_name(directory.name + REMOVING_SUFFIX)
-    for _ in range(2):
-        if removing.exists():
-            shutil.rmtree(removing)
-        if directory.exists():
-            directory.rename(removing)
-            sync_directory(directory.parent)
+def _remove_trees(directories: Iterable[Path]) -> None:
+    """Remove the directories so that no server ever finds a part of one. Also remove what an interruption has left."""
+    renamed = {directory: directory.with_name(directory.name + REMOVING_SUFFIX) for directory in directories}
+    for leftover in filter(Path.exists, renamed.values()):
+        shutil.rmtree(leftover)
+    existing = list(filter(Path.exists, renamed))
+    for directory in existing:
+        directory.rename(renamed[directory])
+    for directory in existing:
+        sync_directory(directory.parent)
+        shutil.rmtree(renamed[directory])

@@ -2,8 +2,8 @@
 
 import os
 import secrets
-import shlex
 import zlib
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,10 +14,12 @@ from server.errors import DataError
 from server.storage.location import read_record
 from server.storage.migrate import stages
 from server.storage.migrate.stages import Event, Facts, Stage
-from server.storage.original_lock import RAFT_FILE, SUBSCRIPTIONS_FILE, original_files
+from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE, original_files
+from store.errors import StoreError
 from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, own_directory
 from store.files.system import sync_directory
 from store.lmdb.environment import DATA_FILE
+from store.lmdb.live import read_applied
 
 RECORD_FILE: Final = "takeover.json"
 
@@ -29,6 +31,9 @@ EMPTY_BYTES: Final = 4
 
 HEAD_BYTES: Final = 12
 """The size of the beginning of such a file, up to and including the checksum of its first record."""
+
+FORMER_STOP_FILE: Final = "msgs.taken-over--export-or-move-this-directory-first.dat"
+"""The stop file that release 0.6.0 created in some directories."""
 
 
 class TakeoverRecord(BaseModel):
@@ -45,6 +50,8 @@ class TakeoverRecord(BaseModel):
     is_committed: bool = False
     index: int = 0
     """The log index of the imported store, or 0 if this node gets its data from another."""
+    is_restored: bool = False
+    """Whether nothing was imported, and the record only describes the files beside which a backup was restored."""
 
 
 class SharedDirectory:
@@ -65,28 +72,34 @@ class SharedDirectory:
     def check(self, event: Event) -> Stage:
         """Return the directory's stage. Raises DataError if `event` is refused in it."""
         stage = self.stage()
-        stages.check(stage, event, shlex.quote(str(self.path)))
+        stages.check(stage, event, self.path)
         return stage
 
     def stage(self) -> Stage:
         record = self.read_record()
-        is_committed = record is not None and record.is_committed
+        if record is not None and not record.is_committed:
+            record = None
         has_store = (self.own / STORE_DIRECTORY / DATA_FILE).exists()
-        if not has_store and not is_committed:
-            return stages.stage_of(Facts((self.path / FOREIGN_FILE).exists(), False, False, False))
+        if not has_store and record is None:
+            return stages.stage_of(Facts(has_original=(self.path / FOREIGN_FILE).exists()))
         # A failed start of the original rewrites server.dat and creates empty files, so neither proves anything.
-        files = {
-            name: path
-            for name, path in self._files().items()
-            if path.name != FOREIGN_FILE and path.stat().st_size > EMPTY_BYTES
-        }
-        if record is not None and is_committed:
-            has_written = any(_is_changed(record, name, path) for name, path in files.items())
-        else:  # the original leaves this file in every subdirectory that it has opened as a channel
+        files = {name: path for name, path in self._files().items() if path.name != FOREIGN_FILE and _has_records(path)}
+        if record is None:  # the original leaves this file in every subdirectory that it has opened as a channel
             channel = self.path / STORE_DIRECTORY if self.own == self.path else self.own
-            has_written = (channel / SUBSCRIPTIONS_FILE).exists()
-        is_waiting = is_committed and self.cluster is not None and not self.cluster.has_joined
-        return stages.stage_of(Facts(bool(files), is_committed, has_store and not is_waiting, has_written))
+            return stages.stage_of(
+                Facts(bool(files), has_data=True, original_has_written=(channel / SUBSCRIPTIONS_FILE).exists())
+            )
+        needed = (
+            name for name in (FOREIGN_FILE, CLIENTS_FILE) if record.stamps.get(ascii(name), (0,))[0] > EMPTY_BYTES
+        )
+        facts = Facts(
+            has_original=bool(files),
+            is_imported=not record.is_restored,
+            has_data=record.is_restored or (has_store and self._has_received_data()),
+            original_has_written=any(self._is_changed(record, name, path) for name, path in files.items()),
+            is_original_whole=all(_has_records(self.path / name) for name in needed),
+        )
+        return stages.stage_of(facts)
 
     def new_record(self, node_id: str) -> TakeoverRecord:
         """Return a record of the original's files as they are now."""
@@ -121,13 +134,25 @@ class SharedDirectory:
             files[ascii(RAFT_FILE)] = log
         return files
 
+    def _has_received_data(self) -> bool:
+        if self.cluster is None or self.cluster.has_joined:
+            return True
+        with suppress(StoreError):
+            return read_applied(self.own / STORE_DIRECTORY)[1] > 0
+        return False
 
-def _is_changed(record: TakeoverRecord, name: str, path: Path) -> bool:
-    """Return whether the original has written to a file. Even a failed start may truncate or delete files."""
-    stamp, known = _stamp(path), record.stamps.get(name, (0, 0))
-    if stamp[0] < known[0] and name in record.heads:
-        return _head(path) != record.heads[name]
-    return stamp != known
+    def _is_changed(self, record: TakeoverRecord, name: str, path: Path) -> bool:
+        """Return whether the original has written to a file. Even a failed start may truncate or delete files."""
+        stamp, known = _stamp(path), record.stamps.get(name, (0, 0))
+        if stamp[0] >= known[0]:
+            return stamp != known
+        if name in record.heads:
+            return _head(path) != record.heads[name]
+        return not (self.own / FORMER_STOP_FILE).exists()
+
+
+def _has_records(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > EMPTY_BYTES
 
 
 def _head(path: Path) -> int:

@@ -8,14 +8,16 @@ The table keeps three invariants:
 3. No event deletes the only copy of a message. Only `finish` deletes anything, and only what has been imported.
 """
 
+import shlex
 from enum import Enum, auto
+from pathlib import PurePath
 from typing import Final, NamedTuple
 
 from server.errors import DataError
 
 
 class Stage(Enum):
-    """Whose data a directory has."""
+    """The state of a data directory."""
 
     EMPTY = auto()
     ORIGINAL = auto()
@@ -25,15 +27,15 @@ class Stage(Enum):
     TAKEN_OVER = auto()
     """This server has data, and the original has not written to its own files since."""
     RESTORED = auto()
-    """A backup was restored beside the original's files, whose state has not been recorded yet."""
+    """A backup was restored beside the original's files, which may have messages that the backup lacks."""
     FORKED = auto()
     """Both servers have written. Either release 0.6.0 left no stop file, or the operator moved data away and back."""
     OWN = auto()
-    """Only this server has data. A failed start of the original may have left empty files."""
+    """Only this server has data. Remains of the original's files are of no use, and have been imported."""
 
 
 class Event(Enum):
-    """What an operator can do with a directory."""
+    """What an operator can do with a directory. No command checks ORIGINAL_STARTED or RESTORED, but the tests do."""
 
     SERVER_STARTED = auto()
     ORIGINAL_STARTED = auto()
@@ -54,23 +56,25 @@ class Facts(NamedTuple):
 
     has_original: bool
     """Whether the original's files exist. Beside data of this server, files without content do not count."""
-    is_committed: bool
-    """Whether the takeover record is committed. It describes the original's files as they were at that time."""
-    has_data: bool
+    is_imported: bool = False
+    """Whether this server has committed a takeover of those files, as opposed to finding a backup beside them."""
+    has_data: bool = False
     """Whether this server's store is in place and, in a cluster, has received the cluster's data."""
-    original_has_written: bool
+    original_has_written: bool = False
+    is_original_whole: bool = True
+    """Whether the original could still start on its files. It cannot once their removal has begun."""
 
 
 def stage_of(facts: Facts) -> Stage:
-    if not facts.has_data and not facts.is_committed:
+    if not facts.has_data and not facts.is_imported:
         return Stage.ORIGINAL if facts.has_original else Stage.EMPTY
     if facts.has_original and facts.original_has_written:
         return Stage.FORKED
     if not facts.has_data:
         return Stage.COMMITTED
-    if not facts.has_original:
-        return Stage.OWN
-    return Stage.TAKEN_OVER if facts.is_committed else Stage.RESTORED
+    if facts.has_original and not facts.is_imported:
+        return Stage.RESTORED
+    return Stage.TAKEN_OVER if facts.has_original and facts.is_original_whole else Stage.OWN
 
 
 _STOPPED: Final = "the original exits at the stop file"
@@ -78,7 +82,11 @@ _NO_DATA: Final = "{dir} has no data: specify the server's -dir"
 _NOT_TAKEN_OVER: Final = "this server has not taken over {dir} yet: start it first, and wait until it serves"
 _TAKEN_OVER: Final = "this server has already taken over {dir}"
 _NO_WAY_BACK: Final = (
-    "{dir} has no data of the original to go back to: convert this server's with nats-streaming-server export stan-file"
+    "{dir} no longer has the original's data: to roll back, run nats-streaming-server export stan-file"
+)
+_NOT_IMPORTED: Final = (
+    "{dir} was restored from a backup, so the original's files may have messages that exist nowhere else: move them"
+    " with --to PATH"
 )
 _FORKED: Final = (
     "the original server has written to {dir} since this server took it over, so each may have messages that the other"
@@ -125,7 +133,12 @@ TABLE: Final[dict[Stage, dict[Event, Stage | str]]] = {
         Event.SEPARATED: _NOT_TAKEN_OVER,
     },
     Stage.TAKEN_OVER: {**_WITH_BOTH, Event.EXPORTED: Stage.TAKEN_OVER},
-    Stage.RESTORED: {**_WITH_BOTH, Event.EXPORTED: Stage.RESTORED},
+    Stage.RESTORED: {
+        **_WITH_BOTH,
+        Event.SERVER_STARTED: Stage.RESTORED,
+        Event.EXPORTED: Stage.RESTORED,
+        Event.FINISHED: _NOT_IMPORTED,
+    },
     Stage.FORKED: {**_WITH_BOTH, Event.SERVER_STARTED: _FORKED, Event.EXPORTED: _FORKED, Event.FINISHED: _FORKED},
     Stage.OWN: {
         Event.SERVER_STARTED: Stage.OWN,
@@ -141,8 +154,8 @@ TABLE: Final[dict[Stage, dict[Event, Stage | str]]] = {
 """For each event in each stage, the next stage, or the reason why the event is refused and changes nothing."""
 
 
-def check(stage: Stage, event: Event, directory: str) -> None:
-    """Raise DataError if `event` is refused in `stage`. `directory` is the name to use in the error."""
+def check(stage: Stage, event: Event, directory: PurePath) -> None:
+    """Raise DataError if `event` is refused in `stage`."""
     outcome = TABLE[stage][event]
     if isinstance(outcome, str):
-        raise DataError(outcome.format(dir=directory))
+        raise DataError(outcome.format(dir=shlex.quote(str(directory))))

@@ -30,6 +30,7 @@ from server.storage.location import (
     random_node_id,
     write_record,
 )
+from server.storage.migrate import stages
 from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied
 from server.storage.migrate.importing import finish_store
 from server.storage.migrate.shared_directory import SharedDirectory, TakeoverRecord
@@ -88,11 +89,14 @@ class Takeover:
         known = shared.read_record()
         if (node := known or shared.cluster) is not None:
             shared.raft_directory = self._raft_directory(node.node_id)
-        stage = shared.check(Event.SERVER_STARTED)
-        if stage is Stage.RESTORED:
+        stage = shared.stage()
+        if stage is Stage.FORKED:  # release 0.6.0 may have left none, and the refusal invites a rollback
+            stop_original(self._own)
+        stages.check(stage, Event.SERVER_STARTED, self._directory)
+        if stage is Stage.RESTORED and not (known and known.is_committed):
             logger.info("Serving the restored data, and not the original's files in %s", quote(options.dir))
             self.record = shared.new_record("" if node is None else node.node_id)
-            self.record.is_committed = True
+            self.record.is_committed = self.record.is_restored = True
             self.save()
         elif stage is Stage.COMMITTED and known is not None:
             self.record = known

@@ -60,19 +60,27 @@ def test_answers_need_the_secret_and_the_inbox():
 
 
 LEADER = Introduction(
-    node_id="a", started_ns=5, genesis="01", members=("a", "b", "c"), is_leader=True, is_imported=True, origin=(2, 10)
+    node_id="a",
+    genesis="01",
+    members=("a", "b", "c"),
+    elected_ns=5,
+    newest_at_election_ns=3,
+    newest_ns=7,
+    is_imported=True,
+    origin=(2, 10),
 )
 
 
 @pytest.mark.parametrize(
     ("end", "changes", "expected"),
     [
-        ((2, 10), {"is_leader": False, "members": ("x",)}, True),
+        ((2, 10), {"elected_ns": 0, "members": ("x",)}, True),
         ((2, 11), {}, True),
-        ((2, 11), {"is_leader": False}, False),
-        ((3, 1), {"members": ("a",)}, False),
+        ((2, 11), {"elected_ns": 0}, False),
+        ((2, 11), {"members": ("a",)}, False),
+        ((3, 1), {}, False),
         ((1, 1), {"is_imported": False, "origin": None}, False),
-        ((9, 99), {"origin": None, "is_leader": False}, True),
+        ((9, 99), {"origin": None, "elected_ns": 0}, True),
     ],
 )
 def test_node_joins_only_a_cluster_that_covers_its_log(end, changes, expected):
@@ -83,10 +91,11 @@ def test_node_joins_only_a_cluster_that_covers_its_log(end, changes, expected):
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
-        ({"genesis": "00", "started_ns": 6}, (False, True)),
+        ({"genesis": "00", "elected_ns": 9, "newest_at_election_ns": 7, "newest_ns": 10}, (False, True)),
+        ({"genesis": "00", "elected_ns": 9, "newest_at_election_ns": 8, "newest_ns": 8}, (True, False)),
         ({"genesis": "00"}, (True, False)),
-        ({"started_ns": 6}, (False, False)),
-        ({"genesis": "00", "is_leader": False}, (False, False)),
+        ({"elected_ns": 6}, (False, False)),
+        ({"genesis": "00", "elected_ns": 0}, (False, False)),
     ],
 )
 def test_exactly_one_of_two_rival_leaders_yields(changes, expected):

@@ -25,7 +25,7 @@ from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 
 class Messages(NamedTuple):
-    """The messages that each server has in the directory, and those that were moved away or replaced by a restore."""
+    """The messages that each server has in the directory, and those that were moved away."""
 
     original: frozenset = frozenset()
     ours: frozenset | None = None
@@ -36,7 +36,7 @@ class Messages(NamedTuple):
         return {
             Event.SERVER_STARTED: Messages(original, (original if ours is None else ours) | {new}, elsewhere),
             Event.ORIGINAL_STARTED: Messages(original | {new}, ours, elsewhere),
-            Event.RESTORED: Messages(frozenset(), frozenset(), elsewhere | original | (ours or set())),
+            Event.RESTORED: Messages(original, frozenset(), elsewhere | (ours or set())),
             Event.FINISHED: Messages(frozenset(), ours, elsewhere),
             Event.SEPARATED: Messages(frozenset(), ours, elsewhere | original),
             Event.UNDONE: Messages(original, None, elsewhere | (ours or set())),
@@ -71,7 +71,7 @@ def test_invariants_hold_for_six_events(first, start):
             assert after.everywhere >= before.everywhere, (stage, event)
             if event is Event.ORIGINAL_STARTED:
                 assert before.ours is None, stage
-            if event in (Event.SERVER_STARTED, Event.EXPORTED):
+            if event in (Event.SERVER_STARTED, Event.EXPORTED) and stage is not Stage.RESTORED:
                 assert after.ours >= before.original, stage
             reached.add((outcome, after))
     assert {stage for stage, _ in reached} >= {Stage.OWN, Stage.TAKEN_OVER, Stage.RESTORED, Stage.ORIGINAL}
@@ -225,3 +225,38 @@ def test_truncated_file_is_not_a_write_but_a_recreated_one_is(tmp_path, is_recre
         file.unlink()
         channel.slice(1, seqs=range(1, 2), data=b"other")
     assert SharedDirectory(tmp_path).stage() is stage
+
+
+@pytest.mark.parametrize("has_failed_to_start", [False, True])
+def test_undo_is_refused_once_the_removal_of_the_original_has_begun(tmp_path, has_failed_to_start):
+    """O808."""
+    directory = tmp_path / "data"
+    OriginalStore(directory).client("me").channel("orders").slice(1, seqs=range(1, 3))
+    serve(directory)
+    for name in ("server.dat", "clients.dat"):
+        (directory / name).unlink()
+    if has_failed_to_start:
+        OriginalStore(directory)
+    with pytest.raises(DataError, match="no longer has the original's data"):
+        separation.undo(directory, None, tmp_path / "to")
+    separation.finish(directory, None, None)
+    assert [path.name for path in directory.iterdir()] == ["stan..data"]
+
+
+def test_undo_refuses_a_link_to_a_directory(tmp_path):
+    """O808."""
+    directory = directory_in(Stage.FORKED, tmp_path / "data")
+    journal = directory / "stan..data/journal"
+    journal.symlink_to(journal.rename(tmp_path / "journal"))
+    with pytest.raises(DataError, match='journal" is a symbolic link'):
+        separation.undo(directory, None, tmp_path / "to")
+
+
+def test_refused_start_stops_the_original(tmp_path):
+    """O531."""
+    directory = directory_in(Stage.FORKED, tmp_path / "data")
+    (directory / "stan..data" / STOP_FILE).unlink()
+    with pytest.raises(DataError, match="has written to"):
+        serve(directory)
+    with pytest.raises(DataError, match="stop file"):
+        start_original(directory)
