@@ -4,7 +4,7 @@ The original logs a request first, and decides whether to refuse it when it appl
 decisions, so the result is what a restart of the original would recover. Three things need more than that:
 
 - The log does not record the limit on subscriptions. Later entries show whether it was exceeded (`_outcomes`).
-- A restart loses the pending messages of a queue member that left just before the original stopped (`_Reassignment`).
+- A restart loses a departed queue member's pending messages if their move was never logged (`_Reassignment`).
 - A restart resolves a start position against the channel's final content, and can skip messages as a result. The replay
   resolves it against the channel as it was at the request.
 """
@@ -254,15 +254,14 @@ class Replay:
         stored = channel.subscriptions[key]
         state = stored.state
         reassignments = self._reassignments.setdefault(name, {})
+        if earlier := reassignments.pop(state.queue_group, None):
+            stored.pending |= earlier.seqs  # this member may have received them, and can no longer log that
         members = _matching(name, channel, state).values() if state.queue_group else ()
         if others := [member for member in members if member is not stored and _is_online(member)]:
             others[0].state.last_sent = max(others[0].state.last_sent, state.last_sent)
-            earlier = reassignments.get(state.queue_group)
-            seqs = stored.pending | (earlier.seqs if earlier else set())
-            reassignments[state.queue_group] = _Reassignment(seqs, min(len(seqs), len(others)))
+            reassignments[state.queue_group] = _Reassignment(stored.pending, min(len(stored.pending), len(others)))
             del channel.subscriptions[key]
         elif is_unsubscribe or not (state.is_durable or state.durable_name):
-            reassignments.pop(state.queue_group, None)
             del channel.subscriptions[key]
         elif state.queue_group:
             state.client_id = ""
