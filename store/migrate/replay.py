@@ -98,6 +98,11 @@ class Replay:
     """IDs of the subscriptions that the log has created, by channel. The original counts only these towards a limit."""
     _reassignments: dict[str, dict[str, _Reassignment]] = field(default_factory=dict)
     """The latest reassignment in each queue group, by channel and queue group."""
+    _inherited: dict[str, tuple[set[int], set[int]]] = field(default_factory=dict)
+    """For the last member of each offline queue group, by ack inbox: its pending set, and the unlogged moves to it.
+
+    If its client was replaced or timed out, the leader logs its deliveries only after the close.
+    """
     _starting_by_time: set[str] = field(default_factory=set)
     """Ack inboxes of the subscriptions whose start position is a timestamp, which only old versions log.
 
@@ -235,6 +240,9 @@ class Replay:
             self._leave(operation.channel, key, is_unsubscribe=is_unsubscribe)
 
     def _advance(self, progress: SubProgress) -> None:
+        if progress.sent and progress.ack_inbox in self._inherited:
+            pending, moved = self._inherited.pop(progress.ack_inbox)
+            pending -= moved - set(progress.sent).difference(progress.acked)
         channel = self.channels.get(progress.channel, ChannelState())
         if (key := _find(channel, progress.ack_inbox)) is None:
             return
@@ -254,8 +262,9 @@ class Replay:
         stored = channel.subscriptions[key]
         state = stored.state
         reassignments = self._reassignments.setdefault(name, {})
-        if earlier := reassignments.pop(state.queue_group, None):
-            stored.pending |= earlier.seqs  # this member may have received them, and can no longer log that
+        earlier = reassignments.pop(state.queue_group, None)
+        moved = earlier.seqs - stored.pending if earlier else set()
+        stored.pending |= moved  # this member may have received them
         members = _matching(name, channel, state).values() if state.queue_group else ()
         if others := [member for member in members if member is not stored and _is_online(member)]:
             others[0].state.last_sent = max(others[0].state.last_sent, state.last_sent)
@@ -265,6 +274,7 @@ class Replay:
             del channel.subscriptions[key]
         elif state.queue_group:
             state.client_id = ""
+            self._inherited[state.ack_inbox] = stored.pending, moved
         else:
             state.is_closed = True
 

@@ -209,6 +209,9 @@ def test_refused_member_does_not_keep_a_queue_group_online():
         pytest.param([1, 2, 3], [end(REMOVE, "b", "j"), progress("k", [3], [3])], [], id="finished after two moves"),
         pytest.param([1, 2, 3], [disconnect("b"), disconnect("c")], [1, 2, 3], id="group goes offline"),
         pytest.param(
+            [1, 2, 3], [disconnect("b"), disconnect("c"), progress("k", [2, 3], [3])], [2], id="logged after the close"
+        ),
+        pytest.param(
             [1, 2],
             [disconnect("b"), disconnect("c"), connect("c"), join("c", "l"), progress("l", [3], [1, 3])],
             [2],
