@@ -17,6 +17,7 @@ INBOXES: Final = "_INBOX.subscriber"
 class Subscriber:
     client_id: str
     channel: str
+    queue_group: str
     ack_inbox: str
     skips: int
     """The subscriber never acknowledges a sequence that is a multiple of this number. With 0 it acknowledges all."""
@@ -102,7 +103,7 @@ class Clients:
         subscription = await client.subscribe(channel, inbox=inbox, auto_ack=False, **request)
         if not subscription.error:
             self.memory.subscribers[inbox] = Subscriber(
-                client.identity.client_id, channel, subscription.ack_inbox, skips
+                client.identity.client_id, channel, request.get("queue_group", ""), subscription.ack_inbox, skips
             )
             self.acknowledge(inbox)
         return subscription

@@ -132,6 +132,10 @@ class Probe:
 
         for name, one in (await self._settled(has_all)).items():
             self._view[f"{name}: members"] = sorted([member[key] for key in MEMBER_FIELDS] for member in one.members)
+            # A redelivery to another member makes room for new messages, so timing decides how far a queue group gets
+            # without acks. Its pending messages and its position show in what it receives in total.
+            if len(one.members) > 1:
+                continue
             self._view[f"{name}: last_sent"] = one.last_sent
             # The original counts messages that limits have removed until the consumer resumes. It never delivers them.
             if not (one.is_offline and one.channel["first_seq"] > 1):

@@ -67,10 +67,16 @@ class Round:
 
     async def traffic(self, count: int) -> Traffic:
         leader = await self.site.leader()
-        is_after_snapshot = leader.is_original and self.site.has_snapshot
-        traffic = Traffic(self.clients, self.chance, self.timeline, is_after_snapshot=is_after_snapshot)
+        is_original_cluster = leader.is_original and self.site.setup.is_clustered
+        traffic = Traffic(
+            self.clients,
+            self.chance,
+            self.timeline,
+            is_original_cluster=is_original_cluster,
+            has_snapshot=self.site.has_snapshot,
+        )
         await traffic.run(count)
-        if leader.is_original and self.site.setup.is_clustered:
+        if is_original_cluster:
             # A restart loses the messages of a queue member that has left, unless their transfer is in the log.
             await traffic.pause()
             for _ in range(self.chance.choice((0, 2))):
@@ -171,9 +177,11 @@ class Round:
         site.start(set(site.names) - set(quorum), is_original=True)
 
     async def step_finish(self) -> None:
-        """Remove the original's files while this server is running."""
+        """Delete or move the original's files while this server is running. After a restore they must be moved."""
+        is_kept = "restore-in-place" in self.timeline or self.chance.random() < 0.3
         for home in self.site.homes.values():
-            self._command("server.admin", "migrate", "finish", "--dir", home / "store", "--yes")
+            target = ["--to", self.site.new_path("finished")] * is_kept
+            self._command("server.admin", "migrate", "finish", "--dir", home / "store", *target, "--yes")
             if left := [*home.glob("store/*/msgs.[0-9]*"), *home.glob("log/*/raft.log")]:
                 raise ViolationError(f"migrate finish has left {left}")
 

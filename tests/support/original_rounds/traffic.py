@@ -25,16 +25,24 @@ PAUSE_S: Final = 1.15
 class Traffic:
     """Each public method other than `run` is one action of an application.
 
-    `is_after_snapshot` avoids requests that a restart of the original misreads after a Raft snapshot. It resolves start
+    After a Raft snapshot, the sessions avoid requests that a restart of the original misreads. It resolves start
     positions again, and does not count the snapshot's subscriptions towards `max_subs`.
     """
 
     def __init__(
-        self, clients: Clients, chance: random.Random, timeline: list[str], *, is_after_snapshot: bool
+        self,
+        clients: Clients,
+        chance: random.Random,
+        timeline: list[str],
+        *,
+        is_original_cluster: bool,
+        has_snapshot: bool,
     ) -> None:
         self._clients = clients
         self._chance = chance
         self._timeline = timeline
+        self._is_original_cluster = is_original_cluster
+        is_after_snapshot = is_original_cluster and has_snapshot
         self._starts = (pb.First,) if is_after_snapshot else STARTS
         self._channels = CHANNELS | {FULL: 0} if is_after_snapshot else CHANNELS
 
@@ -94,6 +102,7 @@ class Traffic:
 
     async def close(self) -> None:
         client_id = (await self._client()).identity.client_id
+        await self._leave_shared_groups(client_id)
         await self._clients.close(client_id)
         self._note(f"{client_id} disconnects")
 
@@ -132,12 +141,26 @@ class Traffic:
     async def reuse_client_id(self) -> None:
         """Connect with the ID of a connected client, which is refused unless that client has crashed."""
         old = await self._client()
+        await self._leave_shared_groups(old.identity.client_id)
         old.answers_heartbeats = self._chance.random() < 0.3
         self._note(f"{old.identity.client_id} connects again", await self._clients.connect(old.identity.client_id))
 
     async def pause(self) -> None:
         self._note("pause")
         await asyncio.sleep(PAUSE_S)
+
+    async def _leave_shared_groups(self, client_id: str) -> None:
+        """Close all but one of a client's members in each queue group, if the original's cluster is serving.
+
+        It does not log a move of pending messages between members that leave together, so its restart loses them.
+        """
+        subscribers = self._clients.memory.subscribers.items()
+        own = {inbox: (one.channel, one.queue_group) for inbox, one in subscribers if one.client_id == client_id}
+        kept = {group: inbox for inbox, group in own.items()}
+        for inbox, group in own.items():
+            if self._is_original_cluster and group[1] and inbox != kept[group]:
+                await self._clients.leave(inbox, is_unsubscribe=False)
+                self._note(f"{inbox} closes")
 
     async def _client(self) -> RawClient:
         client_id = self._chance.choice(CLIENT_IDS)
