@@ -1,12 +1,10 @@
 """Runs one round: traffic, then each of the operator's steps with its checks, and more traffic after each."""
 
-import asyncio
 import copy
 import hashlib
 import os
 import random
 import shutil
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,15 +15,18 @@ from tests.support.original_rounds import ledger
 from tests.support.original_rounds.clients import Clients, Memory
 from tests.support.original_rounds.comparison import differences, observe, restart_of_original
 from tests.support.original_rounds.probe import View, channels_of, read_messages, wait_for_expiry
-from tests.support.original_rounds.site import KEY, POLL_S, Node, Site, ViolationError, until
+from tests.support.original_rounds.site import KEY, Node, Site, ViolationError, until
 from tests.support.original_rounds.traffic import Traffic
 
 OWN: Final = "stan..data"
 ORIGINAL_FILES: Final = ("server.dat", "clients.dat", "*/subs.dat", "*/msgs.[0-9]*")
 """The files that the manual of release 0.6.0 told operators to remove."""
 
-WATCH_S: Final = 4.0
-"""The time that nodes on old files get to form a second cluster, which takes them about two seconds if they try."""
+NOT_JOINING_TEXT: Final = "not joining yet"
+
+
+def last_sequences(node: Node) -> dict[str, int]:
+    return {channel["name"]: channel["last_seq"] for channel in channels_of(node)}
 
 
 def require_none(problems: Sequence[str]) -> None:
@@ -137,12 +138,8 @@ class Round:
         if others:
             await self.traffic(5)
             site.start(others, is_original=False)
-            deadline = time.monotonic() + WATCH_S
-            while time.monotonic() < deadline:
-                if len(serving := site.serving()) > 1 or (serving and serving[0] is not site.nodes["a"]):
-                    raise ViolationError(f"old files serve beside a newer cluster: {[one.name for one in serving]}")
-                await asyncio.sleep(5 * POLL_S)
-            site.stop(waiting := [name for name in others if not channels_of(site.nodes[name])])
+            await until(self._have_old_nodes_decided, "the nodes on old files join the cluster, or log why they do not")
+            site.stop(waiting := [name for name in others if NOT_JOINING_TEXT in site.nodes[name].log])
             site.homes |= {name: home.with_name(name) for name in waiting}
             site.start(waiting, is_original=False)
             await self._wait_for_followers()
@@ -236,6 +233,12 @@ class Round:
                 await self.clients.close(client_id)
         await wait_for_expiry(await self.site.leader(), self.site.setup)
 
+    def _have_old_nodes_decided(self) -> bool:
+        new, *old = self.site.nodes.values()
+        if len(serving := self.site.serving()) > 1:
+            raise ViolationError(f"old files serve beside a newer cluster: {[node.name for node in serving]}")
+        return all(NOT_JOINING_TEXT in node.log or last_sequences(node) == last_sequences(new) for node in old)
+
     def _reference_site(self) -> Site:
         return Site(self.site.setup, self.site.new_path("reference"))
 
@@ -271,13 +274,12 @@ class Round:
     async def _wait_for_followers(self) -> None:
         """Wait until all nodes that run the same program as the leader have its messages."""
         leader = await self.site.leader()
-
-        def ends(node: Node) -> dict[str, int]:
-            return {channel["name"]: channel["last_seq"] for channel in channels_of(node)}
-
         for node in self.site.nodes.values():
             if node is not leader and node.is_original == leader.is_original:
-                await until(lambda node=node: ends(node) == ends(leader), f"{node.name} catches up with the leader")
+                await until(
+                    lambda node=node: last_sequences(node) == last_sequences(leader),
+                    f"{node.name} catches up with the leader",
+                )
 
     async def _start_original_by_mistake(self, name: str) -> None:
         before = self._digests(name)
@@ -308,7 +310,7 @@ class Round:
         """The checksum of each of this server's files on a node."""
         home = self.site.homes[name]
         theirs = {path for pattern in ORIGINAL_FILES for path in home.glob(f"store/{pattern}")}
-        theirs |= {*home.glob("log/*/raft.log"), *home.glob("log/*/snapshots/*/*")}
+        theirs |= {*home.glob("store/.*.lck"), *home.glob("log/*/raft.log"), *home.glob("log/*/snapshots/*/*")}
         files = [path for path in home.rglob("*") if path.is_file() and path not in theirs]
         return {str(path.relative_to(home)): hashlib.sha1(path.read_bytes()).hexdigest() for path in files}
 
