@@ -89,7 +89,7 @@ def export_data(
         if (directory / FOREIGN_FILE).exists():
             SharedDirectory(directory, log_path).check(Event.EXPORTED)
     sources = [find_data_paths(*node) for node in nodes]
-    _check_target(target, [directory for directory, _ in nodes], sources)
+    _check_target(target, sources)
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as stack:
         copies = [
@@ -118,10 +118,10 @@ def export_data(
     return report
 
 
-def _check_target(target: Path, directories: Sequence[Path], sources: Sequence[DataPaths]) -> None:
+def _check_target(target: Path, sources: Sequence[DataPaths]) -> None:
     if os.path.lexists(target):
         raise DataError(f"{quote(str(target))} exists already: choose a directory that the export can create")
-    for source in (*directories, *(paths.journal for paths in sources)):
+    for source in (directory for paths in sources for directory in (paths.store, paths.journal)):
         if Path(os.path.realpath(target)).is_relative_to(source.resolve()):
             raise DataError(
                 f"{quote(str(target))} is inside {quote(str(source))}, which must stay unchanged: choose another target"

@@ -31,11 +31,17 @@ def test_missing_parents_are_created(run):
     assert [path.name for path in Path("x/y").iterdir()] == ["z"]
 
 
+@pytest.mark.parametrize("run", ["export"], indirect=True)
+def test_export_may_be_created_inside_its_source(run):
+    """The data directory is often the root of the only volume."""
+    assert run("source/back") == (0, "")
+
+
 @pytest.mark.parametrize(
     ("target", "expected"),
     [
-        ("source/x/y", "which must stay unchanged"),
-        ("link/x", "which must stay unchanged"),
+        ("source/store/x/y", "which must stay unchanged"),
+        ("link/store/x", "which must stay unchanged"),
         ("file", "file"),
         ("file/x", 'cannot use "file/x": Not a directory'),
         ("loop/x", 'cannot use "loop/x": Too many levels of symbolic links'),
