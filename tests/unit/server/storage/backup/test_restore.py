@@ -149,11 +149,11 @@ def test_killed_restore_leaves_all_or_nothing(backup, tmp_path, kind):
             assert "found" in again or not was_killed
         elif again:
             interrupted += 1
-            assert "segment" in again if kind == "clustered" else "found journal" in again
+            assert "segment" in again if kind == "clustered" else "expected an empty or nonexistent" in again
         else:
             assert names in ([], [".restoring"])
             assert left == (["data", "log"] if kind == "clustered" else ["data"])
-    assert interrupted <= (0 if kind == "standalone" else 2)
+    assert interrupted <= {"standalone": 0, "clustered": 1, "volume": 2}[kind]
 
 
 def test_restore_warns_of_mirrored_channels(backup, tmp_path, monkeypatch):
