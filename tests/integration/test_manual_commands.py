@@ -126,6 +126,9 @@ def take_over_and_go_back(page: Page, terminal: Terminal, directory: Path) -> No
     terminal.run(*page.take("export stan-file data"))
     assert message(3, "orders") in (directory / "back/orders/msgs.1.dat").read_bytes()
     terminal.run("rm -r back")
+    terminal.run(*page.take("migrate undo"))
+    terminal.start("nats-streaming-server -st FILE -dir saved", READY)
+    read_and_stop(terminal, 3)
 
 
 def import_a_directory(page: Page, terminal: Terminal, directory: Path) -> None:

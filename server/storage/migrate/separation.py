@@ -28,7 +28,7 @@ from store.files.temporary import TemporaryDirectory
 
 STORE: Final = "store"
 LOG: Final = "log"
-"""The subdirectories of the target for the moved data's -dir and -cluster_log_path."""
+"""The subdirectories of the target for a cluster node's -dir and -cluster_log_path. Otherwise it is the -dir."""
 
 REMOVING_SUFFIX: Final = ".removing"
 
@@ -58,7 +58,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         shared.check(Event.FINISHED if target is None else Event.SEPARATED)
         # These go first, so that `undo` refuses what an interrupted command has left.
         found = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
-        places = {file: STORE / file.relative_to(path) for file in found}
+        places = {file: _store_place(shared) / file.relative_to(path) for file in found}
         if (raft := shared.raft_directory) is not None:
             stack.enter_context(locked(raft / RAFT_FILE, raft))
             in_log = filter(Path.is_file, (raft / RAFT_FILE, *raft.glob("snapshots/*/*")))
@@ -91,7 +91,7 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
             f"this server did not take over {quote(str(path))}: move the original's files out of it with stan-admin"
             " migrate finish --to PATH, and start the original on those"
         )
-    cluster, sources = shared.cluster, {shared.own: Path(STORE)}
+    cluster, sources = shared.cluster, {shared.own: _store_place(shared)}
     with ExitStack() as stack:
         if not stack.enter_context(hold_shared_lock(shared.own / LOCK_FILE)):
             raise DirectoryInUseError(str(path))
@@ -112,6 +112,10 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
                     write_record(draft / STORE, replace(cluster, log_path=(target / LOG).absolute()))
     _remove_trees(sources)
     return result
+
+
+def _store_place(shared: SharedDirectory) -> Path:
+    return Path() if shared.cluster is None and shared.raft_directory is None else Path(STORE)
 
 
 def _check_journal(journal: Path, cluster: ClusterRecord, shared: SharedDirectory) -> None:
@@ -151,13 +155,14 @@ def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | 
         for source in filter(None, (shared.path, shared.raft_directory)):
             if target.resolve().is_relative_to(source.resolve()):
                 raise DataError(f"--to {quote(str(target))} must be outside {quote(str(source))}")
-    moved = {place.parts[0]: str(target / place.parts[0]) for place in places.values()} if target else {}
+    store = _store_place(shared)
+    has_log = store != Path() and any(place.parts[0] == LOG for place in places.values())
     return Separated(
         files=len(places),
         bytes=sum(file.stat().st_size for file in places),
-        log_directory=str(shared.raft_directory) if any(place.parts[0] == LOG for place in places.values()) else None,
-        moved_dir=moved.get(STORE),
-        moved_log_path=moved.get(LOG),
+        log_directory=str(shared.raft_directory) if has_log else None,
+        moved_dir=str(target / store) if target and places else None,
+        moved_log_path=str(target / LOG) if target and has_log else None,
     )
 
 

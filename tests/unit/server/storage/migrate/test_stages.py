@@ -181,7 +181,7 @@ def test_directories_follow_the_table(tmp_path, first, length):
             else:
                 ACTIONS[event](copy)
                 if event in (Event.SEPARATED, Event.UNDONE):
-                    assert content(copy) | content(copy.parent / "to/store") == {
+                    assert content(copy) | content(copy.parent / "to") == {
                         name.relative_to("stan..data")
                         if event is Event.UNDONE and "stan..data" in name.parts
                         else name: data
@@ -210,7 +210,7 @@ def test_original_has_served_beside_a_store_without_a_record_or_stop_file(tmp_pa
         serve(directory)
     separation.finish(directory, None, tmp_path / "theirs")
     assert list(serve(directory)) == ["orders"]
-    assert original_messages(tmp_path / "theirs/store") == 2 + is_taken_over
+    assert original_messages(tmp_path / "theirs") == 2 + is_taken_over
 
 
 @pytest.mark.parametrize(("is_recreated", "stage"), [(False, Stage.TAKEN_OVER), (True, Stage.FORKED)])
