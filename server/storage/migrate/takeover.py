@@ -11,6 +11,7 @@ In a cluster only one node imports, and the others commit with an empty store (`
 """
 
 import logging
+import os
 import secrets
 import shutil
 from collections.abc import Callable, Iterable, Iterator
@@ -48,7 +49,15 @@ from server.storage.new_directory import NewNode, create_journal
 from server.storage.original_lock import RAFT_FILE, locked, unused
 from store.encryption.operator_key import OperatorKey
 from store.errors import IdentityError, StoreError
-from store.files.directory import LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DirectoryLock, own_directory, stop_original
+from store.files.directory import (
+    FOREIGN_FILE,
+    LOCK_FILE,
+    OWN_DIRECTORY,
+    STORE_DIRECTORY,
+    DirectoryLock,
+    own_directory,
+    stop_original,
+)
 from store.files.system import sync_directory
 from store.files.volume import read_volume
 from store.lmdb import layout
@@ -223,13 +232,30 @@ def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None,
     """Copy the messages of a running original into the staging store, and return how many that now holds."""
     own = own_directory(directory)
     source = list_messages(directory, read_info(directory, reading), reading)
-    with _own_lock(own):
+    with _own_lock(own), _owned_like(directory / FOREIGN_FILE, own):
         SharedDirectory(directory).check(Event.COPIED_AHEAD)
         _check_space(source, own / STAGING_DIRECTORY)
         with _staged(own / STAGING_DIRECTORY, source, key) as (target, _):
             copy_ahead(source, target, progress)
             target.finish(())
             return sum(channel.count for channel in target.state.channels.values())
+
+
+@contextmanager
+def _owned_like(model: Path, own: Path) -> Iterator[None]:
+    """Give what root creates in `own` to the owner of `model`. The original cannot restart unless it can read `own`."""
+
+    def give() -> None:
+        if os.geteuid() == 0 and (owner := model.stat()).st_uid:
+            for _, _, files, directory in os.fwalk(own):
+                for name in (".", *files):
+                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
+
+    give()
+    try:
+        yield
+    finally:
+        give()
 
 
 @contextmanager

@@ -98,6 +98,14 @@ def test_an_interruption_at_each_fsync(old, tmp_path, monkeypatch):
     assert limit > 5
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create files for another user")
+def test_import_ahead_by_root_belongs_to_the_user_of_the_original(old):
+    os.chown(old.directory / "server.dat", 1234, 4321)
+    import_ahead(old.directory, ReadOptions(), None, QUIET)
+    own = old.directory / "stan..data"
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in (own, *own.rglob("*"))} == {(1234, 4321)}
+
+
 def test_only_the_rest_is_copied_after_an_import_ahead(old):
     """O531: meanwhile, the original may append to, trim, delete and recreate channels."""
     for name in ("trimmed", "deleted", "recreated"):
