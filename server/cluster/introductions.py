@@ -6,6 +6,8 @@ Every node that has data answers a poll with an `Introduction`. Two kinds of nod
 """
 
 import asyncio
+import logging
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from operator import attrgetter
@@ -22,6 +24,7 @@ from server.nats.link import new_inbox
 from server.protocol.subjects import ORIGINAL_PING
 from server.runtime.timer import RepeatingTimer
 from store.machine.state import State
+from store.rate_limit import RateLimit
 
 POLL_ALL: Final = b"all"
 POLL_LEADERS: Final = b"leaders"
@@ -30,6 +33,11 @@ TAKEN_OVER: Final = b"taken over"
 """The answer that release 0.6.0 sends, and expects for its empty polls: the original's data is imported."""
 
 POLL_INTERVAL_S: Final = 1.0
+ERROR_INTERVAL_NS: Final = 10_000_000_000
+
+ORIGINAL_IS_RUNNING: Final = "the original server is running. Stop it, or all nodes of this cluster"
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,18 +106,19 @@ class Introductions:
         self._on_fatal = on_fatal
         self._elected_ns = self._newest_at_election_ns = 0
         self._timer: RepeatingTimer | None = None
-        self._inbox, self._ping_inbox = new_inbox(), new_inbox()
+        self._inbox, self._first_ping_inbox, self._ping_inbox = new_inbox(), new_inbox(), new_inbox()
+        self._errors = RateLimit(ERROR_INTERVAL_NS)
         link.listen(link.subjects.takeover, self._on_poll)
         link.listen(self._inbox, self._on_answer)
-        link.listen(self._ping_inbox, self._on_original)
+        link.listen(self._first_ping_inbox, self._on_earlier_original)
+        link.listen(self._ping_inbox, self._on_later_original)
 
     def begin_leadership(self) -> None:
         self.end_leadership()
         self._elected_ns, self._newest_at_election_ns = now_ns(), self._newest_ns()
         self._timer = RepeatingTimer(asyncio.get_running_loop(), POLL_INTERVAL_S, self._poll)
+        self._ping(self._first_ping_inbox)
         self._timer.run_now()
-        if self._ping_subject:  # only once, so that a stray original does not stop a leader that is serving
-            self._link.publish(self._ping_subject, ORIGINAL_PING, self._ping_inbox)
 
     def end_leadership(self) -> None:
         if self._timer is not None:
@@ -121,6 +130,11 @@ class Introductions:
 
     def _poll(self) -> None:
         self._link.publish(self._link.subjects.takeover, POLL_LEADERS, self._inbox)
+        self._ping(self._ping_inbox)
+
+    def _ping(self, inbox: str) -> None:
+        if self._ping_subject:
+            self._link.publish(self._ping_subject, ORIGINAL_PING, inbox)
 
     def _me(self) -> Introduction | None:
         configuration, state = self._node.configuration, self._state()
@@ -150,8 +164,13 @@ class Introductions:
         if other is not None and (me := self._me()) is not None and me.yields_to(other):
             self._exit(f'node "{other.node_id}" leads a cluster with other data. Stop all nodes of one of the two')
 
-    def _on_original(self, _payload: bytes, _reply: bytes) -> None:
-        self._exit("the original server is running. Stop it, or all nodes of this cluster")
+    def _on_earlier_original(self, _payload: bytes, _reply: bytes) -> None:
+        self._exit(ORIGINAL_IS_RUNNING)
+
+    def _on_later_original(self, _payload: bytes, _reply: bytes) -> None:
+        """Keep serving, because an exit would leave all clients to a server that lacks the newer messages."""
+        if self._errors.admit("", time.monotonic_ns()) is not None:
+            logger.error("Two servers answer the clients of this cluster ID: %s", ORIGINAL_IS_RUNNING)
 
     def _exit(self, detail: str) -> None:
         self._on_fatal(AnotherServerError(cluster_id=self._link.subjects.cluster_id, detail=detail))

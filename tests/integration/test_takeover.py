@@ -190,15 +190,31 @@ async def test_leader_of_a_second_cluster_exits(cluster):
     assert await stored_before(cluster.url, b"x") == [b"data"] * 3
 
 
-async def test_leader_exits_if_the_original_serves(cluster):
-    """O809."""
-    node = cluster.make("a", extra=["-cluster_bootstrap"])
+async def answer_pings_like_the_original(cluster):
     link = Link(name="original", servers=[cluster.url], security=Security())
     await link.connect()
     link.listen(
         "_STAN.discover.test-cluster.pings", lambda ping, reply: ping == ORIGINAL_PING and link.publish(reply, b"\n\1x")
     )
     await link.connection.barrier()
+    return link
+
+
+async def test_leader_reports_an_original_that_starts_later(cluster):
+    """O809."""
+    node = cluster.make("a", extra=["-cluster_bootstrap"])
+    node.spawn()
+    cluster.wait_leader()
+    link = await answer_pings_like_the_original(cluster)
+    await asyncio.to_thread(node.wait_for_log, "Two servers answer the clients of this cluster ID")
+    await link.close()
+    assert await stored_before(cluster.url, b"x") == []
+
+
+async def test_leader_exits_if_the_original_serves(cluster):
+    """O809."""
+    node = cluster.make("a", extra=["-cluster_bootstrap"])
+    link = await answer_pings_like_the_original(cluster)
     node.spawn()
     node.expect_end()
     assert await asyncio.to_thread(node.wait_end) == 1
