@@ -21,9 +21,9 @@ from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Sub
 from server.storage.backup.salvage import RecoveredCopy, open_copy, recovered_copy
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.migrate.shared_directory import SharedDirectory
-from server.storage.migrate.source import KNOWN_FILES, META_FILE, RAFT_FILE, STATE_FILE, SUBSCRIPTIONS_FILE
+from server.storage.migrate.source import KNOWN_FILES, META_FILE, STATE_FILE
 from server.storage.migrate.stages import Event
-from server.storage.original_lock import CLIENTS_FILE
+from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE
 from server.storage.phases import Advance, BeginPhase, copy_file, no_phases
 from server.storage.streams.layout import location_of, streams
 from store.encryption.operator_key import OperatorKey

@@ -18,7 +18,16 @@ from typing import Final
 
 from server.config.channel_limits import LimitRules
 from server.errors import DataError
-from server.storage.original_lock import CLIENTS_FILE, LOCK_FILE, file_stamps, locked, unused
+from server.storage.original_lock import (
+    CLIENTS_FILE,
+    LOCK_FILE,
+    RAFT_FILE,
+    SUBSCRIPTIONS_FILE,
+    TRUNCATE_FILE,
+    file_stamps,
+    locked,
+    unused,
+)
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
 from store.migrate.messages import Loss
@@ -30,12 +39,9 @@ from store.migrate.replay import Replay
 from store.migrate.stored import ChannelState, read_server, read_snapshot, replay_clients, replay_subscriptions
 from store.migrate.texts import NOT_UTF8_REASON, readable
 
-SUBSCRIPTIONS_FILE: Final = "subs.dat"
-KNOWN_FILES: Final = frozenset((FOREIGN_FILE, CLIENTS_FILE, LOCK_FILE, ".truncate.lck"))
+KNOWN_FILES: Final = frozenset((FOREIGN_FILE, CLIENTS_FILE, LOCK_FILE, TRUNCATE_FILE))
 SLICE: Final = re.compile(r"msgs\.([0-9]+)\.(dat|idx)")
 
-
-RAFT_FILE: Final = "raft.log"
 META_FILE: Final = "meta.json"
 STATE_FILE: Final = "state.bin"
 UNFINISHED_SUFFIX: Final = ".tmp"
