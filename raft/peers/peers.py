@@ -238,8 +238,8 @@ class Peers:
             self._ignored.add(member)
             if is_foreign:
                 logger.error(
-                    'ignoring node "%s": it belongs to a separately formed cluster with the same ID; delete the data of'
-                    " the cluster that was started by mistake",
+                    'ignoring node "%s": it belongs to a separately formed cluster with the same ID; decide which of'
+                    " the two to keep, and move the directories of the other's nodes away",
                     member.node_id,
                 )
             elif info.is_diverged:
