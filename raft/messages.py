@@ -6,10 +6,11 @@ echoes it, so that the leader can tell which message is being answered and when 
 `history` is the sender's encoded history (`raft.history`). Release 0.6.0 and earlier send none.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, TypeAlias
 
 from raft.journal.log import LogEntry
+from store.data_classes import dataclass
 
 SNAPSHOT_ID_BYTES: Final = 16
 

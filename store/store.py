@@ -19,7 +19,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from pathlib import Path
 from typing import Protocol
 
@@ -32,6 +32,7 @@ from store.constants import (
     WRITE_DUE_BLOCKS,
     WRITE_DUE_BYTES,
 )
+from store.data_classes import dataclass
 from store.encryption.operator_key import OperatorKey
 from store.entries.entry import decode, decode_own
 from store.entries.operations import Operation

@@ -14,10 +14,11 @@ Pending changes are dropped when leadership ends. Rules:
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Protocol, TypeAlias
 
 from raft.membership import Configuration, Member
+from store.data_classes import dataclass
 from store.rate_limit import RateLimit
 
 from .replica import Replica

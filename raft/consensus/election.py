@@ -8,9 +8,10 @@ Rules (Raft dissertation, sections 9.6 and 4.2.3):
 - Only members of the configuration can cast a vote or pre-vote, and each counts once.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from raft.membership import Configuration, Member
+from store.data_classes import dataclass
 
 
 @dataclass(slots=True)

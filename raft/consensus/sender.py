@@ -18,13 +18,14 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from raft.history import History, encode_history
 from raft.journal.log import BASE_COMMAND, Log, LogEntry
 from raft.membership import Member
 from raft.messages import AppendEntries, AppendResponse, Dispute, Overruled, SnapshotOffer
+from store.data_classes import dataclass
 from store.memory_budget import scaled
 
 logger = logging.getLogger(__name__)

@@ -1,13 +1,13 @@
 """The types that `Consensus` shares with its callers: roles, timeouts, and what it needs from its node. Pure."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Protocol, TypeAlias
 
 from raft.journal.log import LogEntry
 from raft.membership import Member
 from raft.messages import Message
+from store.data_classes import dataclass
 
 ResultCallback: TypeAlias = Callable[[object, int], None]
 """PySyncObj's callback for a proposal. It receives the store's result, and `SUCCESS` or the reason for a failure."""

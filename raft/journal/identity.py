@@ -6,7 +6,7 @@ rename, fsync of the directory) after the first segment has been created. A dire
 
 import json
 import os
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +14,7 @@ import google_crc32c
 
 from raft.constants import JOURNAL_FORMAT_VERSION, NODE_ID_MAX_BYTES
 from raft.errors import CorruptionError, IdentityError, JournalInUseError, VersionError
+from store.data_classes import dataclass
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import open_file, sync_directory, try_lock
 

@@ -10,10 +10,11 @@ point.
 
 import logging
 import os
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
 from raft.errors import CorruptionError
+from store.data_classes import dataclass
 from store.files.system import sync_directory
 
 from .files import JournalFiles, recover, segment_file, segment_numbers

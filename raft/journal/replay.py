@@ -3,8 +3,10 @@
 A record that the log could not have produced in its current state is rejected, even if its checksum is valid.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import assert_never
+
+from store.data_classes import dataclass
 
 from .log import BASE_COMMAND, LogEntry
 from .record import EntryRecord, Record, ResetRecord, StateRecord, TrimRecord, TruncateRecord, VoteRecord

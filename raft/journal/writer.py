@@ -12,13 +12,13 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from time import perf_counter
 from typing import Protocol, TypeAlias, TypeVar
 
 from raft.constants import PREPARE_IDLE_S
+from store.data_classes import dataclass
 
 from .files import JournalFiles
 from .inline_rule import InlineRule

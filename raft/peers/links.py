@@ -23,13 +23,14 @@ Rules:
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final, Protocol
 
 from raft.constants import MEMBERS_MAX
 from raft.errors import WireError
 from raft.membership import Member
 from raft.messages import Message
+from store.data_classes import dataclass
 
 from .drops import DropReason, Drops
 from .frame import (

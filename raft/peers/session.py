@@ -17,10 +17,11 @@ Rules:
 """
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from raft.membership import Member
+from store.data_classes import dataclass
 
 from .drops import DropReason
 from .frame import Frame, Header

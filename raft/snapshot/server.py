@@ -7,13 +7,14 @@ to be created, only its latest request is kept.
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Protocol
 
 import google_crc32c
 
 from raft.membership import Member
 from raft.messages import SNAPSHOT_ID_BYTES, Message, SnapshotChunk, SnapshotGone, SnapshotRequest
+from store.data_classes import dataclass
 from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
 from datetime import UTC
 from fnmatch import fnmatchcase
 from typing import Annotated, Any, Final
@@ -30,6 +29,7 @@ from server.protocol.data_requests import (
     RemoveDurable,
     ResetDurable,
 )
+from store.data_classes import dataclass
 
 Durable = Annotated[str, typer.Argument(metavar="DURABLE", help="Name of the durable.")]
 Client = Annotated[

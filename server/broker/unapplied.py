@@ -6,10 +6,11 @@ durable keeps its ID but gets a new ack inbox.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import chain
 
 from server.broker.ingest.parser import IngestParser
+from store.data_classes import dataclass
 from store.entries.operations import Subscribe
 from store.machine.state import Channel, Client, DurableKey, Group, GroupKey, State, Subscription, group_key
 

@@ -12,7 +12,6 @@ import socket
 import sys
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +20,7 @@ from server.config.nats_urls import PORT_RANDOM
 from server.errors import ConfigError
 from server.nats.embedded.command import connectable_host, join
 from server.nats.tls import own_server
+from store.data_classes import dataclass
 from store.tls import client_context
 
 from .evaluate import evaluate

@@ -8,13 +8,13 @@ Error messages begin with Go's wording, which scripts match (O9), and may contin
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import assert_never
 
 from server.config.option import FlagKind
 from server.config.pasted_text import describe_character
 from server.config.spelling import nearest
 from server.config.units import DURATION_ALLOWED, OUT_OF_RANGE, parse_duration, parse_integer, quote
+from store.data_classes import dataclass
 
 FlagValue = bool | int | str | tuple[str, ...] | tuple[int, ...]
 """The parsed value of a flag. Durations are in nanoseconds. Sizes remain strings, and are parsed later."""

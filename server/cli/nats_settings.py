@@ -9,7 +9,7 @@ credentials are percent-encoded, as in any URL, and never appear in messages.
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -20,6 +20,7 @@ from server.config.nats_urls import ESCAPES, PORT_MAX, PORT_RANDOM, redact_url
 from server.config.option_table import CHILD_PREFIX, LISTEN_TARGET, ROUTES_TARGET, TLS_TARGET
 from server.config.units import is_utf8
 from server.errors import OptionError
+from store.data_classes import dataclass
 
 from .flags import FlagValue
 

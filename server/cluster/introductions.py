@@ -9,7 +9,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
@@ -23,6 +22,7 @@ from server.errors import AnotherServerError
 from server.nats.link import new_inbox
 from server.protocol.subjects import ORIGINAL_PING
 from server.runtime.timer import RepeatingTimer
+from store.data_classes import dataclass
 from store.machine.state import State
 from store.rate_limit import RateLimit
 

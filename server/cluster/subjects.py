@@ -1,8 +1,9 @@
 """Defines the NATS subjects on which the nodes of a cluster communicate (O403, O408, O430, O441). Pure."""
 
 import hmac
-from dataclasses import dataclass
 from typing import Final
+
+from store.data_classes import dataclass
 
 PREFIX: Final = "_STAN.raft"
 

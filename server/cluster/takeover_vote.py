@@ -17,10 +17,11 @@ There is no vote while a node of this server has data. The others then join its 
 
 import secrets
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from raft.membership import Member
 from server.cluster.introductions import Introduction
+from store.data_classes import dataclass
 from store.migrate.raft_log import LogEnd
 
 

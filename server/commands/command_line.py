@@ -9,7 +9,6 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from server.cli.flags import Flag, FlagError, FlagValue, parse
@@ -18,6 +17,7 @@ from server.config.option import FlagKind
 from server.config.units import quote
 from server.errors import ServerError
 from server.runtime.standard_streams import prepare_streams
+from store.data_classes import dataclass
 
 EXIT_INTERRUPTED: Final = 128 + signal.SIGINT
 

@@ -10,7 +10,7 @@ passes the limits of `*.*` on to `foo.a.b`.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from pydantic import field_validator
@@ -18,6 +18,7 @@ from pydantic import field_validator
 from server.errors import OptionError
 from server.protocol import names
 from server.protocol.sublist import SINGLE_WILDCARD, TAIL_WILDCARD, Sublist
+from store.data_classes import dataclass
 
 from .checks import Frozen
 from .units import format_duration, is_utf8, quote

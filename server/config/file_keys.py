@@ -4,9 +4,11 @@ The top-level keys are those of the NATS server. The keys that this server inter
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from typing import Final
+
+from store.data_classes import dataclass
 
 from .option import FlagKind
 from .option_table import OPTIONS

@@ -10,13 +10,14 @@ import os
 import re
 import stat
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Final
 
 from pydantic import SecretStr
 
 from server.errors import OptionError, os_reason
+from store.data_classes import dataclass
 
 from . import nats_section, streaming_section
 from .cluster import SECRET_MAX_BYTES

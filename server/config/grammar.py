@@ -9,8 +9,10 @@ include depth and the expansion of references are all limited.
 import os.path
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, TypeAlias
+
+from store.data_classes import dataclass
 
 from .lexer import END, NEW_LINES, GrammarError, IgnoredNumber, Position, Reference, Scalar, Scanner, excerpt
 

@@ -7,11 +7,11 @@ of nats-server, and are tested against its executable. Each method takes time li
 import math
 import re
 from bisect import bisect_right
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
 from server.errors import OptionError
+from store.data_classes import dataclass
 
 from .units import INT64_MAX, INT64_MIN, PREFIXES, quote
 

@@ -1,8 +1,10 @@
 """Reads what the operator's NATS settings say about the embedded NATS server's JetStream. Pure."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Self
+
+from store.data_classes import dataclass
 
 from .file_keys import JETSTREAM_KEY_NAMES
 from .model import Options

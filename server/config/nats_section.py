@@ -7,10 +7,11 @@ the contents of the known keys itself.
 
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from server.errors import OptionError
+from store.data_classes import dataclass
 
 from .file_keys import (
     ADDRESS_KEYS,

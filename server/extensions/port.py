@@ -5,7 +5,6 @@ knows them only as a `BrokerPort`.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
@@ -23,6 +22,7 @@ from server.nats.connection import NatsConnection
 from server.nats.reader import Message
 from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
+from store.data_classes import dataclass
 from store.entries.message import varint
 from store.entries.operations import Operation
 from store.machine.state import Refusal, Result

@@ -16,9 +16,11 @@ because clients have no other server for the undamaged channels (O857).
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import Final
+
+from store.data_classes import dataclass
 
 NO_LEADER: Final = "no leader is known"
 """The reason why a node that is not in contact with a leader is not ready."""

@@ -6,10 +6,11 @@ the client sent it.
 """
 
 import re
-from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 from urllib.parse import parse_qs, quote, unquote
+
+from store.data_classes import dataclass
 
 STREAMING: Final = "/streaming"
 CONSOLE: Final = "/streaming/console"

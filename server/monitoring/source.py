@@ -6,7 +6,6 @@ records into a list, because the dictionaries can change in between (O311).
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -19,6 +18,7 @@ from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.storage.streams.usage import StreamSize
+from store.data_classes import dataclass
 from store.machine.state import State
 from store.store import Store
 

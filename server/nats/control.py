@@ -6,11 +6,11 @@ A *control line* is any line of the NATS protocol that does not begin a message.
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
 from server.errors import ProtocolError
+from store.data_classes import dataclass
 
 from .address import Login
 

@@ -10,10 +10,11 @@ import codecs
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from server.errors import OptionError
+from store.data_classes import dataclass
 
 from . import files
 

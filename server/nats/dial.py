@@ -10,7 +10,7 @@ import json
 import socket
 import ssl
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any, Final
 
 import nats.aio.client
@@ -18,6 +18,7 @@ from nats.aio.errors import ErrAuthorization, NatsError
 
 from server.config.client_tls import ClientTls
 from server.errors import ConfigError, NatsUnavailableError, OptionError
+from store.data_classes import dataclass
 
 from . import compat, tls
 from .address import Address, Login

@@ -10,12 +10,12 @@ import os
 import re
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from server.config.client_tls import CA_OPTION, CERT_OPTION, KEY_OPTION, ClientTls
 from server.config.nats_checks import lower_keys
 from server.config.units import quote
+from store.data_classes import dataclass
 from store.tls import client_context, load_certificate
 
 from . import files

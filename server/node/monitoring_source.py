@@ -6,7 +6,7 @@
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
@@ -34,6 +34,7 @@ from server.node.shutdown import Shutdown
 from server.protocol import local_socket
 from server.runtime.loop_timing import LoopLoad, TimedSelector
 from server.storage.opening import Data
+from store.data_classes import dataclass
 from store.files.volume import SIZELESS, read_volume
 from store.machine.state import State
 from store.store import Store

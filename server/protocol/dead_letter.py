@@ -1,8 +1,9 @@
 """Encodes the origin of a dead letter in the message's reply field, where any STAN client can read it. Pure."""
 
-from dataclasses import dataclass
 from typing import Final
 from urllib.parse import parse_qsl, urlencode
+
+from store.data_classes import dataclass
 
 PREFIX: Final = "_STAN.dead?"
 

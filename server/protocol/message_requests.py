@@ -5,8 +5,9 @@ nothing whatever it receives.
 """
 
 import json
-from dataclasses import dataclass
 from typing import Final, Literal, get_args
+
+from store.data_classes import dataclass
 
 Action = Literal["in_progress", "nak", "term"]
 

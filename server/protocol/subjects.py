@@ -1,6 +1,8 @@
 """The NATS subjects on which the server receives the requests for a cluster ID (B1 to B7, B11, B17). Pure."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
+
+from store.data_classes import dataclass
 
 INTERNAL_CHANNEL_PREFIX = "_STAN."
 

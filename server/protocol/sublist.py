@@ -6,8 +6,10 @@ the product of their sizes.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
+
+from store.data_classes import dataclass
 
 SINGLE_WILDCARD: Final = "*"
 """The wildcard that matches exactly one token of a channel name."""

@@ -12,9 +12,9 @@ import selectors
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
+from store.data_classes import dataclass
 from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 from typing import Final, Self
@@ -13,6 +12,7 @@ from server.storage.archive_scripts import ArchiveScripts
 from server.storage.disk_watch import StorageSpace
 from store.archive.files import DIRECTORY, archived_bytes, part_bytes, unfinished_slices
 from store.archive.slices import BoundsOf
+from store.data_classes import dataclass
 from store.files.fence import NO_FENCE, Fence
 from store.lmdb.archiver import Archiver
 from store.store import Store

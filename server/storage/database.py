@@ -7,7 +7,6 @@ last entry in the database. A clustered node keeps its log on disk and writes to
 import logging
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 
 from raft.journal.log import Log
@@ -21,6 +20,7 @@ from server.storage.location import (
     random_node_id,
     read_record,
 )
+from store.data_classes import dataclass
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, IdentityError
 from store.lmdb.environment import StoreIdentity

@@ -10,7 +10,7 @@ import secrets
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +37,7 @@ from server.storage.location import (
 )
 from server.storage.lock import FileLock, StoreLock
 from server.storage.repair import Repair
+from store.data_classes import dataclass
 from store.encryption.key_file import open_key_file, read_key_file
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey

@@ -7,7 +7,6 @@ adds to a channel. The blocks are in the order of those operations, each of whic
 
 import struct
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from itertools import chain, groupby, starmap
 from operator import attrgetter, itemgetter
 from typing import Final, get_args
@@ -17,6 +16,7 @@ from google.protobuf.message import DecodeError
 from store.codec import oneof_codecs
 from store.compiled import IS_COMPILED
 from store.constants import ENTRY_FORMAT_VERSION
+from store.data_classes import dataclass
 from store.entries import entry_pb2 as pb
 from store.entries import old_forms
 from store.entries.holders import SLOT_MAX

@@ -15,8 +15,10 @@ channel move, `epoch` is the channel's new ownership epoch, or 0 in entries of r
 keep a *record of closed connections*, so that a delayed connect request cannot register a client again.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import ClassVar, Final, get_args
+
+from store.data_classes import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,11 +1,12 @@
 """Turns changes to the in-memory state into a `Batch`: the immutable input of one LMDB transaction. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import islice
 from typing import Final
 
 from store.constants import STORE_FORMAT_VERSION
+from store.data_classes import dataclass
 from store.lmdb import layout, records
 from store.machine import extension_state, subscribers
 from store.machine.state import Changes, Channel, State

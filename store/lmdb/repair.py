@@ -12,11 +12,12 @@ channel's messages. Damage to LMDB's own page structure cannot be repaired.
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from store.constants import BLOCK_MAX_BYTES
+from store.data_classes import dataclass
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries import block, message

@@ -12,13 +12,14 @@ import shutil
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import astuple, field, replace
 from pathlib import Path
 from typing import Final
 
 import lmdb
 
 from store.constants import NEW_STORE_INDEX
+from store.data_classes import dataclass
 from store.encryption.keyring import Keyring, open_keyring
 from store.errors import EncryptionKeyError, IdentityError, StoreError, WriteError
 from store.files.fence import NO_FENCE, Fence

@@ -10,9 +10,11 @@ the result of an operation never depends on it.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import blake2b
 from typing import Final
+
+from store.data_classes import dataclass
 
 DIGEST_BYTES: Final = 8
 

@@ -5,9 +5,10 @@ loaded. A *restore* replaces the state with that of a backup.
 """
 
 from bisect import bisect_right
-from dataclasses import dataclass, field
+from dataclasses import field
 from operator import itemgetter
 
+from store.data_classes import dataclass
 from store.entries.holders import Holders
 from store.entries.operations import Limits, Subscribe
 from store.entries.ranges import Ranges

@@ -7,11 +7,11 @@ block whose messages have all been removed from the channel is dropped immediate
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict, deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
 from store.constants import SPLIT_MAX_BYTES, TAIL_MAX_BLOCKS, TAIL_MAX_BYTES
+from store.data_classes import dataclass
 
 BLOCK_OVERHEAD_BYTES: Final = 512
 """The memory that a block's objects and index entries need in addition to its data (measured: about 450 bytes)."""

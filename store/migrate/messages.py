@@ -10,12 +10,13 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from store.constants import BLOCK_MAX_BYTES
+from store.data_classes import dataclass
 from store.encryption.payloads import looks_encrypted
 from store.entries.block import HEADER, LENGTH_BYTES, encoded_bytes
 from store.entries.message import TIMESTAMP_TAG, is_lost, lost, timestamp_ns, varint

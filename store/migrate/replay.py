@@ -11,10 +11,11 @@ decisions, so the result is what a restart of the original would recover. Three 
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import cycle
 from typing import Final
 
+from store.data_classes import dataclass
 from store.errors import CorruptionError
 from store.migrate.original_pb2 import (
     AddClient,

@@ -4,11 +4,12 @@ The client and subscription files are append-only logs, so the state is obtained
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from store.data_classes import dataclass
 from store.machine.state import ClientSubjects
 from store.migrate.original_pb2 import (
     ChannelSnapshot,

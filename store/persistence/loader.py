@@ -9,7 +9,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from math import inf
 from queue import SimpleQueue
@@ -17,6 +17,7 @@ from time import monotonic
 from typing import Any, Final, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
+from store.data_classes import dataclass
 from store.entries import block
 from store.errors import CorruptionError, NotLoadedError, UnreadableError
 from store.machine.reading import ChannelReader, search

@@ -5,9 +5,10 @@ to write only the rows that changed. For example, an append touches only Message
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from store.data_classes import dataclass
 from store.lmdb.batch import PART
 from store.machine import extension_state
 from store.machine.state import Changes, Group, State, Subscription

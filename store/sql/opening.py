@@ -6,11 +6,12 @@ rejected with the same error messages that the original uses (O562).
 
 import logging
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
+from store.data_classes import dataclass
 from store.entries.message import lost
 from store.errors import CorruptionError, DatabaseError, DatabaseLostError, OriginalRunningError, StoreError
 from store.go_text import quote

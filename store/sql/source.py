@@ -6,10 +6,11 @@ drivers. Parameters that affect only a Go driver's internals, such as `parseTime
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final, Literal, Self
 from urllib.parse import unquote, unquote_plus
 
+from store.data_classes import dataclass
 from store.errors import SourceError
 from store.go_text import SECOND_NS, parse_duration, quote
 

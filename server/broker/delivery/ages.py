@@ -4,8 +4,9 @@ Sampling costs nothing per message or ack. The times are lower bounds, and resta
 """
 
 from bisect import bisect_left
-from dataclasses import dataclass
 from typing import Final
+
+from store.data_classes import dataclass
 
 MARKS_MAX: Final = 16
 

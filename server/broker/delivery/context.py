@@ -1,7 +1,7 @@
 """Holds the dependencies and counters that all message dispatchers share while this node is the leader."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from server.broker.channels import Channels
@@ -15,6 +15,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace
 from server.broker.recent_counts import GivenUpCounts
 from server.nats.output_buffer import OutputBuffer
+from store.data_classes import dataclass
 from store.errors import CorruptionError
 from store.machine.state import Channel
 from store.memory_budget import scaled

@@ -1,7 +1,7 @@
 """Appends messages that exceeded `max_deliveries` to dead-letter channels, with the checks of a publish (B277)."""
 
 import logging
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
@@ -13,6 +13,7 @@ from server.errors import RequestError
 from server.protocol import names
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import PubMsg
+from store.data_classes import dataclass
 from store.rate_limit import RateLimit
 
 logger = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ recording of acks could put the ack into an earlier or later entry, and the move
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Final
 
@@ -17,6 +17,7 @@ from server.broker.delivery.schedule import BACKOFF_MIN_NS, Deadline
 from server.broker.recent_counts import Consumer, GivenUp
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
+from store.data_classes import dataclass
 from store.machine.state import Refusal, Result
 
 GIVE_UP_MAX: Final = 128

@@ -10,10 +10,11 @@ group needs no heap while it is *balanced*: its members are so evenly loaded tha
 
 from collections import OrderedDict
 from collections.abc import Iterable, MutableMapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final, Generic, TypeVar
 
+from store.data_classes import dataclass
 from store.entries.holders import SLOT_MAX
 
 FAILING_LEVEL: Final = 2**32

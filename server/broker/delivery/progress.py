@@ -1,10 +1,11 @@
 """Tracks how far the Raft log lags behind the dispatchers, and whose progress goes into the next entry (B253)."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Generic
 
 from server.broker.delivery.scheduler import S
 from server.broker.ingest.batches import Batches
+from store.data_classes import dataclass
 from store.entries.operations import GroupProgress, Progress
 from store.machine.state import Group, Subscription
 

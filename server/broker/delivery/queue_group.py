@@ -9,7 +9,6 @@ from array import array
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import compress, count, cycle, islice
 from typing import Final
 
@@ -21,6 +20,7 @@ from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
 from server.broker.ingest.open_batch import LiveChannel
 from server.nats.output_buffer import delivery_frames_to
+from store.data_classes import dataclass
 from store.entries.holders import Holders
 from store.entries.operations import GroupProgress
 from store.machine.state import Channel, Group

@@ -3,9 +3,10 @@
 Only `Probes` changes these records. All times are on the monotonic clock.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Protocol
 
+from store.data_classes import dataclass
 from store.machine.state import Subscription
 
 LONG_AGO_NS: Final = -(2**62)

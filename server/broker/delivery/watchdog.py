@@ -6,13 +6,14 @@ bounded number of dispatchers, so a *pass* over all of them can take several che
 
 import logging
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from server.broker.delivery.ages import Ages
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.shell import Shell
+from store.data_classes import dataclass
 
 logger = logging.getLogger(__name__)
 

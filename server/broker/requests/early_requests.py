@@ -10,10 +10,11 @@ client before the successful reply from another server.
 
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from server.broker.shell import Cancellable, Shell
+from store.data_classes import dataclass
 from store.memory_budget import scaled
 
 CONNECT_WAIT_NS: Final = 1_000_000_000

@@ -1,7 +1,6 @@
 """Serves a subscriber's in-progress, NAK and terminate requests for the messages that it holds (B460 to B464)."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.router import DeliveryRouter
@@ -9,6 +8,7 @@ from server.broker.delivery.subscriber import Subscriber
 from server.config.units import quote
 from server.nats.reader import Message
 from server.protocol.message_requests import MARK, MessageRequest, MessageRequestError, decode, encode_reply
+from store.data_classes import dataclass
 
 
 @dataclass(slots=True)

@@ -11,12 +11,13 @@ Each record is called a *mark*.
 
 import logging
 from bisect import bisect_left
-from dataclasses import dataclass, field
+from dataclasses import field
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 from server.broker.shell import Shell
 from server.config.units import SECOND_NS, format_duration
+from store.data_classes import dataclass
 from store.machine.state import Channel
 from store.rate_limit import RateLimit
 from store.store import Store

@@ -5,10 +5,11 @@ the process runs (O215). The other reports that a new leader's limits differ fro
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from server.config.units import format_duration, friendly_bytes
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from store.data_classes import dataclass
 from store.entries.operations import NO_LIMITS, Limits
 from store.machine.state import Channel
 

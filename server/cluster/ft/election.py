@@ -4,8 +4,9 @@
 lockstep.
 """
 
-from dataclasses import dataclass
 from typing import Final
+
+from store.data_classes import dataclass
 
 SECOND_NS: Final = 1_000_000_000
 

@@ -6,7 +6,7 @@ stream, and can later switch back.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from itertools import chain
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from server.extensions.jetstream import mirror_pb2 as pb
 from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses, count_of
 from server.protocol.copy_status import CopyStatus, Ranges
+from store.data_classes import dataclass
 from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 

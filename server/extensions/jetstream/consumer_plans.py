@@ -6,7 +6,7 @@ is *finished*, that is, has all the durable's acks. A move has no other state, s
 
 import hashlib
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any, Final
 
 from server.config.channel_limits import EffectiveLimits
@@ -14,6 +14,7 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.extensions.jetstream import names
 from server.protocol.names import is_inbox
+from store.data_classes import dataclass
 from store.machine.state import Group, Subscription
 
 Config = dict[str, Any]

@@ -7,11 +7,12 @@ rather than skipped. A *mark* is what a stream message's headers say about its s
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.frames import Mark
+from store.data_classes import dataclass
 
 CLOCK_SLACK_NS: Final = 1_000_000_000
 """The clock skew between nodes that is tolerated when messages can be matched only by time, in nanoseconds."""

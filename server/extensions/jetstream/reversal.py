@@ -8,7 +8,7 @@ When the stream becomes the mirror again, the mirror continues after the message
 import logging
 from collections.abc import Awaitable, Callable
 from copy import copy
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from server.broker.loading import read_loaded, until_loaded
@@ -24,6 +24,7 @@ from server.extensions.jetstream.resume import ChannelView, resume
 from server.extensions.jetstream.runner import Shared
 from server.extensions.jetstream.stream_view import find_boundary, state_of, stored_message, view_of
 from server.extensions.jetstream.streams import Info, channel_of
+from store.data_classes import dataclass
 from store.entries.message import timestamp_ns
 from store.machine.state import Channel
 from store.store import Store

@@ -1,9 +1,9 @@
 """Data types for the status of copying between channels and JetStream streams, for the data API and the metrics."""
 
-from dataclasses import dataclass
 from typing import Final, Protocol
 
 from server.protocol.copy_status import CopyStatus, Ranges
+from store.data_classes import dataclass
 
 SHOWN_RANGES_MAX: Final = 16
 """Number of ranges of lost sequences that a status lists. The log has all of them."""

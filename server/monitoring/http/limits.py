@@ -1,7 +1,8 @@
 """Limits on the resources and time that a client of the monitoring port can consume (O311). Pure."""
 
-from dataclasses import dataclass
 from typing import Final
+
+from store.data_classes import dataclass
 
 SERVER_NAME: Final = "nats-streaming-server"
 """Value of the `Server` header. It omits the version, which would help attackers choose an exploit."""

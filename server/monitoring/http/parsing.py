@@ -4,11 +4,13 @@ An httptools parser and the object with its callbacks refer to each other, so ea
 """
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 from urllib.parse import quote_from_bytes
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, HttpResponseParser
+
+from store.data_classes import dataclass
 
 from .limits import HttpLimits
 

@@ -5,9 +5,10 @@ All samples of a metric must directly follow its `HELP` and `TYPE` lines.
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, Generic, TypeVar
+
+from store.data_classes import dataclass
 
 Stats = TypeVar("Stats")
 

@@ -3,11 +3,11 @@
 import mmap
 import sys
 import time
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from server.runtime import descriptors
+from store.data_classes import dataclass
 
 if sys.platform == "win32":
 

@@ -5,7 +5,7 @@ if a total has grown since an earlier survey, so the first survey of a leadershi
 """
 
 from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Generic, TypeVar
 
 from server.broker.recent_counts import Consumer, RecentCount
@@ -17,6 +17,7 @@ from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.protocol.copy_status import CopyStatus
+from store.data_classes import dataclass
 from store.machine.state import Channel, Group, State, Subscription
 
 from .backlogs import KINDS, BacklogSearch

@@ -7,7 +7,7 @@ this server needs.
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from server.config.nats_checks import MAX_PENDING_BYTES, max_payload
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ANY_HOST
 from server.config.render import INDENT, Reference, render
+from store.data_classes import dataclass
 from store.memory_budget import BUDGET_BYTES, MIB
 
 PORT_OFF: Final = 0

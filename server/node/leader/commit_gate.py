@@ -6,10 +6,11 @@ a slow database receives larger entries.
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from raft.node import RaftNode
 from raft.node.proposals import Applied, Done, Outcome, Unknown
+from store.data_classes import dataclass
 from store.store import Store
 
 

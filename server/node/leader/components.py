@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from raft.node import RaftNode
 from raft.node.follow_ups import FollowUps
@@ -46,6 +46,7 @@ from server.node.leader.proposer import AppliedEntries, Proposer
 from server.node.leader.shell import FtLease, LeaderShell
 from server.protocol.subjects import Subjects
 from store.constants import FILE_MESSAGE_OVERHEAD
+from store.data_classes import dataclass
 from store.errors import CorruptionError
 from store.machine.state import ClientSubjects
 from store.store import Store

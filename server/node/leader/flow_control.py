@@ -5,13 +5,14 @@ renewed, or the leadership ends, long before the NATS server would disconnect th
 """
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
 from server.broker.ingest.backpressure import BackpressurePolicy, Intake
 from server.broker.ingest.batches import Batches
 from server.broker.publish_gate import PublishGate
 from server.node.leader.shell import LeaderShell
+from store.data_classes import dataclass
 
 RECHECK_S: Final = 0.1
 

@@ -10,7 +10,7 @@ arrival. Publishes and acks therefore take effect before a close that followed t
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from operator import attrgetter
 from typing import Final
@@ -27,6 +27,7 @@ from server.errors import InvariantError
 from server.node.leader.flow_control import FlowControl
 from server.node.leader.shell import LeaderShell
 from server.protocol import responses
+from store.data_classes import dataclass
 from store.entries import block as blocks
 from store.entries import entry
 from store.entries.operations import Append, GroupProgress, Operation, Progress
