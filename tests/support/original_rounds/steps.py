@@ -172,6 +172,7 @@ class Round:
         view = await self._observe(quorum, is_original=True, is_after_snapshot=reference.has_snapshot)
         require_none(differences(expected, view))
         site.start(set(site.names) - set(quorum), is_original=True)
+        await self._wait_for_followers()  # a node with a later term deposes the original's leader once
 
     async def step_finish(self) -> None:
         """Delete or move the original's files while this server is running. After a restore they must be moved."""
