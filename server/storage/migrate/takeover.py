@@ -14,6 +14,7 @@ import logging
 import os
 import secrets
 import shutil
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -246,7 +247,7 @@ def _owned_like(model: Path, own: Path) -> Iterator[None]:
     """Give what root creates in `own` to the owner of `model`. The original cannot restart unless it can read `own`."""
 
     def give() -> None:
-        if os.geteuid() == 0 and (owner := model.stat()).st_uid:
+        if sys.platform != "win32" and os.geteuid() == 0 and (owner := model.stat()).st_uid:
             for _, _, files, directory in os.fwalk(own):
                 for name in (".", *files):
                     os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
