@@ -28,8 +28,8 @@ class Schedulable(Protocol):
 
     key: int
 
-    def deliver(self) -> int:
-        """Send the subscription or queue group its next undelivered messages, and return their size in bytes."""
+    def deliver(self) -> object:
+        """Send the subscription or queue group its next undelivered messages."""
 
     def serve(self) -> None:
         """Redeliver the messages whose ack wait has expired, then send new messages to the subscriber."""
@@ -79,10 +79,12 @@ class Scheduler(Generic[S]):
             self._run_soon()
 
     def wake_acked(self, dispatcher: S) -> None:
-        """Put the dispatcher into the priority queue, unless it is in the backlog queue or waits for the store."""
+        """Put the dispatcher into the priority queue, unless it is in the backlog queue or waits for the store.
+
+        Unless the caller is a job, it must call `run_acked` afterwards.
+        """
         if not self.is_stopped and dispatcher.key not in self._backlog and dispatcher.key not in self._loading:
             self._acked[dispatcher.key] = dispatcher
-            self._run_soon()
 
     def wake_after(self, load: Load, dispatcher: S) -> None:
         """Suspend the dispatcher until the SQL store's background read `load` is done, and then queue it again."""
@@ -151,6 +153,11 @@ class Scheduler(Generic[S]):
         except Exception as error:  # noqa: BLE001  as in `run`
             self.shell.report(error)
 
+    def run_acked(self) -> None:
+        """Serve the priority queue without waiting for the next loop iteration, unless a run is scheduled anyway."""
+        if self._acked and not self._is_scheduled:
+            self.run()
+
     def run(self) -> None:
         """Run one time slice of each queue of delivery work."""
         self._serve_now_until_ns = None
@@ -158,7 +165,7 @@ class Scheduler(Generic[S]):
             if self._jobs:
                 run_jobs(self._jobs, self.shell.monotonic_ns)
             if self._acked:
-                run_slice(self._acked_steps(), self.shell.monotonic_ns)
+                self._run_acked_slice()
             if self._backlog:
                 run_slice(self._backlog_steps(), self.shell.monotonic_ns)
         except Exception as error:  # noqa: BLE001  one dispatcher must not stop the others, and the watchdog wakes it again
@@ -166,10 +173,13 @@ class Scheduler(Generic[S]):
         if self._jobs or ((self._acked or self._backlog) and self.can_send()):
             self._run_soon()
 
-    def _acked_steps(self) -> Iterator[None]:
-        while self._acked and self.can_send():
-            self._acked.popitem(last=False)[1].deliver()
-            yield
+    def _run_acked_slice(self) -> None:
+        acked, clock = self._acked, self.shell.monotonic_ns
+        end_ns = clock() + TIME_SLICE_NS
+        while self.can_send():
+            acked.popitem(last=False)[1].deliver()
+            if not acked or clock() >= end_ns:
+                return
 
     def _backlog_steps(self) -> Iterator[None]:
         now_ns = self.shell.monotonic_ns()

@@ -208,6 +208,7 @@ class Leadership:
         if parser.touched:
             components.delivery.take_acks(parser.take_touched())
         components.proposer.kick()
+        components.delivery.context.scheduler.run_acked()  # after the proposal, so that it overlaps with disk I/O
         if components.delivery.has_progress:
             components.batches.want_progress()
         if parser.batch.acks:
