@@ -70,7 +70,8 @@ class Dispatcher(ABC):
         self.window.counts = context.channels.offline_counts.pop(key, {})
         self.schedule = Schedule(self.window)
         self.redelivery = Redelivery(self)
-        self.log = LogPosition(self.window.next_seq - 1, self.record.lost)
+        last_sent = self.window.next_seq - 1
+        self.log = LogPosition(last_sent, last_sent + SEND_AHEAD_MAX, self.record.lost)
         self.extensions = 0
         """The number of in-progress requests so far."""
         self._alarm = Alarm(context.scheduler.alarms, partial(context.scheduler.wake, self))
@@ -218,11 +219,11 @@ class Dispatcher(ABC):
                     self.context.progress.changed[self.key] = self
         self.deliver()
 
-    def deliver(self) -> int:
-        """Send one batch of new messages, limited by MaxInflight (B230, B232), and return its size in bytes."""
+    def deliver(self) -> list[bytes]:
+        """Send one batch of new messages, limited by MaxInflight (B230, B232), and return them as they are stored."""
         redelivery = self.redelivery
         if redelivery.in_first_pass or (redelivery.retries is not None and redelivery.retries.trials.blocks_new):
-            return 0
+            return []
         channel, context, scheduler, window = self.channel, self.context, self.context.scheduler, self.window
         while (next_seq := window.next_seq) <= (last_seq := channel.deliverable_seq) and (
             capacity := self.capacity()
@@ -230,7 +231,7 @@ class Dispatcher(ABC):
             if not scheduler.can_send():
                 scheduler.wake(self)
                 break
-            ahead = self.log.last_sent + SEND_AHEAD_MAX - next_seq + 1
+            ahead = self.log.send_limit - next_seq + 1
             if ahead <= 0:
                 self._wait_for_log()
                 break
@@ -250,11 +251,11 @@ class Dispatcher(ABC):
                 continue  # the send-ahead limit counts from the replicated position, so check it again
             assert first == next_seq
             assert len(messages) <= count  # within MaxInflight, the send-ahead limit and the deliverable messages
-            size = self._send_new(first, messages)
+            self._send_new(first, messages)
             if window.next_seq <= last_seq and self.capacity() > 0:
                 scheduler.wake(self)
-            return size
-        return 0
+            return messages
+        return []
 
     def is_stuck(self) -> bool:
         """Return whether delivery has hung: messages could be sent, but the dispatcher is not scheduled to run."""
@@ -264,7 +265,7 @@ class Dispatcher(ABC):
             return self.log.unreported < UNREPORTED_MAX
         if self.redelivery.retries is not None and self.redelivery.retries.trials.blocks_new:
             return False
-        last_seq = min(self.channel.deliverable_seq, self.log.last_sent + SEND_AHEAD_MAX)
+        last_seq = min(self.channel.deliverable_seq, self.log.send_limit)
         return self.window.next_seq <= last_seq and self.capacity() > 0
 
     def statistics(self) -> tuple[int, int]:
@@ -293,6 +294,7 @@ class Dispatcher(ABC):
         """Resume delivery if it was waiting for the Raft log to record deliveries, acks or dead letters."""
         log, retries = self.log, self.redelivery.retries
         log.last_sent = max(log.last_sent, last_sent)
+        log.send_limit = log.last_sent + SEND_AHEAD_MAX
         if log.unreported >= UNREPORTED_MAX or (retries is not None and retries.trials.blocks_new):
             self.context.scheduler.wake(self)
         elif self.window.next_seq <= self.channel.deliverable_seq:
@@ -315,8 +317,8 @@ class Dispatcher(ABC):
 
     # ---- reading
 
-    def _send_new(self, first: int, messages: list[bytes]) -> int:
-        """Send consecutive new messages, skipping oversized ones. Return their size in bytes."""
+    def _send_new(self, first: int, messages: list[bytes]) -> None:
+        """Send consecutive new messages, skipping oversized ones."""
         context, sendable = self.context, messages
         if first <= self.record.suspect_to:  # an earlier leader may have sent them (B394)
             marked = min(len(messages), self.record.suspect_to - first + 1)
@@ -325,11 +327,10 @@ class Dispatcher(ABC):
         size = sum(map(len, sendable))
         if size > context.max_payload and max(map(len, sendable)) > context.max_payload:
             self._skip_unsendable(first, messages)
-            return size
+            return
         self.send_new(first, sendable, size)
         context.delivered += len(messages)
         context.sent(size)
-        return size
 
     def _skip_unsendable(self, first: int, messages: list[bytes]) -> None:
         """Send up to RANGE_MAX messages one by one (which is slow), skipping those above the NATS max_payload."""

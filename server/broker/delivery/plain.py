@@ -64,19 +64,21 @@ class PlainDispatcher(Dispatcher):
         return self.window.max_in_flight - self.window.pending_count() if self.is_available(self.subscribers[0]) else 0
 
     def send_new(self, first: int, messages: list[bytes], size: int) -> None:
+        assert first == self.window.next_seq
+        delivery_frames(self.subscribers[0].frame_head, messages, self.context.output.parts)
+        self.note_sent(range(first, first + len(messages)), size, self.context.monotonic_ns())
+
+    def note_sent(self, seqs: range, size: int, now_ns: int) -> None:
+        """Record the first delivery of `seqs`. Their frames must be in the output already, as a probe may follow."""
         context, window, subscriber = self.context, self.window, self.subscribers[0]
-        end = first + len(messages)
-        delivery_frames(subscriber.frame_head, messages, context.output.parts)
-        assert first == window.next_seq
-        window.sent_to(end)
-        now_ns = context.monotonic_ns()
+        window.sent_to(seqs.stop)
         due_ns = now_ns + subscriber.ack_wait_ns
-        self.schedule.extend(first, end - 1, due_ns, window.floor)
-        context.probes.note_sent(subscriber, range(first, end), size, now_ns, is_new=True)
+        self.schedule.extend(seqs.start, seqs.stop - 1, due_ns, window.floor)
+        context.probes.note_sent(subscriber, seqs, size, now_ns, is_new=True)
         if due_ns < self._alarm.due_ns:
             self._alarm.set(due_ns)
         if context.trace is not None:
-            context.trace.delivered(self.record, self.channel.name, range(first, end), is_redelivery=False)
+            context.trace.delivered(self.record, self.channel.name, seqs, is_redelivery=False)
 
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
         context, subscriber = self.context, self.subscribers[0]

@@ -4,10 +4,12 @@ All state here is rebuilt from the store for each leadership. What must survive 
 never sends a message directly, but queues work for `scheduler`.
 """
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
+from server.broker.delivery.fan_out import fan_out
 from server.broker.delivery.plain import PlainDispatcher
 from server.broker.delivery.progress import AnyProgress, acknowledgement
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
@@ -228,18 +230,22 @@ class DeliveryRouter:
         queue group has more than STEP_MAX_BYTES to receive, the scheduler sends the rest later.
         """
         is_first = True
-        for dispatcher in tuple(self._by_channel.get(channel_id, {}).values()):
-            budget = STEP_MAX_BYTES
+        waiting = deque(self._by_channel.get(channel_id, {}).values())
+        while waiting:
+            dispatcher, budget = waiting.popleft(), STEP_MAX_BYTES
             while budget > 0:
                 if not is_first:
                     yield
                     if not self._is_current(dispatcher):
                         break
                 is_first = False
-                size = dispatcher.deliver()
-                if not size or dispatcher.window.next_seq > dispatcher.channel.deliverable_seq:
+                if not (messages := dispatcher.deliver()):
                     break
-                budget -= size
+                if dispatcher.window.next_seq > (last := dispatcher.channel.deliverable_seq):
+                    if waiting:
+                        fan_out(self.context, waiting, last, messages)
+                    break
+                budget -= sum(map(len, messages))
 
     def take_acks(self, touched: dict[AckWindow, list[int]]) -> None:
         """Schedule progress and further deliveries, given the newly acked sequences of each ack window (B232, B249)."""

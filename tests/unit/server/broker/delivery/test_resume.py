@@ -303,6 +303,7 @@ def test_durable_is_resumed_while_an_entry_is_being_delivered(leader, monkeypatc
         me.subscribe("foo", f"other{number}")
     me.subscribe("foo", "old", durable="d")
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
+    monkeypatch.setattr("server.broker.delivery.fan_out.DELIVERIES_MAX", 2)
     leader.feed(me.publish_bytes("foo"), runs=False)
     while not leader.seqs("other0"):
         leader.loop.iterate()

@@ -15,6 +15,7 @@ def busy(monkeypatch):
         for inbox in INBOXES:
             me.subscribe("foo", inbox)
         monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
+        monkeypatch.setattr("server.broker.delivery.fan_out.DELIVERIES_MAX", 0)
         yield leader, me
 
 
