@@ -1,9 +1,4 @@
-"""Measures three nodes under load: leader and follower CPU, synchronous publish latency and leader stability.
-
-A standalone server and a three-node cluster run at the same time on one NATS server. They get the same load
-alternately, in an order that changes from pair to pair, so each ratio comes from one run. CPU time is counted until all
-servers are idle again, and excludes the clients.
-"""
+"""Measures whether three nodes keep their leader under full load."""
 
 import subprocess
 import sys
@@ -14,29 +9,9 @@ from typing import Final
 
 from benchmarks.cluster import ThreeNodes
 from benchmarks.processes import Generator
-from benchmarks.uniform_loads import WINDOW, Load, Row, Target
-
-LOADS: Final = {
-    f"{name} {size} B": load
-    for size in (128, 1024)
-    for name, load in {
-        "publish+ack 1x": Load(size),
-        "publish+ack 4x": Load(size, publishers=4),
-        "publish+deliver+ack 1x": Load(size, subscribers=1),
-        "sync publish 1x": Load(size, synchronous=True),
-        "sync publish 16x": Load(size, publishers=16, synchronous=True),
-    }.items()
-}
-
-STEADY_COUNT: Final = 1_000_000
-"""The number of 128-byte messages that are stored before anything is measured.
-
-After that, the journal reuses its files. Writing to new files costs the kernel three times as much.
-"""
+from benchmarks.uniform_loads import WINDOW, Row, Target
 
 SPINNERS: Final = 2
-
-ONE_NODE_FIGURES: Final = ("messages_per_s", "our_us_per_message", "nats_us_per_message")
 
 
 def cluster_target(nodes: ThreeNodes) -> Target:

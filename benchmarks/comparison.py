@@ -11,8 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from benchmarks.processes import settle
-from benchmarks.uniform_loads import LATENCIES, Load, Row, Target, run_load
-from benchmarks.workloads import fill
+from benchmarks.uniform_loads import Load, Row, Target, run_load
 
 CHANNEL_INACTIVITY_S: Final = 1
 """An unused channel is deleted after this many seconds, so that the store files grow no more than the journals.
@@ -33,7 +32,7 @@ FIGURES: Final = (
         "our_to_nats_cpu",
         "our_cores",
     ),
-    *("all_us_per_message", "all_cores", "messages_per_cpu_s", "follower_to_leader_cpu", "generator_cores", *LATENCIES),
+    *("all_us_per_message", "all_cores", "messages_per_cpu_s", "follower_to_leader_cpu", "generator_cores"),
 )
 """The fields for which a row reports medians, if the runs have them."""
 
@@ -42,7 +41,6 @@ RATIOS: Final = {
     "cpu_ratios": "our_us_per_message",
     "nats_ratios": "nats_us_per_message",
     "total_ratios": "total_us_per_message",
-    "p99_ratios": "p99_us",
 }
 
 
@@ -67,33 +65,14 @@ def compare(name: str, base: Side, other: Side, *, count: int, pairs: int, tag: 
     With `is_recycling`, both servers have the options RECYCLING, and have deleted the last channel before each run.
     """
     runs: dict[str, list[Row]] = {base.name: [], other.name: []}
-    kept = {side.name: _kept_channel(side, tag, count) for side in (base, other)}
     for number in range(pairs):
         for side in (base, other) if number % 2 == 0 else (other, base):
             if is_recycling:
                 time.sleep(CHANNEL_INACTIVITY_S)
                 settle(*base.target.pids, *other.target.pids)
-            channel = kept[side.name] or f"{tag}.{side.name}.{number}"
+            channel = side.channel or f"{tag}.{side.name}.{number}"
             runs[side.name].append(run_load(side.target, side.load, channel, int(count * side.share)))
     return {"row": name, "base": base.name, "other": other.name, **ratios(runs[base.name], runs[other.name])}
-
-
-def _kept_channel(side: Side, tag: str, count: int) -> str:
-    """The channel for all runs, prefilled as the load requires, or an empty string if each run gets a new one."""
-    load = side.load
-    if side.channel or not load.keeps_channels:
-        return side.channel
-    channel = f"{tag}.{side.name}"
-    stored = count if load.replay else load.channels
-    fill(
-        side.target.nats,
-        channel,
-        stored,
-        cluster_id=side.target.cluster_id,
-        channels=load.channels,
-        size=load.size,
-    )
-    return channel
 
 
 def ratios(base: Sequence[Row], other: Sequence[Row]) -> Row:
@@ -101,8 +80,6 @@ def ratios(base: Sequence[Row], other: Sequence[Row]) -> Row:
     row: Row = {
         "messages": sum(run["messages"] for run in other),
         "redelivered": sum(run["redelivered"] for run in [*base, *other]),
-        "received_least": min(run["received_least"] for run in other),
-        "received_most": max(run["received_most"] for run in other),
         "errors": [run["errors"] for run in [*base, *other] if run["errors"]],
         "failed": sum(run["failed"] for run in [*base, *other]),
     }

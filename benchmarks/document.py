@@ -1,4 +1,4 @@
-"""Generates docs/benchmarks.md, its chart and the README's headline table from the results of one run.
+"""Generates docs/benchmarks.md, its chart and the README's tables from the results of one run.
 
 usage: python benchmarks/document.py [FILE]
 
@@ -8,6 +8,7 @@ FILE is the output of `run.py --json`. It replaces benchmarks/results.json, whic
 import argparse
 import json
 import re
+import statistics
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -16,15 +17,40 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.chart import chart
-from benchmarks.results import Row, median, ratios, significant, spread
-from benchmarks.run import CASES
+from benchmarks.results import Row, median, ratio_text, ratios, significant, spread
+from benchmarks.run import APPLICATIONS, CASES
 from tests.support.server_process import REPOSITORY
 
 RESULTS: Final = REPOSITORY / "benchmarks" / "results.json"
-HEADLINES: Final = ("varied-128", "varied-1k", "delivered", "sync-200", "sync-1", "three-varied-1k", "three-sync-200")
-"""The loads that the README always shows. It also shows every load on which another system has a higher rate."""
 
-RIVALS: Final = ("original", "jetstream-fsync", "jetstream")
+DEFAULTS: Final = {
+    "memory": ("memory store", "neither"),
+    "file": ("file store", "both"),
+    "sql": ("PostgreSQL", "the database, for both"),
+    "cluster": ("three nodes", "only this server"),
+}
+"""The set-ups with default options: the title of each, and which side fsyncs a message before it is acknowledged."""
+
+EXTERNAL: Final = [name for name in CASES if name.partition("/")[0] not in DEFAULTS]
+PACED: Final = "external/paced"
+
+README: Final = """## Speed
+
+Ordinary stan.go programs ran against this server and the original {original}, **both with their default options**.
+Each cell is this server's rate divided by the original's, followed by this server's messages per second (deliveries,
+with 50 subscribers). This server is faster in {wins} of the {cells} cells (bold), and slower in {losses}.
+Figures are medians of {length}, on {cores} cores that the servers shared with the clients. Rounds vary, so check
+[the ranges](docs/benchmarks.md#default-options) before you rely on a ratio near 1.
+
+{ratios}
+
+The next table shows messages per second with many clients or channels, from a load generator in C. Here both streaming
+servers use a file store and an external NATS server, and fsync before every acknowledgement. JetStream does not by
+default. The highest rate is bold.
+
+{rates}
+
+"""
 
 PAGE: Final = """# Benchmarks
 
@@ -36,63 +62,67 @@ All figures come from one run of commit `{commit}` on {date}:
 {command}
 ```
 
-The servers, NATS and the load generator shared {cores} cores ({processor}), with {file_system}, Python {python} and
-nats-server {nats_server}. The load average before the run was {load_average}. Figures are medians over the rounds:
-{rounds} per load and system, of {seconds:g} s each. Absolute figures depend on the machine, so compare within a row.
+The servers and the clients shared {cores} cores ({processor}), with {file_system}, Python {python},
+nats-server {nats_server}, PostgreSQL {postgres} and stan.go {stan_go}. The load average before the run was
+{load_average}. Absolute figures depend on the machine, so compare within a row.
 [The method](../benchmarks/README.md) describes the loads.
 
-**Every NATS Streaming server here fsyncs a message before it acknowledges it.** JetStream does not by default. The
-columns "with fsync" use `sync_interval: always`, and one such node gets at most 256 outstanding publishes.
-"Python fallback" is this server without its C modules.
+## Default options
 
-![CPU time per message for each load](images/benchmarks.svg)
+Ordinary stan.go programs run against this server and the original {original}. Each server has its default options and
+its own embedded NATS server, which is version {original_nats} in the original.
 
-## Throughput
+A ratio is this server's figure divided by the original's in the same round. The tables show its median and range, so it
+can differ from the quotient of the two medians beside it. It is bold where this server is faster. If a range includes
+1, the rounds disagree about which server is ahead. CPU time is the user and system time of all servers per message,
+including NATS, the database and deferred writes. With 50 subscribers, each delivery counts as a message.
 
-Messages per second. The highest rate in each row is bold.
+![The rate of this server divided by the original's, for each load and set-up](images/benchmarks.svg)
+
+{defaults}
+
+## Many clients and channels
+
+A load generator in C sends the same traffic to every system. The streaming servers use a file store and an external
+NATS server. **Both fsync a message before they acknowledge it**, the original with `--cluster_sync` on three nodes.
+JetStream does not by default, and "with fsync" means `sync_interval: always`. Figures are medians of {length}.
+
+### Throughput
+
+The table shows messages per second. The highest rate in each row is bold.
 
 {rates}
 
-## CPU per message
+### CPU per message
 
-User plus system time of all servers in µs, including NATS and deferred writes.
+The table shows the user and system time of all servers in µs, including NATS and deferred writes.
 
 {total}
 
-The next table has the streaming servers alone, without NATS. Ratios are the median and range of pairs from the same
-round.
-
-{alone}
-
-## Latency
+### Latency
 
 100 synchronous publishers send 2,000 messages per second at random times to 20 channels of one node. Times are in ms,
 from the moment at which a message was due.
 
 {latency}
-{memory}"""
 
-MEMORY: Final = """
-## Memory
+### Memory
 
-Anonymous memory of all servers in MiB, including NATS, at the end of each load and without a
+The table shows the anonymous memory of all servers in MiB, including NATS, at the end of a round and without a
 [memory limit](operate/run.md#memory-and-sizing). The servers are not restarted between loads.
 
-{table}
+{memory}
 """
 
 
-def names_of(results: Row) -> dict[str, str]:
-    """The heading of each system that was measured, in the order of the columns."""
-    names = {
-        "compiled": "this server",
-        "python": "Python fallback",
-        "against": f"commit {results['against']}",
+def _names(results: Row) -> dict[str, str]:
+    """The heading of each system, in the order of the columns."""
+    return {
+        "ours": "this server",
         "original": f"original {results['original']}",
         "jetstream-fsync": "JetStream with fsync",
         "jetstream": "JetStream without fsync",
     }
-    return {system: name for system, name in names.items() if system in results["loads"]["paced"]["runs"]}
 
 
 def _table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
@@ -104,25 +134,59 @@ def _medians(load: Row, systems: Iterable[str], figure: str) -> list[float]:
     return [median(load["runs"][system], figure) for system in systems]
 
 
-def _rates(loads: Iterable[Row], names: dict[str, str]) -> str:
+def _to_original(load: Row, figure: str) -> list[float]:
+    return ratios(load["runs"]["ours"], load["runs"]["original"], figure)
+
+
+def _speedup(load: Row) -> float:
+    """The median ratio of the rates, rounded as it is printed, so that a bold cell never reads 1.00."""
+    ratio = statistics.median(_to_original(load, "messages_per_s"))
+    return float(ratio_text(ratio).replace(",", ""))
+
+
+def _speedup_text(load: Row) -> str:
+    text = ratio_text(_speedup(load))
+    return f"**{text}**" if _speedup(load) > 1 else text
+
+
+def _headline(loads: Row) -> str:
+    """The README's table, with one column for each set-up."""
     lines = []
-    for load in loads:
-        rates = _medians(load, names, "messages_per_s")
-        cells = [f"**{significant(rate, 3)}**" if rate == max(rates) else significant(rate, 3) for rate in rates]
-        lines.append([load["title"], *cells])
+    for name, title in APPLICATIONS.items():
+        row = [loads[f"{setup}/{name}"] for setup in DEFAULTS]
+        rates = [significant(median(load["runs"]["ours"], "messages_per_s"), 3) for load in row]
+        lines.append([title, *(f"{_speedup_text(load)} ({rate})" for load, rate in zip(row, rates, strict=True))])
+    titles, syncing = zip(*DEFAULTS.values(), strict=True)
+    return _table(["load", *titles], [*lines, ["*fsync before the acknowledgement*", *(f"*{who}*" for who in syncing)]])
+
+
+def _setup_section(loads: Row, setup: str, length: str) -> str:
+    lines = []
+    for name, title in APPLICATIONS.items():
+        load = loads[f"{setup}/{name}"]
+        rates, costs = (_medians(load, ("ours", "original"), figure) for figure in ("messages_per_s", "total_us"))
+        rate_range = spread(_to_original(load, "messages_per_s")).partition(" ")[2]
+        cells = [*(significant(rate, 3) for rate in rates), f"{_speedup_text(load)} {rate_range}"]
+        lines.append([title, *cells, *map(significant, costs), spread(_to_original(load, "total_us"))])
+    title, syncing = DEFAULTS[setup]
+    table = _table(["load", "messages/s", "original", "ratio", "CPU, µs", "original", "ratio"], lines)
+    text = f"Figures are medians of {length}. Fsync before the acknowledgement: {syncing}."
+    return f"### {title[0].upper()}{title[1:]}\n\n{text}\n\n{table}"
+
+
+def _rates(loads: Row, names: dict[str, str]) -> str:
+    lines = []
+    for name in EXTERNAL:
+        if name != PACED:
+            rates = _medians(loads[name], names, "messages_per_s")
+            cells = [f"**{significant(rate, 3)}**" if rate == max(rates) else significant(rate, 3) for rate in rates]
+            lines.append([CASES[name].title, *cells])
     return _table(["load", *names.values()], lines)
 
 
-def _cpu_alone(loads: Iterable[Row], names: dict[str, str]) -> str:
-    ours = ("compiled", "python")
-    bases = [system for system in ("against", "original") if system in names]
-    pairs = [(one, base) for base in bases for one in ours]
-    head = ["load", *(f"{names[one]}, µs" for one in ours), *(f"{names[one]} ÷ {names[base]}" for one, base in pairs)]
-    lines = []
-    for load in loads:
-        paired = [spread(ratios(load["runs"][one], load["runs"][base], "server_us")) for one, base in pairs]
-        lines.append([load["title"], *map(significant, _medians(load, ours, "server_us")), *paired])
-    return _table(head, lines)
+def _figures(loads: Row, names: dict[str, str], figure: str) -> str:
+    lines = ([CASES[name].title, *map(significant, _medians(loads[name], names, figure))] for name in EXTERNAL)
+    return _table(["load", *names.values()], lines)
 
 
 def _latency(load: Row, names: dict[str, str]) -> str:
@@ -134,56 +198,42 @@ def _latency(load: Row, names: dict[str, str]) -> str:
     return _table(["until", *names.values()], lines)
 
 
-def _memory(loads: Sequence[Row], names: dict[str, str]) -> str:
-    """The section on memory, or nothing if the run did not record it."""
-    if "memory_mib" not in loads[0]["runs"]["compiled"][0]:
-        return ""
-    lines = ([load["title"], *map(significant, _medians(load, names, "memory_mib"))] for load in loads)
-    return MEMORY.format(table=_table(["load", *names.values()], lines))
-
-
 def check(results: Row) -> None:
     """Raise ValueError unless the run is complete and free of errors."""
+    if not (results["original"] and results["jetstream"]):
+        raise ValueError("a system is missing: run with --original and --jetstream")
     for name in CASES:
         load = results["loads"].get(name)
         if load is None:
-            raise ValueError(f"the load {name} is missing: run without --only")
+            raise ValueError(f"the load {name} is missing: run again with --resume, and without --only")
         if load["errors"]:
             raise ValueError(f"the load {name} failed: {load['errors']}")
-        if missing := {"compiled", "python", "jetstream", "jetstream-fsync"} - set(load["runs"]):
-            raise ValueError(f"the system {min(missing)} is missing: run without --systems and --quick")
 
 
 def documents(results: Row) -> dict[Path, str]:
-    """The content of each generated file. In the README, only the table under "Speed" is replaced."""
+    """The content of each generated file. In the README, "Speed" is replaced up to the paragraph that begins "See"."""
     check(results)
-    names, loads = names_of(results), results["loads"]
-    unpaced = {name: load for name, load in loads.items() if not CASES[name].load.rate}
-    total = ([load["title"], *map(significant, _medians(load, names, "total_us"))] for load in loads.values())
+    names, loads = _names(results), results["loads"]
+    length = f"{results['rounds']} round{'s' * (results['rounds'] != 1)} of {results['seconds']:g} s"
+    shared = {**results, "length": length, "rates": _rates(loads, names)}
     page = PAGE.format(
-        **results,
-        rates=_rates(unpaced.values(), names),
-        total=_table(["load", *names.values()], total),
-        alone=_cpu_alone(loads.values(), names),
-        memory=_memory(list(loads.values()), names),
-        latency=_latency(loads["paced"], names),
+        **shared,
+        defaults="\n\n".join(_setup_section(loads, setup, length) for setup in DEFAULTS),
+        total=_figures(loads, names, "total_us"),
+        latency=_latency(loads[PACED], names),
+        memory=_figures(loads, names, "memory_mib"),
     )
-    shown = {system: name for system, name in names.items() if system in ("compiled", *RIVALS)}
     bars = {
-        load["title"]: dict(zip(shown.values(), _medians(load, shown, "total_us"), strict=True))
-        for load in loads.values()
+        title: {label: _speedup(loads[f"{setup}/{name}"]) for setup, (label, _) in DEFAULTS.items()}
+        for name, title in APPLICATIONS.items()
     }
-    title = "CPU time per message in µs, including NATS. Shorter is better, and each load has its own scale."
-
-    def is_lost(load: Row) -> bool:
-        ours, *others = _medians(load, shown, "messages_per_s")
-        return max(others) > ours
-
-    table = _rates((load for name, load in unpaced.items() if name in HEADLINES or is_lost(load)), shown)
-    readme = (REPOSITORY / "README.md").read_text()
-    readme, found = re.subn(r"(?m)(^## Speed\n(?:(?![|#]).*\n)*)(?:\|.*\n)+", lambda m: f"{m[1]}{table}\n", readme)
+    cells = [ratio for group in bars.values() for ratio in group.values()]
+    wins, losses = sum(ratio > 1 for ratio in cells), sum(ratio < 1 for ratio in cells)
+    speed = README.format(**shared, ratios=_headline(loads), wins=wins, losses=losses, cells=len(cells))
+    readme, found = re.subn(r"(?ms)^## Speed\n.*?(?=^See )", lambda _: speed, (REPOSITORY / "README.md").read_text())
     if not found:
-        raise ValueError('README.md has no table under "## Speed"')
+        raise ValueError('README.md has no section "Speed" with a paragraph that begins "See"')
+    title = "The rate of this server divided by the original's, with default options. Right of the line is faster."
     return {
         REPOSITORY / "docs" / "benchmarks.md": page,
         REPOSITORY / "docs" / "images" / "benchmarks.svg": chart(title, bars),

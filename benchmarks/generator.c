@@ -1,13 +1,10 @@
 /* Load generator: a registered STAN client on a raw socket that parses and counts every answer.
  *
  *   generator pub  --port P [options]   N messages with up to W outstanding, to C channels in turn
- *   generator sync --port P [options]   N messages of P publishers, each with one outstanding, and the latency of each
- *   generator sub  --port P [options]   K subscriptions that ack every message; ends after N different ones for each of
- *                                       them, or with --group, which they are members of then, for all together
+ *   generator sub  --port P [options]   a subscription that acks every message; ends after N different ones
  *
  * Options: --cluster ID  --client ID  --channel NAME  --channels C  --count N  --size BYTES  --window W
- *          --publishers P (clients with a connection each: ID-0, ID-1 and so on)
- *          --subscriptions K  --group NAME  --max-in-flight M  --ack-wait SECONDS  --start new|first  --no-ack
+ *          --max-in-flight M  --ack-wait SECONDS  --start new|first  --no-ack
  *          --barrier  --timeout SECONDS (without any answer)
  * With --barrier it prints "ready" when it is registered (subscribed) and starts when a line comes on standard input.
  * With --channels above 1 the channels are NAME.0, NAME.1 and so on.
@@ -18,17 +15,16 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
 
 #include "session.h"
 #include "tally.h"
 
-enum { FILL_BYTES = 256 * 1024, READY_EVENTS = 64 };
+enum { FILL_BYTES = 256 * 1024 };
 
 struct options {
-    const char *mode, *cluster, *client, *channel, *start, *group;
+    const char *mode, *cluster, *client, *channel, *start;
     int port, barrier, no_ack;
-    long count, size, window, max_in_flight, ack_wait_s, timeout_s, channels, subscriptions, publishers;
+    long count, size, window, max_in_flight, ack_wait_s, timeout_s, channels;
 };
 
 /* ---- publishing ---- */
@@ -39,8 +35,8 @@ struct template {
     size_t guid_offset;
 };
 
-static void make_template(const struct options *options, const struct session *session, const char *client,
-                          long channel, struct template *template)
+static void make_template(const struct options *options, const struct session *session, long channel,
+                          struct template *template)
 {
     struct buffer message = {0};
     char guid[IDENTITY_LENGTH + 1], name[SUBJECT_BYTES];
@@ -49,7 +45,7 @@ static void make_template(const struct options *options, const struct session *s
     snprintf(name, sizeof name, options->channels > 1 ? "%s.%ld" : "%s", options->channel, channel);
     char *data = malloc((size_t)options->size + 1);
     memset(data, 'x', (size_t)options->size);
-    proto_text(&message, 1, client);
+    proto_text(&message, 1, options->client);
     proto_text(&message, 2, guid);
     template->guid_offset = message.length - IDENTITY_LENGTH;
     proto_text(&message, 3, name);
@@ -97,7 +93,7 @@ static void publish(const struct options *options, struct session *session, stru
 {
     struct template *templates = calloc((size_t)options->channels, sizeof *templates);
     for (long channel = 0; channel < options->channels; channel++)
-        make_template(options, session, options->client, channel, &templates[channel]);
+        make_template(options, session, channel, &templates[channel]);
     unsigned char *answered = calloc((size_t)options->count + 1, 1);
     long sent = 0;
     tally_begin(tally, options->barrier);
@@ -137,78 +133,6 @@ static void publish(const struct options *options, struct session *session, stru
     free(templates);
 }
 
-/* A client with a connection of its own. */
-struct client {
-    struct session session;
-    char name[SUBJECT_BYTES];
-    struct template template;
-    long number; /* of the publish that it has outstanding, -1 for none */
-    int64_t sent_ns;
-};
-
-/* Takes the next message, if any is left; the next one of the client to be answered comes after it. */
-static void publish_next(const struct options *options, struct client *client, long *sent)
-{
-    client->number = -1;
-    if (*sent == options->count)
-        return;
-    client->number = (*sent)++;
-    client->sent_ns = now_ns();
-    add_publish(&client->session.wire.out, &client->template, client->number);
-    wire_write(&client->session.wire);
-}
-
-static void handle_answers(const struct options *options, struct client *client, struct tally *tally, long *sent,
-                           int64_t *latencies_ns)
-{
-    struct frame frame;
-    while (wire_next(&client->session.wire, &frame) != FRAME_INCOMPLETE) {
-        if (frame.kind != FRAME_MESSAGE || frame.sid != SID_PUBACK) {
-            session_handle_other(&client->session, &frame);
-            continue;
-        }
-        long number = acked_number(&client->session, &frame);
-        if (number < 0 || number != client->number) {
-            tally->unexpected++;
-            continue;
-        }
-        latencies_ns[tally->acked++] = now_ns() - client->sent_ns;
-        publish_next(options, client, sent);
-    }
-    wire_write(&client->session.wire);
-}
-
-static void publish_in_step(const struct options *options, struct client *clients, struct tally *tally,
-                            int64_t *latencies_ns)
-{
-    int ready = epoll_create1(0);
-    for (long i = 0; i < options->publishers; i++) {
-        make_template(options, &clients[i].session, clients[i].name, 0, &clients[i].template);
-        struct epoll_event wanted = {.events = EPOLLIN | EPOLLOUT | EPOLLET, .data.ptr = &clients[i]};
-        if (epoll_ctl(ready, EPOLL_CTL_ADD, clients[i].session.wire.fd, &wanted))
-            fail("epoll_ctl", "a connection cannot be watched");
-    }
-    long sent = 0;
-    tally_begin(tally, options->barrier);
-    int64_t progress_ns = tally->start_ns;
-    for (long i = 0; i < options->publishers; i++)
-        publish_next(options, &clients[i], &sent);
-    while (tally->acked < options->count && !tally->timed_out) {
-        struct epoll_event events[READY_EVENTS];
-        long acked = tally->acked;
-        int count = epoll_wait(ready, events, READY_EVENTS, 100);
-        for (int i = 0; i < count; i++) {
-            struct client *client = events[i].data.ptr;
-            wire_pump(&client->session.wire, 0);
-            handle_answers(options, client, tally, &sent, latencies_ns);
-        }
-        if (tally->acked > acked)
-            progress_ns = now_ns();
-        tally->timed_out = now_ns() - progress_ns > options->timeout_s * 1000000000;
-    }
-    tally_end(tally);
-}
-
 /* ---- subscribing ---- */
 
 /* Which sequences were seen. */
@@ -219,21 +143,17 @@ struct sightings {
 
 struct subscription {
     struct buffer ack_start; /* "PUB <ack inbox> " */
-    struct sightings own, *sightings;
-    long received;
+    struct sightings sightings;
 };
 
-static void subscribe(const struct options *options, struct session *session, long number,
-                      struct subscription *subscription)
+static void subscribe(const struct options *options, struct session *session, struct subscription *subscription)
 {
     struct buffer message = {0};
     char inbox[96], text[SUBJECT_BYTES] = "";
-    snprintf(inbox, sizeof inbox, "_INBOX.%s.data.%ld", session->identity, number);
-    buffer_format(&session->wire.out, "SUB %s %ld\r\n", inbox, SID_DELIVERY + number);
+    snprintf(inbox, sizeof inbox, "_INBOX.%s.data", session->identity);
+    buffer_format(&session->wire.out, "SUB %s %d\r\n", inbox, SID_DELIVERY);
     proto_text(&message, 1, options->client);
     proto_text(&message, 2, options->channel);
-    if (*options->group)
-        proto_text(&message, 3, options->group);
     proto_text(&message, 4, inbox);
     proto_varint(&message, 5, (uint64_t)options->max_in_flight);
     proto_varint(&message, 6, (uint64_t)options->ack_wait_s);
@@ -304,8 +224,7 @@ static void receive(const struct options *options, struct session *session, stru
             tally->redelivered++;
     }
     tally->received++;
-    subscription->received++;
-    tally->different += first_sight(subscription->sightings, sequence);
+    tally->different += first_sight(&subscription->sightings, sequence);
     if (!options->no_ack)
         add_ack(&session->wire.out, subscription, ack_head, sequence);
 }
@@ -313,25 +232,20 @@ static void receive(const struct options *options, struct session *session, stru
 static void consume(const struct options *options, struct session *session, struct tally *tally)
 {
     struct buffer ack_head = {0};
-    struct subscription *subscriptions = calloc((size_t)options->subscriptions, sizeof *subscriptions);
-    for (long i = 0; i < options->subscriptions; i++) {
-        subscribe(options, session, i, &subscriptions[i]);
-        subscriptions[i].sightings = &subscriptions[*options->group ? 0 : i].own;
-    }
-    long wanted = options->count * (*options->group ? 1 : options->subscriptions);
+    struct subscription subscription = {0};
+    subscribe(options, session, &subscription);
     proto_text(&ack_head, 1, options->channel);
     tally_begin(tally, options->barrier);
     int64_t progress_ns = tally->start_ns;
-    while (tally->different < wanted) {
+    while (tally->different < options->count) {
         wire_pump(&session->wire, 100);
         struct frame frame;
         while (wire_next(&session->wire, &frame) != FRAME_INCOMPLETE) {
-            long number = frame.sid - SID_DELIVERY;
-            if (frame.kind != FRAME_MESSAGE || number < 0 || number >= options->subscriptions) {
+            if (frame.kind != FRAME_MESSAGE || frame.sid != SID_DELIVERY) {
                 session_handle_other(session, &frame);
                 continue;
             }
-            receive(options, session, tally, &subscriptions[number], &ack_head, &frame);
+            receive(options, session, tally, &subscription, &ack_head, &frame);
             progress_ns = now_ns();
         }
         if (now_ns() - progress_ns > options->timeout_s * 1000000000) {
@@ -345,14 +259,8 @@ static void consume(const struct options *options, struct session *session, stru
     tally_end(tally);
     if (options->no_ack && options->barrier)
         session_barrier(); /* keeps the messages unacked until the caller has looked */
-    tally->least = tally->most = subscriptions[0].received;
-    for (long i = 0; i < options->subscriptions; i++) {
-        tally->least = subscriptions[i].received < tally->least ? subscriptions[i].received : tally->least;
-        tally->most = subscriptions[i].received > tally->most ? subscriptions[i].received : tally->most;
-        free(subscriptions[i].ack_start.bytes);
-        free(subscriptions[i].own.seen);
-    }
-    free(subscriptions);
+    free(subscription.ack_start.bytes);
+    free(subscription.sightings.seen);
     free(ack_head.bytes);
 }
 
@@ -364,12 +272,10 @@ static void parse_options(int count, char **arguments, struct options *options)
         {"port", 1, 0, 'p'},     {"cluster", 1, 0, 'c'},       {"client", 1, 0, 'i'},  {"channel", 1, 0, 'n'},
         {"count", 1, 0, 'N'},    {"size", 1, 0, 's'},          {"window", 1, 0, 'w'},  {"max-in-flight", 1, 0, 'm'},
         {"start", 1, 0, 'f'},    {"ack-wait", 1, 0, 'a'},      {"no-ack", 0, 0, 'x'},  {"barrier", 0, 0, 'b'},
-        {"timeout", 1, 0, 't'},  {"channels", 1, 0, 'C'},      {"group", 1, 0, 'g'},   {"subscriptions", 1, 0, 'k'},
-        {"publishers", 1, 0, 'P'}, {0, 0, 0, 0}};
+        {"timeout", 1, 0, 't'},  {"channels", 1, 0, 'C'},      {0, 0, 0, 0}};
     *options = (struct options){.cluster = "test-cluster", .client = "generator", .channel = "bench", .start = "new",
-                                .group = "", .count = 100000, .size = 128, .window = 16384, .max_in_flight = 1024,
-                                .ack_wait_s = 30, .timeout_s = 30, .channels = 1, .subscriptions = 1,
-                                .publishers = 1};
+                                .count = 100000, .size = 128, .window = 16384, .max_in_flight = 1024,
+                                .ack_wait_s = 30, .timeout_s = 30, .channels = 1};
     for (int choice; (choice = getopt_long(count, arguments, "", known, NULL)) != -1;) {
         switch (choice) {
         case 'p': options->port = (int)number_option(optarg, "--port"); break;
@@ -386,53 +292,34 @@ static void parse_options(int count, char **arguments, struct options *options)
         case 'b': options->barrier = 1; break;
         case 't': options->timeout_s = number_option(optarg, "--timeout"); break;
         case 'C': options->channels = number_option(optarg, "--channels"); break;
-        case 'g': options->group = optarg; break;
-        case 'k': options->subscriptions = number_option(optarg, "--subscriptions"); break;
-        case 'P': options->publishers = number_option(optarg, "--publishers"); break;
         default: fail("options", "see the head of generator.c");
         }
     }
-    if (optind != count - 1 || !options->port || !options->window || !options->count || !options->channels ||
-        !options->subscriptions || !options->publishers)
-        fail("usage", "generator pub|sync|sub --port P [options]; counts at least 1");
+    if (optind != count - 1 || !options->port || !options->window || !options->count || !options->channels)
+        fail("usage", "generator pub|sub --port P [options]; counts at least 1");
     options->mode = arguments[optind];
-    if (strcmp(options->mode, "pub") && strcmp(options->mode, "sync") && strcmp(options->mode, "sub"))
-        fail("mode", "pub, sync or sub");
+    if (strcmp(options->mode, "pub") && strcmp(options->mode, "sub"))
+        fail("mode", "pub or sub");
     if (strcmp(options->start, "new") && strcmp(options->start, "first"))
         fail("--start", "new or first");
     if (strcmp(options->mode, "pub") && options->channels > 1)
         fail("--channels", "only of pub");
-    if (strcmp(options->mode, "sync") && options->publishers > 1)
-        fail("--publishers", "only of sync");
-    if (!strcmp(options->mode, "sync"))
-        options->window = 1;
 }
 
 int main(int count, char **arguments)
 {
     struct options options;
     struct tally tally = {0};
-    int64_t *latencies_ns = NULL;
+    static struct session session;
     parse_options(count, arguments, &options);
-    struct client *clients = calloc((size_t)options.publishers, sizeof *clients);
-    struct session *first = &clients[0].session;
-    for (long i = 0; i < options.publishers; i++) {
-        snprintf(clients[i].name, sizeof clients[i].name, options.publishers > 1 ? "%s-%ld" : "%s", options.client, i);
-        session_open(&clients[i].session, options.port, options.cluster, clients[i].name, options.timeout_s);
-        session_register(&clients[i].session, clients[i].name);
-    }
-    if (!strcmp(options.mode, "sub")) {
-        consume(&options, first, &tally);
-    } else if (!strcmp(options.mode, "pub")) {
-        publish(&options, first, &tally);
-    } else {
-        latencies_ns = calloc((size_t)options.count, sizeof *latencies_ns);
-        publish_in_step(&options, clients, &tally, latencies_ns);
-    }
-    for (long i = 0; i < options.publishers && !tally.timed_out; i++)
-        session_close(&clients[i].session, clients[i].name);
-    for (long i = 1; i < options.publishers; i++)
-        session_add_errors(first, &clients[i].session);
-    tally_report(&tally, options.mode, options.count, first, latencies_ns);
-    return tally.timed_out || first->error_total || tally.unexpected;
+    session_open(&session, options.port, options.cluster, options.client, options.timeout_s);
+    session_register(&session, options.client);
+    if (!strcmp(options.mode, "sub"))
+        consume(&options, &session, &tally);
+    else
+        publish(&options, &session, &tally);
+    if (!tally.timed_out)
+        session_close(&session, options.client);
+    tally_report(&tally, options.mode, options.count, &session);
+    return tally.timed_out || session.error_total || tally.unexpected;
 }

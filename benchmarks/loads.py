@@ -1,22 +1,18 @@
-"""Puts loads on servers with `traffic.c`, and measures the rate, the latency and the CPU time per message.
+"""Puts loads on servers with `applications.go` or `traffic.c`, and measures the rate and the CPU time per message.
 
 CPU time is counted from the start of a load until the servers are idle again, so it includes deferred writes.
 """
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar
 
-from benchmarks.processes import LoadProgram, cpu_s, memory, settle
-from tests.support.nats_process import NatsProcess
+from benchmarks.processes import LoadProgram, memory, settle, tree_cpu_s
 
-WINDOW: Final = 16384
-"""The number of publishes that an asynchronous publisher has outstanding, which is the default of client libraries."""
-
-WINDOW_BYTES: Final = 32 << 20
-"""The limit of a publisher's outstanding bytes."""
+WINDOW: Final = 4096
+"""The number of publishes that an asynchronous publisher of `traffic.c` has outstanding."""
 
 Row = dict[str, Any]
 T = TypeVar("T")
@@ -24,7 +20,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The traffic of one measurement. `traffic.c` describes the fields. Sizes are in bytes."""
+    """A load of `traffic.c`, which describes the fields. Sizes are in bytes."""
 
     size_min: int = 128
     size_max: int = 128
@@ -39,31 +35,71 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The system under load. Clients connect to `nats`. Without a cluster ID, the system is JetStream."""
+    """The system under load. Clients connect to `port`. Without a cluster ID, the system is JetStream."""
 
-    nats: NatsProcess
+    port: int
     cluster_id: str = ""
-    server_pids: tuple[int, ...] = ()
-    """The streaming servers."""
-    other_nats_pids: tuple[int, ...] = ()
-
-    @property
-    def pids(self) -> tuple[int, ...]:
-        """All processes of the system, the streaming servers first."""
-        return (*self.server_pids, self.nats.pid, *self.other_nats_pids)
+    pids: tuple[int, ...] = ()
+    """All servers, including NATS and the database. Their child processes need not be listed."""
 
 
-class Traffic(LoadProgram):
-    """The connected clients of a load on the channels `channel`.0, `channel`.1 and so on.
+class Clients(LoadProgram):
+    """The connected clients of a load. As a context manager, it closes them at the end.
 
     Every method raises GeneratorError if a reply is wrong or missing.
     """
+
+    _target: Target
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None:
+            self.finish()
+        self.kill()
+
+    def send(self, *, seconds: float) -> Row:
+        """Run the load for `seconds`, and return the program's result after the last reply."""
+        raise NotImplementedError
+
+    def measure(self, *, seconds: float) -> Row:
+        """Like `send`, with the rate and the servers' CPU time per message. The servers must be idle before the call.
+
+        `memory_mib` is the anonymous memory of the target's processes, without their children, at the end of the load.
+        """
+        pids = self._target.pids
+        before_s = sum(map(tree_cpu_s, pids))
+        row = self.send(seconds=seconds)
+        row["memory_mib"] = sum(memory(pid).anonymous_bytes for pid in pids) / 2**20
+        settle(*pids)
+        row["total_us"] = (sum(map(tree_cpu_s, pids)) - before_s) / row["messages"] * 1e6
+        row["messages_per_s"] = row["messages"] / row["seconds"]
+        return row
+
+
+class Application(Clients):
+    """The stan.go clients of a load of `applications.go`. Each load can be started only once on a server."""
+
+    def __init__(self, target: Target, load: str) -> None:
+        self._target = target
+        super().__init__("applications", str(target.port), load)
+
+    def send(self, *, seconds: float) -> Row:
+        """Run one round."""
+        return dict(json.loads(self.exchange(str(round(seconds * 1000)))))
+
+
+class Traffic(Clients):
+    """The clients of a load of `traffic.c`, on the channels `channel`.0, `channel`.1 and so on."""
 
     def __init__(self, target: Target, load: Load, channel: str) -> None:
         self._target = target
         super().__init__(
             "traffic",
-            port=target.nats.port,
+            port=target.port,
             **({"cluster": target.cluster_id} if target.cluster_id else {"jetstream": 1}),
             channel=channel,
             channels=load.channels,
@@ -71,51 +107,16 @@ class Traffic(LoadProgram):
             min=load.size_min,
             max=load.size_max,
             publishers=load.publishers,
-            window=min(load.window, WINDOW_BYTES // load.size_max),
+            window=load.window,
             rate=load.rate,
             workers=load.workers,
             queue=int(load.queue),
         )
 
     def send(self, *, count: int = 0, seconds: float = 0.0) -> Row:
-        """Publish `count` messages or for `seconds`, and return the generator's result after the last reply."""
+        """Publish `count` messages or for `seconds`."""
         assert count or seconds
         return dict(json.loads(self.exchange(f"{count} {round(seconds * 1000)}")))
-
-    def measure(self, *, count: int = 0, seconds: float = 0.0) -> Row:
-        """Like `send`, with the rate and the CPU time per message. The servers must be idle before the call.
-
-        `server_us` is the CPU time of all streaming servers, and `total_us` includes the NATS servers. `memory_mib` is
-        the anonymous memory of all these processes at the end of the load.
-        """
-        pids, servers = self._target.pids, len(self._target.server_pids)
-        before = [cpu_s(pid) for pid in pids]
-        row = self.send(count=count, seconds=seconds)
-        row["memory_mib"] = sum(memory(pid).anonymous_bytes for pid in pids) / 2**20
-        if servers:  # JetStream has written a message before it acknowledges it.
-            settle(*pids)
-        used_us = [(cpu_s(pid) - start) / row["messages"] * 1e6 for pid, start in zip(pids, before, strict=True)]
-        row |= {"messages_per_s": row["messages"] / row["seconds"], "total_us": sum(used_us)}
-        if servers:
-            row |= {"server_us": sum(used_us[:servers]), "busiest_server_us": max(used_us[:servers])}
-        return row
-
-
-@contextmanager
-def connected(target: Target, load: Load, channel: str) -> Iterator[Traffic]:
-    """Connect the clients of a load, and close them at the end."""
-    traffic = Traffic(target, load, channel)
-    try:
-        yield traffic
-        traffic.finish()
-    finally:
-        traffic.kill()
-
-
-def fill(nats: NatsProcess, cluster_id: str, channel: str, count: int, *, channels: int = 1, size: int = 128) -> None:
-    """Store `count` messages in the channels `channel`.0, `channel`.1 and so on, in turn."""
-    with connected(Target(nats, cluster_id), Load(size, size, channels=channels, in_turn=True), channel) as traffic:
-        traffic.send(count=count)
 
 
 def alternating(sides: Sequence[T], rounds: int) -> Iterator[T]:

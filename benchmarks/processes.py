@@ -1,11 +1,14 @@
-"""Builds and runs the C programs, and reads the CPU time and memory use of a process."""
+"""Builds and runs the load programs, and reads the CPU time and memory use of a process."""
 
 import json
 import os
+import shutil
 import subprocess
+import tempfile
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -14,6 +17,7 @@ from typing import Any, Final, Self
 HERE: Final = Path(__file__).resolve().parent
 OUT: Final = HERE / "out"
 CPUCLOCK_SCHED: Final = 2
+GO_MODULE: Final = "module applications\n\ngo 1.19\n\nrequire github.com/nats-io/stan.go v0.10.4\n"
 
 GENERATOR_TIMEOUT_S: Final = 1800
 SETTLE_STEP_S: Final = 0.05
@@ -43,6 +47,29 @@ def _compile(program: str, *parts: str, options: Sequence[str] = ()) -> None:
     partial.replace(built)
 
 
+def build_applications() -> None:
+    """Compile `applications.go` into `out/` unless it is up to date. Raises GeneratorError.
+
+    Go downloads stan.go as a module, or finds it in GOPATH with GO111MODULE=off.
+    """
+    source, built = HERE / "applications.go", OUT / "applications"
+    if built.exists() and built.stat().st_mtime > source.stat().st_mtime:
+        return
+    if not shutil.which("go"):
+        raise GeneratorError(f"{source.name} could not be built: go is not installed")
+    OUT.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=OUT) as directory:
+        shutil.copy(source, directory)
+        Path(directory, "go.mod").write_text(GO_MODULE)
+        # Unlike on the command line, -mod is accepted in GOFLAGS when modules are off.
+        environment = {**os.environ, "GOFLAGS": f"{os.environ.get('GOFLAGS', '')} -mod=mod"}
+        command = ["go", "build", "-o", built.name, source.name]
+        done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise GeneratorError(f"{source.name} could not be built: {done.stderr}")
+        Path(directory, built.name).replace(built)
+
+
 def cpu_s(pid: int) -> float:
     """The user and system seconds of a process, including its threads but not its children.
 
@@ -50,6 +77,18 @@ def cpu_s(pid: int) -> float:
     /proc/PID/stat reports the same time only in ticks of 10 ms.
     """
     return time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
+
+
+def tree_cpu_s(pid: int) -> float:
+    """The CPU seconds of a process and its descendants, including those that have exited, such as database sessions."""
+    total_s = 0.0
+    with suppress(OSError):  # The time of a process that exits now is added to its parent's.
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        total_s += cpu_s(pid) + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")  # cutime and cstime
+        for task in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):
+                total_s += sum(tree_cpu_s(int(child)) for child in (task / "children").read_text().split())
+    return total_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +107,13 @@ def memory(pid: int) -> Memory:
 
 
 def settle(*pids: int) -> None:
-    """Wait until each process is idle and has finished its deferred writes, for at most SETTLE_MAX_S."""
+    """Wait until each process and its descendants have finished their deferred writes, for at most SETTLE_MAX_S."""
     deadline = time.monotonic() + SETTLE_MAX_S
-    before = [cpu_s(pid) for pid in pids]
+    before = [tree_cpu_s(pid) for pid in pids]
     quiet_steps = 0
     while quiet_steps < SETTLE_STEPS and time.monotonic() < deadline:
         time.sleep(SETTLE_STEP_S)
-        now = [cpu_s(pid) for pid in pids]
+        now = [tree_cpu_s(pid) for pid in pids]
         is_quiet = all(after - earlier <= SETTLE_CPU_S for earlier, after in zip(before, now, strict=True))
         quiet_steps = quiet_steps + 1 if is_quiet else 0
         before = now
@@ -85,7 +124,7 @@ class GeneratorError(Exception):
 
 
 class LoadProgram:
-    """One of the C programs that put load on a server: registered, and waiting for `go`."""
+    """One of the programs that put load on a server: registered, and waiting for `go`."""
 
     def __init__(self, program: str, *words: str, prefix: Sequence[str] = (), **options: object) -> None:
         """`prefix` is prepended to the command, to run it in another place."""
@@ -115,7 +154,8 @@ class LoadProgram:
         """Send a line and return the line that the program prints in response. Raises GeneratorError if it exits."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        print(line, file=self._process.stdin, flush=True)
+        with suppress(BrokenPipeError):  # `finish` reports why the program has exited.
+            os.write(self._process.stdin.fileno(), f"{line}\n".encode())
         response: str = self._process.stdout.readline()
         if not response:
             self.finish()

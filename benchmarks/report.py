@@ -21,7 +21,6 @@ PACKAGES: Final = ("lmdb", "protobuf", "pysyncobj", "asyncio-nats-client", "goog
 COLUMNS: Final = (
     ("msgs/s", "messages_per_s", "{:,.0f}"),
     ("base msgs/s", "base_messages_per_s", "{:,.0f}"),
-    ("deliv./s", "deliveries_per_s", "{:,.0f}"),
     ("our us", "our_us_per_message", "{:.2f}"),
     ("follower", "follower1_us_per_message", "{:.2f}"),
     ("follower", "follower2_us_per_message", "{:.2f}"),
@@ -30,7 +29,6 @@ COLUMNS: Final = (
     ("total us", "total_us_per_message", "{:.2f}"),
     ("base total", "base_total_us_per_message", "{:.2f}"),
     ("ours/nats", "our_to_nats_cpu", "{:.2f}"),
-    ("us/deliv.", "our_us_per_delivery", "{:.2f}"),
     ("cores", "our_cores", "{:.2f}"),
     ("msgs/CPU-s", "messages_per_cpu_s", "{:,.0f}"),
     ("p50 us", "p50_us", "{:.0f}"),
@@ -61,7 +59,6 @@ RATIO_COLUMNS: Final = (
     ("cpu/base", "cpu_ratios"),
     ("nats/base", "nats_ratios"),
     ("total/base", "total_ratios"),
-    ("p99/base", "p99_ratios"),
     ("rate/published", "catch_up_ratios"),
 )
 """Lists of ratios, shown as median (least to greatest)."""

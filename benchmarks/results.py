@@ -9,9 +9,7 @@ Row = dict[str, Any]
 
 FIGURES: Final = {
     "messages_per_s": "messages/s",
-    "server_us": "server µs",
-    "total_us": "with NATS µs",
-    "memory_mib": "with NATS MiB",
+    "total_us": "CPU µs",
     "p50_us": "p50 µs",
     "p99_us": "p99 µs",
 }
@@ -35,9 +33,14 @@ def ratios(runs: Sequence[Row], base: Sequence[Row], figure: str) -> list[float]
     return [one[figure] / other[figure] for one, other in zip(runs, base, strict=True)]
 
 
+def ratio_text(ratio: float) -> str:
+    """Format a ratio with enough digits to tell 0.96 from 1.04."""
+    return significant(ratio, 2 if ratio < 1 else 3)
+
+
 def spread(values: Sequence[float]) -> str:
-    """The median and the range."""
-    return f"{significant(statistics.median(values))} ({significant(min(values))} to {significant(max(values))})"
+    """The median and the range of ratios."""
+    return f"{ratio_text(statistics.median(values))} ({ratio_text(min(values))} to {ratio_text(max(values))})"
 
 
 def aligned(lines: Sequence[Sequence[str]]) -> str:
@@ -51,12 +54,13 @@ def aligned(lines: Sequence[Sequence[str]]) -> str:
 
 
 def summary(result: Row) -> str:
-    """A table of the medians of one load, with each server's CPU time relative to the first server's."""
+    """A table of the medians of one load, and of the ratios of this server to each other system."""
     runs = result["runs"]
-    base = next((name for name, rows in runs.items() if "server_us" in rows[0]), "")
-    lines = [["", *FIGURES.values(), f"server µs ÷ {base}"]]
+    lines = [["", *FIGURES.values(), "ours ÷ its rate", "ours ÷ its CPU"]]
     for name, rows in runs.items():
         cells = [significant(median(rows, figure), 3) if figure in rows[0] else "" for figure in FIGURES]
-        is_comparable = name != base and "server_us" in rows[0]
-        lines.append([name, *cells, spread(ratios(rows, runs[base], "server_us")) if is_comparable else ""])
+        for figure in ("messages_per_s", "total_us"):
+            is_comparable = name != "ours" and "ours" in runs
+            cells.append(spread(ratios(runs["ours"], rows, figure)) if is_comparable else "")
+        lines.append([name, *cells])
     return "\n".join([aligned(lines), *(f"{name} FAILED: {text}" for name, text in result["errors"].items())])

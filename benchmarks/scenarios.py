@@ -16,15 +16,14 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks import catchup, cluster_loads, crowds, failover, groups, sql, takeover, workloads
-from benchmarks.cluster import CLUSTER_ID, NODE_NAMES, ThreeNodes
-from benchmarks.cluster_loads import cluster_target
+from benchmarks import catchup, cluster_loads, crowds, failover, groups, takeover, workloads
+from benchmarks.cluster import NODE_NAMES, ThreeNodes
 from benchmarks.comparison import RECYCLING, Side, compare
 from benchmarks.crowds import Scale
 from benchmarks.processes import Responder, build, settle
 from benchmarks.report import header, table
 from benchmarks.systems import NATS_CONFIGURATION, UNLIMITED
-from benchmarks.uniform_loads import Load, Row, Target, run_load
+from benchmarks.uniform_loads import Load, Row, Target
 from benchmarks.workloads import OUR_CLUSTER, YARDSTICK_CLUSTER
 from tests.support.ft_pair import FtPair
 from tests.support.nats_process import NatsProcess
@@ -34,9 +33,8 @@ BASE_CLUSTER = "base"
 
 ENCRYPTED = ("--encryption_key", "benchmark")
 
-GROUP_MEMBERS = 10
-FANOUT_SUBSCRIBERS = 4
-FANOUT_SUBSCRIPTIONS = 25
+STEADY_COUNT = 1_000_000
+"""The number of 128-byte messages after which the journal reuses its files. New files cost three times the CPU time."""
 
 
 class Benchmark:
@@ -125,15 +123,6 @@ class Benchmark:
                     )
                     self.add(number, row)
 
-    def replay(self, number: int) -> None:
-        """A subscriber that reads what is stored."""
-        with self.warm_server(options=UNLIMITED) as server:
-            for index, (name, load) in enumerate(workloads.REPLAY.items()):
-                count, channel = workloads.message_count(load, self.scale.count), f"replay{index}"
-                workloads.fill(self.nats, channel, count)
-                settle(server.pid)
-                self.add(number, {"row": name, **run_load(self.target(server), load, channel, count)})
-
     def memory(self, number: int) -> None:
         """Resident memory by stored and by unacked messages."""
         stored, unacked = (100_000, 20_000) if self.options.quick else (1_000_000, 100_000)
@@ -152,29 +141,6 @@ class Benchmark:
             workloads.fill(self.nats, "memory", count)
             for orderly in (False, True):
                 self.add(number, workloads.restart_row(server, count, orderly=orderly))
-
-    def queues(self, number: int) -> None:
-        """A queue group against a plain subscription."""
-        with self.warm_server() as server:
-            target = self.target(server)
-            for members in (1, GROUP_MEMBERS):
-                load = Load(128, subscribers=1, subscriptions=members, group="workers")
-                row = compare(
-                    f"group, {members} members",
-                    Side("plain", target, Load(128, subscribers=1)),
-                    Side("group", target, load),
-                    count=self.scale.count,
-                    pairs=self.scale.pairs,
-                    tag=f"group{members}",
-                )
-                self.add(number, row)
-
-    def fanout(self, number: int) -> None:
-        """Many subscriptions of one channel."""
-        load = Load(128, subscribers=FANOUT_SUBSCRIBERS, subscriptions=FANOUT_SUBSCRIPTIONS)
-        with self.warm_server() as server:
-            row = run_load(self.target(server), load, "fanout", self.scaled(20_000))
-            self.add(number, {"row": f"fan-out to {load.copies}", **row})
 
     def subscriptions(self, number: int) -> None:
         """Idle subscriptions."""
@@ -218,10 +184,10 @@ class Benchmark:
     # ---- three nodes
 
     @contextmanager
-    def three_nodes(self, options: Sequence[str] = (), cluster_id: str = CLUSTER_ID) -> Iterator[ThreeNodes]:
+    def three_nodes(self) -> Iterator[ThreeNodes]:
         """Three new nodes with empty directories below --dir; the cluster has stored some messages already."""
         with tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory:
-            nodes = ThreeNodes(self.nats, Path(directory), cluster_id=cluster_id, options=options, command=INTERPRETER)
+            nodes = ThreeNodes(self.nats, Path(directory), command=INTERPRETER)
             with nodes:
                 workloads.fill(self.nats, "warmup", 20_000, cluster_id=nodes.cluster_id)
                 nodes.settle()
@@ -230,26 +196,8 @@ class Benchmark:
     def write_steadily(self, *targets: Target) -> None:
         """Store STEADY_COUNT messages on each target."""
         for target in targets:
-            count = self.scaled(cluster_loads.STEADY_COUNT)
+            count = self.scaled(STEADY_COUNT)
             workloads.fill(self.nats, "steady", count, cluster_id=target.cluster_id)
-
-    def cluster(self, number: int) -> None:
-        """Throughput and latency of three nodes, against one."""
-        with self.warm_server(options=RECYCLING) as server, self.three_nodes(RECYCLING) as nodes:
-            one, three = self.target(server), cluster_target(nodes)
-            self.write_steadily(one, three)
-            for index, (name, load) in enumerate(cluster_loads.LOADS.items()):
-                leaderships = nodes.leaderships
-                row = compare(
-                    f"three nodes, {name}",
-                    Side("one", one, load),
-                    Side("three", three, load),
-                    count=workloads.message_count(load, self.scale.count),
-                    pairs=self.scale.pairs,
-                    tag=f"load{index}",
-                    is_recycling=True,
-                )
-                self.add(number, {**row, "leader_changes": nodes.leaderships - leaderships})
 
     def failover(self, number: int) -> None:
         """The time without a PubAck after the leader stops."""
@@ -293,14 +241,6 @@ class Benchmark:
             for row in groups.rows(self.nats, Path(directory), self.scale, NATS_CONFIGURATION):
                 self.add(number, row)
 
-    def sql(self, number: int) -> None:
-        """The SQL store on each database, against the FILE store."""
-        scale = Scale(20_000, 1) if self.options.quick else Scale(60_000, 3)
-        with self.warm_server(BASE_CLUSTER) as base:
-            for driver in sql.SYNCED:
-                for row in sql.rows(self.target(base), self.nats, driver, scale):
-                    self.add(number, row)
-
     @contextmanager
     def responder(self, cluster_id: str = YARDSTICK_CLUSTER, file: Path | None = None) -> Iterator[Target]:
         """The trivial responder as a target of loads."""
@@ -312,25 +252,20 @@ class Benchmark:
 
 
 GROUPS: Mapping[str, Callable[[Benchmark, int], None]] = {
-    "replay": Benchmark.replay,
     "limits": Benchmark.limits,
     "memory": Benchmark.memory,
     "restart": Benchmark.restart,
-    "queues": Benchmark.queues,
-    "fanout": Benchmark.fanout,
     "subscriptions": Benchmark.subscriptions,
     "idle": Benchmark.idle,
     "durables": Benchmark.durables,
     "encryption": Benchmark.encryption,
-    "sql": Benchmark.sql,
-    "cluster": Benchmark.cluster,
     "groups": Benchmark.groups,
     "failover": Benchmark.failover,
     "takeover": Benchmark.takeover,
     "catchup": Benchmark.catchup,
     "stability": Benchmark.stability,
 }
-ASKED_FOR = ("limits", "sql", "cluster", "groups", "failover", "takeover", "catchup", "stability")
+ASKED_FOR = ("limits", "groups", "failover", "takeover", "catchup", "stability")
 """Benchmark groups that run only on request."""
 
 NEED_FILES = ("restart", "durables", *ASKED_FOR)

@@ -58,12 +58,6 @@ void session_count_error(struct session *session, const char *bytes, size_t leng
     add_error(session, text, 1);
 }
 
-void session_add_errors(struct session *session, const struct session *other)
-{
-    for (long i = 0; i < other->error_kinds; i++)
-        add_error(session, other->errors[i].text, other->errors[i].count);
-}
-
 void session_handle_other(struct session *session, const struct frame *frame)
 {
     if (frame->kind == FRAME_ERROR) {

@@ -43,8 +43,6 @@ void session_await(struct session *session, enum frame_kind kind, long sid, stru
 /* What every mode does with a frame that is not its own business: answers heartbeats, counts errors of NATS. */
 void session_handle_other(struct session *session, const struct frame *frame);
 void session_count_error(struct session *session, const char *bytes, size_t length);
-/* Adds what another session has counted. */
-void session_add_errors(struct session *session, const struct session *other);
 /* Prints "ready" and waits for a line on standard input. */
 void session_barrier(void);
 /* The errors by text as a JSON object. */

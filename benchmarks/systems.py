@@ -1,4 +1,4 @@
-"""Starts the systems that the benchmark compares: streaming servers and JetStream, with one node or three."""
+"""Starts the systems that the benchmark compares, streaming servers and JetStream, in each set-up."""
 
 import asyncio
 import json
@@ -7,15 +7,17 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks.loads import Load, Row, Target, Traffic, connected, fill
+from benchmarks.loads import Application, Clients, Load, Row, Target, Traffic
 from benchmarks.processes import GeneratorError
 from benchmarks.routes import cluster_section, free_routes
 from tests.support.cluster.leadership import LEADS_TEXT, READY_TEXT
+from tests.support.databases import PostgresServer
 from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, free_port
 from tests.support.processes import LoggedProcess, wait_until
 from tests.support.raw_nats import NoRespondersError, RawNats
 
@@ -25,15 +27,22 @@ NATS_CONFIGURATION: Final = 'max_pending: 512MB\nwrite_deadline: "30s"\n'
 UNLIMITED: Final = ("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0")
 """Options that lift the limits on channels, subscriptions and messages."""
 
-CHANNEL_BYTES: Final = 128 << 20
-"""The limit of a channel of this server. It bounds the disk use, and lets the store reuse its pages.
+POSTGRES_DEFAULTS: Final = ("fsync=on", "default_transaction_isolation=read committed")
+"""The defaults of PostgreSQL that the tests' database server overrides."""
 
-In a virtual machine, writing to page cache that is new to the guest was measured to cost eight times the CPU per byte.
-"""
-
-CLUSTER_ID: Final = "bench"
+CLUSTER_ID: Final = "test-cluster"
 STREAM: Final = "orders"
 START_TIMEOUT_S: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """The configuration of a streaming server. Options that it does not mention keep their defaults."""
+
+    store: str
+    nodes: int = 1
+    is_external: bool = False
+    """Whether the nodes share an external NATS server, have no limits, and are told to fsync in a cluster too."""
 
 
 def channel_of(load: Load) -> str:
@@ -44,61 +53,70 @@ def channel_of(load: Load) -> str:
 class System(Protocol):
     """A system that can be started, and then takes one load at a time."""
 
-    def running(self, nodes: int, directory: Path) -> AbstractContextManager[Target]:
+    def running(self, setup: Setup, directory: Path) -> AbstractContextManager[Target]:
         """Run the system with its data below `directory`."""
 
-    def clients(self, target: Target, load: Load) -> AbstractContextManager[Traffic]:
-        """Connect the clients of a load."""
-
-    def clean_up(self, target: Target) -> None:
-        """Remove what a measurement has left that would disturb the next one."""
+    def clients(self, target: Target, load: Load | str) -> AbstractContextManager[Clients]:
+        """Connect the clients of a load. A string names a load of `applications.go`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Streaming:
-    """A NATS Streaming server that fsyncs before it acknowledges. All its nodes share one NATS server."""
+    """A NATS Streaming server."""
 
     command: Sequence[str]
     environment: Mapping[str, str] = field(default_factory=dict)
-    channel_bytes: int = 0
-    """If not 0, the limit of each channel. The first channel is then filled beyond it before any measurement."""
 
     @contextmanager
-    def running(self, nodes: int, directory: Path) -> Iterator[Target]:
-        """Run the servers, and wait until one of them serves clients."""
-        names = "abc"[:nodes]
-        with NatsProcess(configuration=NATS_CONFIGURATION) as nats, ExitStack() as stack:
+    def running(self, setup: Setup, directory: Path) -> Iterator[Target]:
+        """Run the servers, and wait until one of them serves clients. Clients connect to the leader's NATS server."""
+        names = "abc"[: setup.nodes]
+        routes = {name: f"nats://{HOST}:{free_port()}" for name in names}
+        with ExitStack() as stack:
+            ports = {name: free_port() for name in names}
+            pids = []
+            shared = ["-st", setup.store]
+            if setup.is_external:
+                nats = stack.enter_context(NatsProcess(configuration=NATS_CONFIGURATION))
+                ports = dict.fromkeys(names, nats.port)
+                pids.append(nats.pid)
+                # The clients of traffic.c do not answer heartbeats while another system is measured.
+                shared += ["-ns", nats.url, "-hbi", "1h", *UNLIMITED]
+            if setup.store == "SQL":
+                database = PostgresServer(*POSTGRES_DEFAULTS)
+                stack.callback(database.remove)
+                pids.append(database.pid)
+                shared += ["-sql_driver", "postgres", "-sql_source", database.created()]
             servers = [LoggedProcess(name) for name in names]
             for server in servers:
-                home = directory / server.name
+                name, home = server.name, directory / server.name
                 home.mkdir(parents=True)
-                # Clients do not answer heartbeats while another system is measured.
-                words = ["-ns", nats.url, "-cid", CLUSTER_ID, "-hbi", "1h", "-st", "FILE", "-dir", str(home / "data")]
-                words += [*UNLIMITED[:-1], str(self.channel_bytes)]
-                if nodes > 1:
-                    words += ["-clustered", "-cluster_sync", "-cluster_log_path", str(home / "log")]
-                    words += ["-cluster_node_id", server.name]
-                    words += ["-cluster_peers", ",".join(name for name in names if name != server.name)]
-                server.execute([*self.command, *words], environment={**os.environ, **self.environment}, directory=home)
+                words = [*shared] if setup.is_external else [*shared, "-a", HOST, "-p", str(ports[name])]
+                if setup.store == "FILE":
+                    words += ["-dir", str(home / "data")]
+                if setup.nodes > 1:
+                    words += ["-clustered", "-cluster_node_id", name, "-cluster_log_path", str(home / "log")]
+                    words += ["-cluster_peers", ",".join(other for other in names if other != name)]
+                    embedded = ["-cluster", routes[name], "-routes", ",".join(routes.values())]
+                    words += ["-cluster_sync"] if setup.is_external else embedded
+                environment = {**os.environ, "TMPDIR": str(home), **self.environment}
+                server.execute([*self.command, *words], environment=environment, directory=home)
                 stack.callback(server.kill)
-            text = LEADS_TEXT if nodes > 1 else READY_TEXT
+                pids.append(server.pid)
+            text = LEADS_TEXT if setup.nodes > 1 else READY_TEXT
             wait_until(lambda: any(text in one.log for one in servers), text, *servers, timeout_s=START_TIMEOUT_S)
-            if self.channel_bytes:
-                fill(nats, CLUSTER_ID, channel_of(Load()), 2 * self.channel_bytes // 8192, size=8192)
-            yield Target(nats, CLUSTER_ID, tuple(server.pid for server in servers))
+            leader = next(one for one in servers if text in one.log)
+            yield Target(ports[leader.name], CLUSTER_ID, tuple(pids))
 
-    def clients(self, target: Target, load: Load) -> AbstractContextManager[Traffic]:
+    def clients(self, target: Target, load: Load | str) -> Clients:
         """Connect the clients of a load."""
-        return connected(target, load, channel_of(load))
-
-    def clean_up(self, target: Target) -> None:
-        """Nothing remains to be written once the servers are idle."""
+        return Application(target, load) if isinstance(load, str) else Traffic(target, load, channel_of(load))
 
 
-def checkout_server(checkout: Path, *, is_pure_python: bool = False, channel_bytes: int = 0) -> Streaming:
+def checkout_server(checkout: Path, *, is_pure_python: bool = False) -> Streaming:
     """The server of a checkout, run by this interpreter. -P keeps the current directory off the module path."""
     environment = {"PYTHONPATH": str(checkout), "STAN_PURE_PYTHON": str(int(is_pure_python))}
-    return Streaming((sys.executable, "-P", "-m", "server"), environment, channel_bytes)
+    return Streaming((sys.executable, "-P", "-m", "server"), environment)
 
 
 def prepare_checkout(checkout: Path) -> None:
@@ -128,8 +146,9 @@ class JetStream:
     is_syncing: bool
 
     @contextmanager
-    def running(self, nodes: int, directory: Path) -> Iterator[Target]:
+    def running(self, setup: Setup, directory: Path) -> Iterator[Target]:
         """Run the servers. Clients connect to the stream's leader, which saves them a hop."""
+        nodes = setup.nodes
         routes = free_routes(nodes)
         with ExitStack() as stack:
             servers = {}
@@ -145,19 +164,17 @@ class JetStream:
             def is_created() -> bool:
                 """A cluster refuses or ignores requests until it has elected its leader and knows its peers."""
                 with suppress(GeneratorError):
-                    created.update(_request(servers["a"], f"STREAM.CREATE.{STREAM}", stream, timeout_s=1.0))
+                    created.update(_request(servers["a"].port, f"STREAM.CREATE.{STREAM}", stream, timeout_s=1.0))
                 return bool(created) and (nodes == 1 or "leader" in created["cluster"])
 
             wait_until(is_created, "the stream", *servers.values(), timeout_s=START_TIMEOUT_S)
-            leader = servers.pop(created["cluster"]["leader"] if nodes > 1 else "a")
-            yield Target(leader, other_nats_pids=tuple(server.pid for server in servers.values()))
+            leader = servers[created["cluster"]["leader"] if nodes > 1 else "a"]
+            yield Target(leader.port, pids=tuple(server.pid for server in servers.values()))
 
     @contextmanager
-    def clients(self, target: Target, load: Load) -> Iterator[Traffic]:
+    def clients(self, target: Target, load: Load | str) -> Iterator[Clients]:
         """Connect the clients of a load. Its workers share one durable push consumer, and ack every message."""
-        if self.is_syncing and not target.other_nats_pids:
-            # A single server fsyncs each message separately, so a full window would take seconds to drain.
-            load = replace(load, window=min(load.window, 256))
+        assert isinstance(load, Load), "stan.go does not work with JetStream"
         consumer = {
             "durable_name": "workers",
             "deliver_subject": "workers",
@@ -168,22 +185,18 @@ class JetStream:
             "max_ack_pending": 1024 * load.workers,
         }
         with ExitStack() as stack:
-            traffic = stack.enter_context(connected(target, load, channel_of(load)))
+            traffic = stack.enter_context(Traffic(target, load, channel_of(load)))
             if load.workers:
-                _request(target.nats, f"CONSUMER.CREATE.{STREAM}.workers", {"stream_name": STREAM, "config": consumer})
-                stack.callback(_request, target.nats, f"CONSUMER.DELETE.{STREAM}.workers")
+                _request(target.port, f"CONSUMER.CREATE.{STREAM}.workers", {"stream_name": STREAM, "config": consumer})
+                stack.callback(_request, target.port, f"CONSUMER.DELETE.{STREAM}.workers")
             yield traffic
 
-    def clean_up(self, target: Target) -> None:
-        """Purge the stream. The kernel would otherwise write its dirty pages while another system is measured."""
-        _request(target.nats, f"STREAM.PURGE.{STREAM}")
 
-
-def _request(nats: NatsProcess, subject: str, body: Row | None = None, *, timeout_s: float = 30.0) -> Row:
+def _request(port: int, subject: str, body: Row | None = None, *, timeout_s: float = 30.0) -> Row:
     """Send a request of the JetStream API. Raises GeneratorError if it fails."""
 
     async def request() -> bytes:
-        async with await RawNats.connect(nats.url) as connection:
+        async with await RawNats.connect(f"nats://{HOST}:{port}") as connection:
             data = json.dumps(body).encode() if body else b""
             return (await connection.request(f"$JS.API.{subject}", data, timeout_s=timeout_s)).data
 

@@ -21,56 +21,28 @@ WINDOW_BYTES: Final = 16 << 20
 
 MAX_IN_FLIGHT: Final = 1024
 
-LATENCIES: Final = ("p50_us", "p90_us", "p99_us", "max_us")
-"""The latency fields that synchronous publishers report."""
-
 Row = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """Publishers and subscribers of one channel, or publishers that take several channels in turn.
-
-    Every subscription gets every message, but those of a group share them.
-    """
+    """Publishers and subscribers of one channel. Every subscriber gets every message."""
 
     size: int
     """Bytes of a message."""
     publishers: int = 1
     subscribers: int = 0
     """Processes with one NATS connection and client each."""
-    subscriptions: int = 1
-    """The number of subscriptions of each subscriber."""
-    group: str = ""
-    channels: int = 1
-    synchronous: bool = False
-    """Each publisher has one publish outstanding. They are clients of one process, with a NATS connection each."""
-    replay: bool = False
-    """Subscribers read what is stored, from the first message; publishers use another channel meanwhile."""
     apart: bool = False
     """Each publisher has a channel of its own, with a subscriber or without: `channel`.0 and so on."""
 
     def __post_init__(self) -> None:
-        assert not (self.group and self.subscribers > 1), "a subscriber counts the messages of its own members only"
-        assert not (self.channels > 1 and self.subscribers), "subscribers have one channel"
-        assert not (self.synchronous and (self.subscribers or self.channels > 1)), "synchronous publishers are alone"
-        assert not self.replay or self.subscribers == 1, "one subscriber reads what is stored"
         assert not self.apart or self.subscribers in (0, self.publishers), "each channel has a subscriber, or none has"
-
-    @property
-    def copies(self) -> int:
-        """Deliveries per message."""
-        return self.subscribers * (1 if self.group else self.subscriptions) // (self.publishers if self.apart else 1)
-
-    @property
-    def keeps_channels(self) -> bool:
-        """Whether the load needs messages that were stored beforehand."""
-        return self.replay or self.channels > 1
 
     @property
     def window(self) -> int:
         """Publishes that each publisher has outstanding."""
-        return 1 if self.synchronous else min(WINDOW, max(1, WINDOW_BYTES // max(1, self.size)))
+        return min(WINDOW, max(1, WINDOW_BYTES // max(1, self.size)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,13 +64,11 @@ class Target:
 def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
     """Publish about `count` messages and wait for every ack and delivery. Results are per published message.
 
-    With `replay`, the channel already holds `count` messages, and a message that is read counts as one published.
     Client names are derived from `channel`, so concurrent loads need different channels.
     """
-    published_count = count // load.publishers * load.publishers if load.publishers else 0
-    total = published_count + (count if load.replay else 0)
-    subscribers = _subscribers(target, load, channel, count if load.replay else published_count)
-    publishers = _publishers(target, load, f"{channel}.live" if load.replay else channel, published_count)
+    total = count // load.publishers * load.publishers
+    subscribers = _subscribers(target, load, channel, total)
+    publishers = _publishers(target, load, channel, total)
     before = [cpu_s(pid) for pid in target.pids]
     for generator in [*subscribers, *publishers]:
         generator.go()
@@ -109,7 +79,7 @@ def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
     row = _counted(published, received, total)
     row["nats_us_per_message"] = used[0] / total * 1e6
     row["total_us_per_message"] = sum(used) / total * 1e6
-    row |= _accounted(row, used[1], used[0], total * load.copies)
+    row |= _accounted(row, used[1], used[0])
     if target.others:
         row |= _accounted_together(row, used[1:])
     return row
@@ -118,12 +88,6 @@ def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
 def _subscribers(target: Target, load: Load, channel: str, count: int) -> list[Generator]:
     """Each subscriber exits after `count` distinct messages, or after its share if it has its own channel."""
     options: dict[str, object] = {"max_in_flight": MAX_IN_FLIGHT}
-    if load.subscriptions > 1:
-        options["subscriptions"] = load.subscriptions
-    if load.group:
-        options["group"] = load.group
-    if load.replay:
-        options["start"] = "first"
     expected = count // load.publishers if load.apart else count
     return [
         _generator("sub", target, _channel_of(load, channel, i), f"sub-{channel}-{i}", expected, options)
@@ -133,13 +97,7 @@ def _subscribers(target: Target, load: Load, channel: str, count: int) -> list[G
 
 def _publishers(target: Target, load: Load, channel: str, count: int) -> list[Generator]:
     """They publish `count` messages together."""
-    options: dict[str, object] = {"size": load.size}
-    if load.synchronous:
-        options["publishers"] = load.publishers
-        return [_generator("sync", target, channel, f"pub-{channel}", count, options)]
-    options["window"] = load.window
-    if load.channels > 1:
-        options["channels"] = load.channels
+    options: dict[str, object] = {"size": load.size, "window": load.window}
     return [
         _generator(
             "pub", target, _channel_of(load, channel, i), f"pub-{channel}-{i}", count // load.publishers, options
@@ -167,36 +125,27 @@ def _counted(published: list[Row], received: list[Row], total: int) -> Row:
     for result in results:
         errors.update(result["errors"])
     seconds = _span_s(results)
-    latencies = {key: published[0][key] for key in LATENCIES if published and key in published[0]}
     return {
         "messages": total,
         "seconds": seconds,
         "messages_per_s": total / seconds,
         "published_per_s": sum(r["acked"] for r in published) / _span_s(published) if published else 0.0,
         "received": sum(r["received"] for r in received),
-        "received_least": min((r["least"] for r in received), default=0),
-        "received_most": max((r["most"] for r in received), default=0),
         "redelivered": sum(r["redelivered"] for r in received),
         "errors": dict(errors),
         "failed": sum(r["status"] != 0 for r in results),
         "generator_cores": sum(r["cpu_seconds"] for r in results) / seconds,
-        **latencies,
     }
 
 
-def _accounted(row: Row, our_s: float, nats_s: float, deliveries: int) -> Row:
-    """CPU of the server, by message and by delivery."""
-    accounted: Row = {
+def _accounted(row: Row, our_s: float, nats_s: float) -> Row:
+    """The CPU time of the server per message."""
+    return {
         "our_us_per_message": our_s / row["messages"] * 1e6,
         "our_to_nats_cpu": our_s / nats_s if nats_s else None,
         "messages_per_cpu_s": row["messages"] / our_s if our_s else None,
         "our_cores": our_s / row["seconds"],
     }
-    if deliveries > row["messages"]:
-        accounted["deliveries_per_s"] = deliveries / row["seconds"]
-        accounted["our_us_per_delivery"] = our_s / deliveries * 1e6
-        accounted["nats_us_per_delivery"] = nats_s / deliveries * 1e6
-    return accounted
 
 
 def _accounted_together(row: Row, used: Sequence[float]) -> Row:

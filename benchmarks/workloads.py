@@ -1,4 +1,4 @@
-"""The scenarios of replay, memory and restart."""
+"""The scenarios of memory and restart."""
 
 import asyncio
 import time
@@ -22,18 +22,9 @@ RETRY_S: Final = 0.02
 
 MESSAGE_SIZES: Final = (128, 1024, 8192, 65536)
 
-REPLAY: Final = {
-    "replay": Load(128, publishers=0, subscribers=1, replay=True),
-    "replay beside a publisher": Load(128, publishers=1, subscribers=1, replay=True),
-}
-
 
 def message_count(load: Load, most: int) -> int:
     """The message count for a run of about one second, given that `most` suits one publisher of small messages."""
-    if load.replay:
-        return 5 * most
-    if load.synchronous:
-        return min(most, most * load.publishers // 64)
     return most * 512 // max(load.size, 512)
 
 

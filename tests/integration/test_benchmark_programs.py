@@ -5,6 +5,8 @@ import json
 import os
 import re
 import shutil
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,12 +16,13 @@ import pytest
 from benchmarks import document, loads, run
 from benchmarks.comparison import Side, compare, ratios
 from benchmarks.groups import channels_of, client_row, running, target_of
-from benchmarks.processes import Crowd, Generator, GeneratorError, Responder, build, cpu_s
+from benchmarks.processes import Crowd, Generator, GeneratorError, Responder, build, cpu_s, tree_cpu_s
 from benchmarks.report import table
 from benchmarks.scenarios import parse
-from benchmarks.systems import JetStream, checkout_server
+from benchmarks.systems import JetStream, Streaming, checkout_server
 from benchmarks.uniform_loads import Load, Row, Target, run_load
 from server.protocol import stan_pb2 as pb
+from tests.support.databases import program
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage, RawNats
@@ -56,21 +59,6 @@ def test_every_publish_is_acked_once(nats: NatsProcess, size: int, window: int) 
     assert (result["status"], result["acked"], result["unexpected"], result["errors"]) == (0, 500, 0, {})
 
 
-@pytest.mark.parametrize("publishers", [1, 20])
-def test_sync_reports_percentiles(nats: NatsProcess, publishers: int) -> None:
-    """With one outstanding publish per publisher, the latency percentiles are ordered.
-
-    Half of the latencies fit into the publishers' total time.
-    """
-    generator = Generator("sync", port=nats.port, cluster=CLUSTER, count=210, size=70_000, publishers=publishers)
-    generator.go()
-    result = generator.result()
-    assert (result["status"], result["acked"], result["unexpected"], result["errors"]) == (0, 210, 0, {})
-    assert 0 < result["p50_us"] <= result["p90_us"] <= result["p99_us"] <= result["max_us"]
-    assert result["p50_us"] * 105 <= result["seconds"] * 1e6 * publishers
-    assert result["cpu_seconds"] > 0
-
-
 def test_missing_server_is_an_error(nats: NatsProcess) -> None:
     """Without a server, the generator reports which request got no response."""
     with pytest.raises(GeneratorError, match=r"_STAN\.discover\.nobody: no answer"):
@@ -83,7 +71,6 @@ def test_missing_server_is_an_error(nats: NatsProcess) -> None:
         ("pub", {"count": "many"}, "--count: a number of 0 or more is needed"),
         ("pub", {"channels": 0}, "counts at least 1"),
         ("sub", {"channels": 2}, "--channels: only of pub"),
-        ("pub", {"publishers": 2}, "--publishers: only of sync"),
     ],
 )
 def test_wrong_option_is_refused(nats: NatsProcess, mode: str, options: dict[str, object], text: str) -> None:
@@ -109,16 +96,6 @@ def test_channels_are_taken_in_turn(nats: NatsProcess, server: ServerProcess) ->
     assert asyncio.run(counts()) == [3, 3, 2]
 
 
-def test_every_subscription_gets_all(nats: NatsProcess, server: ServerProcess) -> None:
-    """With fan-out, every subscription receives and acks every message.
-
-    The cost per delivery is the cost per message divided by the number of subscriptions.
-    """
-    row = run_load(Target(nats, server.pid, server.cluster_id), Load(16, subscribers=2, subscriptions=3), "fan", 50)
-    assert (row["failed"], row["received"], row["received_least"], row["received_most"]) == (0, 300, 50, 50)
-    assert row["our_us_per_delivery"] == pytest.approx(row["our_us_per_message"] / 6)
-
-
 def test_responder_writes_before_it_answers(nats: NatsProcess, tmp_path: Path) -> None:
     """With a file, every message that has its PubAck is in it."""
     file = tmp_path / "journal"
@@ -131,29 +108,12 @@ def test_responder_writes_before_it_answers(nats: NatsProcess, tmp_path: Path) -
         responder.stop()
 
 
-def test_members_share_the_messages(nats: NatsProcess, server: ServerProcess) -> None:
-    """A queue group receives each message once, through any of its members."""
-    load = Load(16, subscribers=1, subscriptions=4, group="workers")
-    row = run_load(Target(nats, server.pid, server.cluster_id), load, "shared", 400)
-    assert (row["failed"], row["received"], row["redelivered"]) == (0, 400, 0)
-    assert 0 < row["received_least"] <= 100 <= row["received_most"] < 400
-
-
-def test_errors_of_all_publishers_count(nats: NatsProcess, server: ServerProcess) -> None:
-    """Each of the two gets a refusal, and both are in the result."""
-    generator = Generator("sync", port=nats.port, channel="refused.*", count=2, publishers=2)
+def test_refused_publishes_are_counted(nats: NatsProcess, server: ServerProcess) -> None:
+    """Both refusals are in the result."""
+    generator = Generator("pub", port=nats.port, channel="refused.*", count=2)
     generator.go()
     result = generator.result()
     assert (result["status"], result["errors"]) == (1, {"stan: invalid publish request": 2})
-
-
-def test_replay_reads_what_was_stored(nats: NatsProcess, server: ServerProcess) -> None:
-    """The subscriber gets the messages from before, once in every run; what is published meanwhile goes elsewhere."""
-    load = Load(16, publishers=1, subscribers=1, replay=True)
-    target = Target(nats, server.pid, server.cluster_id)
-    row = compare("replay", Side("a", target, load), Side("b", target, load), count=300, pairs=2, tag="replay")
-    assert (row["failed"], row["messages"], row["redelivered"]) == (0, 1200, 0)
-    assert (row["received_least"], row["received_most"]) == (300, 300)
 
 
 def test_message_received_twice_counts_once(nats: NatsProcess) -> None:
@@ -238,7 +198,7 @@ def test_groups_share_the_load(nats: NatsProcess, tmp_path: Path) -> None:
     with running(nats, tmp_path, "divided", [[channels_of(0)], [channels_of(1)]]) as groups:
         load = Load(16, publishers=2, subscribers=2, apart=True)
         row = run_load(target_of(groups), load, "to.both.groups", 100)
-        assert (row["failed"], row["received"], row["received_least"], row["received_most"]) == (0, 100, 50, 50)
+        assert (row["failed"], row["received"]) == (0, 100)
         assert client_row(groups, 50, 1000, 0.5)["clients"] == 50
 
 
@@ -256,7 +216,6 @@ def test_comparison_alternates(nats: NatsProcess, server: ServerProcess) -> None
         "two", Side("a", target, Load(8)), Side("b", target, Load(8, subscribers=1)), count=200, pairs=2, tag="pairs"
     )
     assert (row["base"], row["other"], row["failed"], row["messages"]) == ("a", "b", 0, 400)
-    assert (row["received_least"], row["received_most"]) == (200, 200)
     assert [len(row[key]) for key in ("rate_ratios", "cpu_ratios", "nats_ratios")] == [2, 2, 2]
 
 
@@ -264,8 +223,6 @@ def _run(rate: float, ours: float, nats_us: float, failed: int = 0) -> Row:
     return {
         "messages": 10,
         "redelivered": 0,
-        "received_least": 0,
-        "received_most": 0,
         "errors": {"no": 1} if failed else {},
         "failed": failed,
         "messages_per_s": rate,
@@ -306,10 +263,22 @@ def test_cpu_is_that_of_the_process() -> None:
     assert before <= seen <= time.process_time()
 
 
+def test_cpu_includes_children() -> None:
+    """The time of a child process counts both while it runs and after it has exited."""
+    script = "import time\nwhile time.process_time() < 0.3: pass\nprint(flush=True)\ninput()"
+    before_s = tree_cpu_s(os.getpid())
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        assert child.stdout is not None
+        child.stdout.readline()
+        assert tree_cpu_s(os.getpid()) - before_s >= 0.3
+        child.communicate(b"\n")
+    assert tree_cpu_s(os.getpid()) - before_s >= 0.27  # in ticks of 10 ms
+
+
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["--only", "groups,crowds"], r"\['crowds'\] unknown, allowed are replay,"),
+        (["--only", "groups,crowds"], r"\['crowds'\] unknown, allowed are limits,"),
         (["--only", "durables", "--store", "MEMORY"], r"\['durables'\] need --store FILE"),
         (["--repeat", "0"], "at least 1, not 0"),
     ],
@@ -324,65 +293,122 @@ def test_wrong_arguments_are_refused(arguments: list[str], text: str, capsys: py
 def test_memory_store_leaves_restarts_out() -> None:
     """Without files there is nothing to restart on."""
     only = parse(["--store", "MEMORY"]).only
-    assert "replay" in only
+    assert "memory" in only
     assert not {"restart", "durables"} & set(only)
 
 
 def test_traffic_is_acked_and_delivered(nats: NatsProcess, server: ServerProcess) -> None:
     """A queue group gets a message once, and so does each plain subscription. A count or a time ends a run."""
-    target = loads.Target(nats, server.cluster_id, (server.pid,))
+    target = loads.Target(nats.port, server.cluster_id)
     for is_queue, rate in ((False, 0), (True, 2000)):
         load = loads.Load(8, 3000, publishers=5, window=1, channels=2, workers=2, queue=is_queue, rate=rate)
-        with loads.connected(target, load, "traffic") as traffic:
+        with loads.Traffic(target, load, "traffic") as traffic:
             counted, timed = traffic.send(count=50), traffic.send(seconds=0.02)
         assert counted["messages"] == 50
         for row in (counted, timed):
             assert row["delivered"] == row["messages"] * (1 if is_queue else 2) > 0
             assert 0 < row["p50_us"] <= row["p99_us"]
-    with pytest.raises(GeneratorError, match="publish refused: stan: invalid publish request"):
-        loads.fill(nats, server.cluster_id, "refused.*", 1)
+    with (
+        pytest.raises(GeneratorError, match="publish refused: stan: invalid publish request"),
+        loads.Traffic(target, loads.Load(), "refused.*") as traffic,
+    ):
+        traffic.send(count=1)
+
+
+def publish_foreign(server: ServerProcess, channel: str) -> None:
+    """Publish a message that no load program knows of."""
+
+    async def publish() -> None:
+        async with await RawClient.connect(server.url, "foreign") as client:
+            await client.publish(channel, b"00000000x")
+
+    asyncio.run(publish())
 
 
 def test_traffic_rejects_a_foreign_delivery(nats: NatsProcess, server: ServerProcess) -> None:
     """A delivery that the generator did not publish fails the run."""
-    with loads.connected(loads.Target(nats, server.cluster_id), loads.Load(workers=1), "foreign") as traffic:
-        loads.fill(nats, server.cluster_id, "foreign", 1, size=9)
-        with pytest.raises(GeneratorError, match="delivery: the payload differs"):
+    with loads.Traffic(loads.Target(nats.port, server.cluster_id), loads.Load(workers=1), "foreign") as traffic:
+        publish_foreign(server, "foreign.0")
+        with pytest.raises(GeneratorError, match="delivery: "):
             traffic.send(count=1)
 
 
 @pytest.mark.usefixtures("nats")
-def test_systems_take_the_same_load(tmp_path: Path) -> None:
+@pytest.mark.parametrize("setup", ["memory", "sql", "cluster", "external"])
+def test_systems_take_the_same_load(tmp_path: Path, setup: str) -> None:
     """This server and JetStream each run every round, and deliver every message."""
+    if setup == "sql" and not program("postgres"):
+        pytest.skip("postgres is not installed")
     ours, peer = checkout_server(REPOSITORY), JetStream(is_syncing=True)
-    with ours.running(1, tmp_path / "ours") as first, peer.running(1, tmp_path / "peer") as second:
+    with (
+        ours.running(run.SETUPS[setup], tmp_path / "ours") as first,
+        peer.running(run.SETUPS["external"], tmp_path / "peer") as second,
+    ):
         load = loads.Load(200, 2000, publishers=3, window=1, channels=2, workers=2, queue=True)
         result = run.measure(load, {"ours": (ours, first), "peer": (peer, second)}, rounds=2, seconds=0.01)
     assert result["errors"] == {}
     for rows in result["runs"].values():
         assert [row["delivered"] == row["messages"] > 0 for row in rows] == [True, True]
-    assert all(0 < row["server_us"] < row["total_us"] for row in result["runs"]["ours"])
-    assert all(row["memory_mib"] > 10 for row in result["runs"]["ours"])
+        assert all(row["total_us"] > 0 and row["memory_mib"] > 1 for row in rows)
+
+
+@pytest.mark.usefixtures("nats")
+def test_failed_load_is_recorded_and_resumed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A system that does not start leaves the results of the others. Only unchanged conditions can be resumed."""
+    file = tmp_path / "run.json"
+    arguments = ["--only", "paced", "--rounds", "1", "--seconds", "0.05", "--json", str(file)]
+    systems = {"ours": checkout_server(REPOSITORY), "broken": Streaming((str(tmp_path / "missing"),))}
+    monkeypatch.setattr(run, "systems_of", lambda *_: systems)
+    assert run.main(arguments) == 1
+    failed = json.loads(file.read_text())["loads"]["external/paced"]
+    assert (list(failed["runs"]), list(failed["errors"])) == (["ours"], ["broken"])
+    del systems["broken"]
+    with pytest.raises(SystemExit, match="rounds was 1, and is now 2"):
+        run.main([*arguments, "--resume", "--rounds", "2"])
+    assert run.main([*arguments, "--resume"]) == 0
+    complete = file.read_text()
+    assert run.main([*arguments, "--resume"]) == 0
+    assert file.read_text() == complete
 
 
 def test_run_refuses_wrong_arguments(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """An unknown load is named, and so is a directory from which another checkout's server would be started."""
-    for arguments, text in ((["--only", "fast"], "'fast' is unknown"), (["--against", str(tmp_path)], "no server")):
+    for arguments, text in (
+        (["--only", "fast"], "'fast' is unknown"),
+        (["--against", str(tmp_path)], "no server"),
+        (["--resume"], "must name the file of an earlier run"),
+    ):
         with pytest.raises(SystemExit):
             run.parse(arguments)
         assert text in capsys.readouterr().err
 
 
-def test_documents_show_the_recorded_run() -> None:
-    """The pages match results.json, the README shows a load that this server loses, and a failed run is refused."""
-    results = json.loads(document.RESULTS.read_text())
-    for path, text in document.documents(results).items():
-        assert path.read_text() == text, "run benchmarks/document.py"
-    load = results["loads"]["equal-8k"]
-    for rate, is_shown in ((1e9, False), (1, True)):
-        for row in load["runs"]["compiled"]:
-            row["messages_per_s"] = rate
-        assert (load["title"] in document.documents(results)[REPOSITORY / "README.md"]) == is_shown
-    load["errors"] = {"python": "no reply"}
-    with pytest.raises(ValueError, match="equal-8k failed"):
+def test_documents_show_wins_and_losses() -> None:
+    """The README has every cell, and only a win is bold. A failed or incomplete run is refused."""
+
+    def load(rate: float) -> Row:
+        figures = ("total_us", "memory_mib", "p50_us", "p99_us", "delivery_p50_us", "delivery_p99_us")
+        rates = {"ours": rate, "original": 1000, "jetstream": 3000, "jetstream-fsync": 10}
+        runs = {name: [dict.fromkeys(figures, 5) | {"messages_per_s": one}] * 3 for name, one in rates.items()}
+        return {"runs": runs, "errors": {}}
+
+    results = run.conditions(run.parse(["--only", "paced"]), []) | {"original": "0.25.6", "jetstream": True}
+    results["loads"] = dict.fromkeys(run.CASES, load(500)) | {"file/sync": load(1200), "sql/sync": load(1001)}
+    readme = document.documents(results)[REPOSITORY / "README.md"]
+    assert "| one synchronous publisher | 0.50 (500) | **1.20** (1,200) | 1.00 (1,000) | 0.50 (500) |" in readme
+    assert "faster in 1 of the 24 cells (bold), and slower in 22." in readme
+    assert "3 rounds of 3 s" in readme
+    assert "| 200 synchronous publishers | 500 | 1,000 | 10.0 | **3,000** |" in readme
+    results["loads"]["file/sync"]["errors"] = {"original": "no reply"}
+    with pytest.raises(ValueError, match="file/sync failed"):
         document.documents(results)
+    del results["loads"]["file/sync"]
+    with pytest.raises(ValueError, match="file/sync is missing"):
+        document.documents(results)
+
+
+def test_documents_show_the_recorded_run() -> None:
+    """The generated pages match results.json, if a run is recorded."""
+    if document.RESULTS.exists():
+        for path, text in document.documents(json.loads(document.RESULTS.read_text())).items():
+            assert path.read_text() == text, "run benchmarks/document.py"

@@ -71,6 +71,12 @@ class DatabaseServer:
         """Whether it was started."""
         return self._process is not None
 
+    @property
+    def pid(self) -> int:
+        """The ID of the running server's main process."""
+        assert self._process is not None
+        return self._process.pid
+
     def initialize(self) -> None:
         """Create the data directory."""
         raise NotImplementedError

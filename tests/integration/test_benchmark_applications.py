@@ -1,0 +1,62 @@
+"""The stan.go loads of the benchmark count what they do, and fail on a wrong reply. They run on a fake of stan.go."""
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from benchmarks import processes
+from benchmarks.loads import Application, Row, Target
+from benchmarks.run import APPLICATIONS
+from tests.support.server_process import REPOSITORY
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _built_with_the_fake(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Build the program outside the checkout, so that no benchmark can run it by mistake."""
+    if shutil.which("go") is None:
+        pytest.skip("go is not installed")
+    directory = tmp_path_factory.mktemp("go")
+    library = directory / "src/github.com/nats-io/stan.go"
+    library.mkdir(parents=True)
+    shutil.copy(REPOSITORY / "tests/support/fake_stan.go", library)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(processes, "OUT", directory / "out")
+        patch.setenv("GO111MODULE", "off")
+        patch.setenv("GOPATH", str(directory))
+        patch.setenv("GOCACHE", str(directory / "cache"))
+        processes.build_applications()
+        yield
+
+
+def rounds(load: str, *lengths_s: float) -> list[Row]:
+    """Run one round of each length."""
+    with Application(Target(0), load) as application:
+        return [application.send(seconds=length_s) for length_s in lengths_s]
+
+
+@pytest.mark.parametrize("load", APPLICATIONS)
+def test_rounds_are_counted(load: str) -> None:
+    """Every round does some work, and fan-out counts a delivery to each of its subscribers."""
+    for row in rounds(load, 0.01, 0.01):
+        assert row["messages"] > 0
+        assert load != "fan-out" or row["messages"] % 50 == 0
+
+
+@pytest.mark.parametrize("load", APPLICATIONS)
+@pytest.mark.parametrize(
+    ("fault", "text"), [("refuse", "publish refused"), ("alter", "another message"), ("store-twice", "sequence")]
+)
+def test_wrong_publish_fails_the_load(monkeypatch: pytest.MonkeyPatch, load: str, fault: str, text: str) -> None:
+    """A load has no result if a message is refused, altered or stored twice."""
+    monkeypatch.setenv("FAULT", fault)
+    with pytest.raises(processes.GeneratorError, match=text):
+        rounds(load, 0.01)
+
+
+@pytest.mark.parametrize("load", ["fan-out", "workers", "replay"])
+def test_duplicate_delivery_fails_the_load(monkeypatch: pytest.MonkeyPatch, load: str) -> None:
+    """A second copy that is not marked as redelivered fails the round at once."""
+    monkeypatch.setenv("FAULT", "deliver-twice")
+    with pytest.raises(processes.GeneratorError, match=r"but received 1|1 was received twice"):
+        rounds(load, 30)

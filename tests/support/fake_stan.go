@@ -1,0 +1,107 @@
+// Package stan is an in-memory fake of the part of stan.go that benchmarks/applications.go uses, because Debian has no
+// package of that library. It has one channel, and calls every handler before it returns. The environment variable
+// FAULT selects a defect: "store-twice", "deliver-twice", "alter" or "refuse".
+package stan
+
+import (
+	"errors"
+	"os"
+)
+
+const (
+	Version            = "0.0.0"
+	DefaultMaxInflight = 1024
+)
+
+type Msg struct {
+	Sequence    uint64
+	Data        []byte
+	Redelivered bool
+}
+
+type (
+	Conn         struct{}
+	Subscription struct{ id int }
+	option       int
+)
+
+const (
+	ignored option = iota
+	fromFirst
+	fromLast
+)
+
+var (
+	fault    = os.Getenv("FAULT")
+	stored   []*Msg
+	handlers = map[int]func(*Msg){}
+	lastID   int
+)
+
+func NatsURL(string) option         { return ignored }
+func DurableName(string) option     { return ignored }
+func MaxInflight(int) option        { return ignored }
+func DeliverAllAvailable() option   { return fromFirst }
+func StartWithLastReceived() option { return fromLast }
+
+func Connect(_, _ string, _ ...option) (Conn, error) { return Conn{}, nil }
+
+func (Conn) Close() error { return nil }
+
+func deliver(handler func(*Msg), message *Msg) {
+	handler(message)
+	if fault == "deliver-twice" {
+		handler(message)
+	}
+}
+
+func store(data []byte) {
+	message := &Msg{Sequence: uint64(len(stored) + 1), Data: data}
+	stored = append(stored, message)
+	for _, handler := range handlers {
+		deliver(handler, message)
+	}
+}
+
+func (Conn) Publish(_ string, data []byte) error {
+	switch fault {
+	case "refuse":
+		return errors.New("publish refused")
+	case "alter":
+		data[0]++
+	case "store-twice":
+		store(data)
+	}
+	store(data)
+	return nil
+}
+
+func (c Conn) PublishAsync(channel string, data []byte, acked func(string, error)) (string, error) {
+	acked("", c.Publish(channel, data))
+	return "", nil
+}
+
+func (c Conn) Subscribe(channel string, handler func(*Msg), options ...option) (Subscription, error) {
+	return c.QueueSubscribe(channel, "", handler, options...)
+}
+
+// QueueSubscribe gives the whole backlog to the first queue member.
+func (Conn) QueueSubscribe(_, group string, handler func(*Msg), options ...option) (Subscription, error) {
+	for _, one := range options {
+		if one == fromLast {
+			handler(stored[len(stored)-1])
+		} else if one == fromFirst && (group == "" || len(handlers) == 0) {
+			for _, message := range stored {
+				deliver(handler, message)
+			}
+		}
+	}
+	lastID++
+	handlers[lastID] = handler
+	return Subscription{lastID}, nil
+}
+
+func (s Subscription) Unsubscribe() error {
+	delete(handlers, s.id)
+	return nil
+}
