@@ -88,6 +88,13 @@ class ChannelReader:
         assert max_count > 0
         first = max(seq, channel.first_seq)
         last = min(channel.last_seq, first + max_count - 1)
+        # A subscriber with a small window works through a backlog by reading the same block many times.
+        if (cached := self._cache.get(channel.channel_id)) is not None:
+            cached_seq, split, size = cached
+            start, end = first - cached_seq, last + 1 - cached_seq
+            if 0 <= start < end <= len(split) and size <= max_bytes and not is_lost(split[start]):
+                self._cache.move_to_end(channel.channel_id)
+                return first, split[start:end]
         # Subscribers that are caught up ask for one recent block, which the leader still has as separate messages.
         recent = channel.tail.find(first)
         if recent is not None and recent.messages is not None and recent.size <= max_bytes:
@@ -95,8 +102,12 @@ class ChannelReader:
             if end <= recent.count and not is_lost(recent.messages[0]):
                 return first, recent.messages[start:end]
         self.has_missed |= recent is None and first <= last
+        return self._from_blocks(channel, first, max_count, max_bytes)
+
+    def _from_blocks(self, channel: Channel, first: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+        """Collect the result of `messages` block by block."""
         found: list[bytes] = []
-        position = first
+        position, last = first, min(channel.last_seq, first + max_count - 1)
         while position <= last:
             try:
                 taken = self._from_block(channel, position, last)
