@@ -67,7 +67,7 @@ def test_deals_like_the_rules(members, steps, are_alike):
     """B305 to B309: assigning messages in batches gives the same result as assigning them one by one.
 
     This holds whatever happens between batches, and the queue members end up in the same order. Members that are alike
-    make the queue group alternate between being balanced and using its heap.
+    make the queue group alternate between a search, round robin and its heap.
     """
     alike = (members[0][0], 0, False)
     group = Group([alike] * len(members) if are_alike else members)
