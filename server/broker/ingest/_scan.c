@@ -45,8 +45,8 @@ typedef struct {
 
 typedef struct {
     PyObject *channels, *windows, *ignored, *reply_head; /* borrowed from the arguments */
-    PyObject *batch_channels, *now, *now_field, *acked;  /* owned */
-    unsigned char repeated_field[1 + VARINT_BYTES_MAX];  /* holds `route.timestamp` if the channel is ahead of `now` */
+    PyObject *batch_channels, *now, *acked;              /* owned */
+    unsigned char timestamp_field[1 + VARINT_BYTES_MAX]; /* holds `route.timestamp` */
     Py_ssize_t max_size, max_channels, count, payload_bytes, frame_bytes;
     Route route;
     Span reply;         /* the reply subject of the last publish, which a publisher uses for all channels */
@@ -57,8 +57,7 @@ typedef struct {
 
 /* Attribute names, interned once. */
 static struct {
-    PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *settled_guids, *size;
-    PyObject *timestamp_field, *timestamp_ns;
+    PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *settled_guids, *size, *timestamp_ns;
 } names;
 
 /* ---- reading and writing bytes */
@@ -332,15 +331,12 @@ static Outcome choose_timestamp(Scan *scan)
     PyObject *last = attribute(route->channel, names.timestamp_ns, &PyLong_Type);
     if (!last)
         return FAILED;
-    int is_ahead = last == scan->now ? 0 : PyObject_RichCompareBool(last, scan->now, Py_GT);
-    if (is_ahead > 0) {
-        scan->repeated_field[0] = MSG_TIMESTAMP;
-        unsigned char *end = put_varint(scan->repeated_field + 1, PyLong_AsUnsignedLongLong(last));
-        route->timestamp = (Span){scan->repeated_field, end - scan->repeated_field};
-    } else if (is_ahead == 0) {
-        route->timestamp = span_of(scan->now_field);
-        if (last != scan->now)
-            PyObject_SetAttr(route->channel, names.timestamp_ns, scan->now);
+    int is_behind = PyObject_RichCompareBool(last, scan->now, Py_LT);
+    if (is_behind == 0 || (is_behind > 0 && PyObject_SetAttr(route->channel, names.timestamp_ns, scan->now) == 0)) {
+        uint64_t time_ns = PyLong_AsUnsignedLongLong(is_behind ? scan->now : last);
+        scan->timestamp_field[0] = MSG_TIMESTAMP;
+        unsigned char *end = put_varint(scan->timestamp_field + 1, time_ns);
+        route->timestamp = (Span){scan->timestamp_field, end - scan->timestamp_field};
     }
     Py_DECREF(last);
     return PyErr_Occurred() ? FAILED : DONE;
@@ -489,8 +485,7 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (!take(&input, pos, &skipped))
         return PyErr_Format(PyExc_ValueError, "position %zd is outside the %zd bytes of data", pos, input.size);
     if ((state.batch_channels = attribute(batch, names.channels, &PyList_Type)) &&
-        (state.now = attribute(batch, names.timestamp_ns, &PyLong_Type)) &&
-        (state.now_field = attribute(batch, names.timestamp_field, &PyBytes_Type)) && (state.acked = PyDict_New()) &&
+        (state.now = attribute(batch, names.timestamp_ns, &PyLong_Type)) && (state.acked = PyDict_New()) &&
         scan_frames(&state, &input) != FAILED && leave_route(&state.route) != FAILED &&
         finish_batch(&state, batch) != FAILED)
         result = Py_BuildValue("nnnO", PyBytes_GET_SIZE(data) - input.size, state.count, state.payload_bytes,
@@ -498,7 +493,6 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     release_route(&state.route);
     Py_XDECREF(state.batch_channels);
     Py_XDECREF(state.now);
-    Py_XDECREF(state.now_field);
     Py_XDECREF(state.acked);
     Py_XDECREF(state.ack_head);
     PyMem_Free(state.pub_acks);
@@ -514,7 +508,7 @@ static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_scan"
 PyMODINIT_FUNC PyInit__scan(void)
 {
     if (!INTERN(acks) || !INTERN(channel) || !INTERN(channels) || !INTERN(encoded_name) || !INTERN(messages) ||
-        !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_field) || !INTERN(timestamp_ns))
+        !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_ns))
         return NULL;
     return PyModule_Create(&definition);
 }

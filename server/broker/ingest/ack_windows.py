@@ -107,8 +107,10 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        end = self.floor + len(seqs)
-        if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
+        floor = self.floor
+        end = floor + len(seqs)
+        is_in_order = seqs == [floor] or seqs == [*range(floor, end)]  # the first test is faster for a single ack
+        if is_in_order and end <= self.next_seq and not self.ahead and not self.counts:
             self.floor = end
         else:
             for seq in seqs:

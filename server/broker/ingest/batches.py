@@ -115,7 +115,7 @@ class Batches:
         """
         if not self.is_stopped:
             head, body = channel.fields(reply, data)
-            self.parser.batch.set_clock(self.shell.wall_ns())
+            self.parser.batch.timestamp_ns = self.shell.wall_ns()
             self.parser.batch.publish(channel, head, body, len(head) + len(body))
             self.shell.finish_soon()
 

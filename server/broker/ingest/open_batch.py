@@ -4,6 +4,7 @@ The fast path, `scan`, updates these objects for every message. Its C implementa
 """
 
 from collections.abc import Set as AbstractSet
+from functools import lru_cache
 from typing import Final
 
 from server.protocol.stan_pb2 import PubMsg
@@ -16,6 +17,12 @@ TIMESTAMP_FIELD_BYTES: Final = 10
 
 REDELIVERY_FIELDS_BYTES: Final = 8
 """Maximum size of the MsgProto redelivery fields (6 and 7), which are a flag and a uint32."""
+
+
+@lru_cache(16)
+def timestamp_field(time_ns: int) -> bytes:
+    """Encode the last field of a MsgProto. The result is cached, because the messages of one read share it."""
+    return b"(" + varint(time_ns)
 
 
 class LiveChannel:
@@ -74,11 +81,6 @@ class OpenBatch:
         """The approximate size of the messages, the PubAcks and the operations for the same entry, in bytes."""
         self.timestamp_ns: int = 0
         """The wall clock in Unix nanoseconds, for new messages. A channel's last timestamp is used if it is later."""
-        self.timestamp_field: bytes = b"(\0"
-
-    def set_clock(self, now_ns: int) -> None:
-        self.timestamp_ns = now_ns
-        self.timestamp_field = b"(" + varint(now_ns)
 
     def append(self, channel: LiveChannel, messages: list[bytes], size: int) -> None:
         """Add one or more encoded messages that have the channel's next sequences, and count them as `size` bytes."""
@@ -90,11 +92,8 @@ class OpenBatch:
 
     def publish(self, channel: LiveChannel, head: bytes, body: bytes, size: int) -> None:
         """Add a message with the next sequence and the current time. `head + body` encodes its other fields."""
-        if channel.timestamp_ns > self.timestamp_ns:
-            timestamp = b"(" + varint(channel.timestamp_ns)
-        else:
-            channel.timestamp_ns, timestamp = self.timestamp_ns, self.timestamp_field
-        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, timestamp))
+        channel.timestamp_ns = max(channel.timestamp_ns, self.timestamp_ns)
+        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, timestamp_field(channel.timestamp_ns)))
         self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
 
     def take(self) -> tuple[list[ChannelMessages], list[bytes]]:

@@ -185,7 +185,7 @@ class IngestParser(LineParser):
             self._chunks.append(data)
             self._missing_bytes -= len(data)
             return
-        self.batch.set_clock(now_ns)
+        self.batch.timestamp_ns = now_ns
         if missing:  # completing the frame on its own saves copying the rest of the read
             completed = b"".join((*self._chunks, data[:missing]))
             self._chunks, self._missing_bytes = [], 0
@@ -202,15 +202,17 @@ class IngestParser(LineParser):
                 channels_before = len(batch.channels)
                 max_size = self.max_payload - ENCODING_MARGIN_BYTES
                 pos, count, size, acked = scan(data, pos, self._routes, batch, max_size, self.work_left)
-                self.work_left -= len(batch.channels) - channels_before
-                self.received_count += count
-                self.received_bytes += size
+                if count:
+                    self.work_left -= len(batch.channels) - channels_before
+                    self.received_count += count
+                    self.received_bytes += size
                 for window, seqs in acked.items():
                     window.ack_all(seqs)
-                    if window in self.touched:
-                        self.touched[window] += seqs
-                    else:
-                        self.touched[window] = seqs
+                if self.touched:
+                    for window, seqs in acked.items():
+                        self.touched.setdefault(window, []).extend(seqs)
+                else:
+                    self.touched = acked
                 if pos == end:
                     return
             if self.work_left <= 0:

@@ -16,7 +16,7 @@ from typing import Final
 
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Routes
-from server.broker.ingest.open_batch import OpenBatch
+from server.broker.ingest.open_batch import OpenBatch, timestamp_field
 from store.entries.message import varint
 
 _SEQUENCE_START: Final = [bytes((0x08, byte)) for byte in range(256)]
@@ -43,7 +43,7 @@ def scan(
     acked: dict[AckWindow, list[int]] = {}
     pub_acks: list[bytes] = []
     count = total = 0
-    last_stop, now_ns, now_field = len(data) - 2, batch.timestamp_ns, batch.timestamp_field
+    last_stop, now_ns = len(data) - 2, batch.timestamp_ns
     previous = None
     while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
         line, _, digits = data[pos:line_end].rpartition(b" ")
@@ -77,10 +77,9 @@ def scan(
             if not channel.messages:
                 batch.channels.append(channel)
                 max_channels -= 1
-            if channel.timestamp_ns > now_ns:
-                timestamp = b"(" + _cached_varint(channel.timestamp_ns)
-            else:
-                channel.timestamp_ns, timestamp = now_ns, now_field
+            if channel.timestamp_ns < now_ns:  # noqa: PLR1730  `max` is slower
+                channel.timestamp_ns = now_ns
+            timestamp = timestamp_field(channel.timestamp_ns)
             channel.seq = seq = channel.seq + 1
             number = _SEQUENCE_START[seq] if seq < 128 else _SEQUENCE_START[seq & 127 | 128] + _cached_varint(seq >> 7)
             channel.messages.append(b"".join((number, stored_head, body, timestamp)))
