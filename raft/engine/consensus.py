@@ -188,18 +188,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def has_committed_unapplied(self) -> bool:
         return self.commit_index > self.applied_index and self._ports.may_apply()
 
-    @property
-    def can_advance(self) -> bool:
-        return (self.is_leader and self._can_commit()) or self.has_committed_unapplied
-
-    def _can_commit(self) -> bool:
+    def can_commit(self) -> bool:
         """Return whether this leader has enough new acknowledgements for a tick to commit something."""
         committed: int = self._SyncObj__raftCommitIndex
         if committed == self._log[-1].index:
             return False
         matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
         if nodes == _ALONE:
-            return committed < self._log.durable_index
+            return committed < self._log.durable_index >= (self.noop_index or 0)
         self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)
         count = 0
         for node in nodes:

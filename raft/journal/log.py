@@ -90,6 +90,8 @@ class Log(list[LogEntry]):
         """Log sequence number: the count of records produced since startup."""
         self.synced = 0
         """How many of the records produced since startup are on stable storage. It never exceeds their total, `lsn`."""
+        self.in_flight: WriteGroup | None = None
+        """The write group that `take` has returned and that is not `done` yet."""
         self._term = term
         self._voted_for = voted_for
 
@@ -102,7 +104,6 @@ class Log(list[LogEntry]):
         self._pending: list[bytes] = []
         self._is_trimmed = False  # whether a trim has yet to be recorded
         self._is_reset = False  # whether the pending records include a reset
-        self._taken: WriteGroup | None = None
         self._taken_index = 0  # last index of the write group in flight that has not been truncated
         self._before = StateRecord(term, voted_for, self.first_index, self.durable_index + 1)
 
@@ -131,8 +132,7 @@ class Log(list[LogEntry]):
             raise InvariantError(f"entry {index} has {len(command)} bytes; allowed: at most {ENTRY_MAX_BYTES}")
         self.append(LogEntry(command, index, term))
         self.bytes_in_memory += len(command) + ENTRY_OVERHEAD_BYTES
-        self._pending += (encode_entry_header(command, index, term), command)
-        self.lsn += 1
+        self._emit_entry(command, index, term)
 
     def substitute_next(self, command: bytes) -> None:
         """Give the next entry this command. A new leader replaces the no-op that PySyncObj is about to add."""
@@ -275,7 +275,7 @@ class Log(list[LogEntry]):
 
     def take(self) -> WriteGroup | None:
         """Remove and return the unwritten records, or None if there are none. No other group may be in flight."""
-        assert self._taken is None
+        assert self.in_flight is None
         assert not self._is_appending
         if not self._pending:
             return None
@@ -293,20 +293,36 @@ class Log(list[LogEntry]):
             is_reset=self._is_reset,
         )
         self._before = StateRecord(self._term, self._voted_for, self.first_index, last_index + 1)
-        self._taken, self._taken_index = group, last_index
+        self.in_flight, self._taken_index = group, last_index
         self._is_reset = False
         return group
 
     def done(self, group: WriteGroup) -> None:
         """Record that `group`, which `take` returned last, is on stable storage."""
-        assert group is self._taken
-        self._taken = None
+        assert group is self.in_flight
+        self.in_flight = None
         self.synced = group.lsn
         self.durable_index = max(self.durable_index, self._taken_index)
 
     def _emit(self, record: bytes) -> None:
         self._pending.append(record)
         self.lsn += 1
+
+    def _emit_entry(self, command: bytes, index: int, term: int) -> None:
+        self._pending += (encode_entry_header(command, index, term), command)
+        self.lsn += 1
+
+
+class MemoryLog(Log):
+    """The log of a node that has no journal. It produces no records, and each change counts as durable at once."""
+
+    def _emit(self, record: bytes) -> None:  # noqa: ARG002
+        self.synced = self.lsn = self.lsn + 1
+        self.durable_index = self[-1].index if self else 0
+
+    def _emit_entry(self, command: bytes, index: int, term: int) -> None:  # noqa: ARG002
+        self.synced = self.lsn = self.lsn + 1
+        self.durable_index = index
 
 
 def _memory(entries: Sequence[LogEntry]) -> int:

@@ -2,8 +2,8 @@
 
 Rules:
 
-- Completion is reported either by the result of `submit`, or later through `post` (such as
-  `loop.call_soon_threadsafe`). No callback runs within `submit`.
+- Completion is reported through `post` (such as `loop.call_soon_threadsafe`) or `call_blocking`. No callback runs
+  within `submit`.
 - The first failure stops the writer: `on_failure` is posted once, and nothing more is written. A failed fsync is not
   retried, because the kernel may have dropped the dirty pages and would report the retry as successful.
 """
@@ -18,6 +18,7 @@ from time import perf_counter
 from typing import Protocol, TypeAlias, TypeVar
 
 from raft.constants import PREPARE_IDLE_S
+from raft.errors import InvariantError
 from store.data_classes import dataclass
 
 from .files import JournalFiles
@@ -65,11 +66,10 @@ class JournalWriter(Protocol):
     def statistics(self) -> WriterStatistics:
         """Return the writer's statistics for monitoring. This scans the journal directory."""
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
-        """Write and fsync a batch of records. Return True if it is already durable, in which case `done` is not called.
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
+        """Write and fsync a batch of records, and then call `done(group)` on the event loop.
 
-        Otherwise `done(group)` is scheduled on the event loop once it is. Only if `may_block` is true may the loop's
-        thread wait for the disk.
+        Only if `may_block` is true may the loop's thread wait for the disk.
         """
 
     def close(self) -> None:
@@ -77,10 +77,10 @@ class JournalWriter(Protocol):
 
 
 class MemoryWriter:
-    """The writer for an in-memory journal. It stores nothing, and reports each batch as done immediately."""
+    """The writer that goes with a `MemoryLog`, which has nothing to write."""
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:  # noqa: ARG002  nothing to write
-        return True
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:  # noqa: ARG002
+        raise InvariantError(f"a node without a journal has records to write, up to entry {group.last_index}")
 
     def sync(self) -> None:
         """Do nothing: there are no files to fsync."""
@@ -129,8 +129,8 @@ class FileWriter:
         self._thread = threading.Thread(target=self._run, name="journal-writer", daemon=True)
         self._thread.start()
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
-        """Queue `group` for writing, and return False. After a failure or `close`, `done` is never called."""
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
+        """Queue `group` for writing. After a failure or `close`, `done` is never called."""
         if (
             may_block
             and self._call_blocking is not None
@@ -141,7 +141,6 @@ class FileWriter:
             self._call_blocking(self._write_inline, _report)
         else:
             self._queue((group, done))
-        return False
 
     def _write_inline(self) -> tuple[WriteGroup, Done] | None:
         with self._files_lock:

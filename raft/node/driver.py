@@ -4,10 +4,10 @@ A tick is one call of `Replica.tick`. There is no polling: the replica ticks whe
 the leader is waiting for, when responses allow a commit, when committed entries remain to be applied, or when a timeout
 expires. An idle standalone leader never wakes up.
 
-A *step* does whatever is pending, in this order: it flushes the links (sends the messages buffered for other nodes),
-starts a journal write, sends the responses that waited for a finished write, and ticks if that is useful. The
-followers' disks therefore work in parallel with the leader's, and a follower responds before it applies entries. Only
-one write is in progress at a time.
+A *step* does whatever is pending, in this order: it sends the responses that waited for a finished write, flushes the
+links (sends the messages buffered for other nodes), starts a journal write, and ticks if that is useful. The followers'
+disks therefore work in parallel with the leader's. Every event changes the state and then requests a step, which
+decides from that state alone what to do. Only one step is scheduled and one write is in progress at a time.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ SMALL_BYTES: Final = 16 * 1024
 """The size of an entry or a journal write below which its fixed cost dominates, so that batching pays."""
 
 UNAPPLIED_MAX: Final = 32
-"""The number of small committed entries that a busy follower applies together. The next heartbeat applies the rest."""
+"""The number of small committed entries that a busy follower applies together."""
 
 
 class FsyncGate:
@@ -132,18 +132,10 @@ class Driver:
         """The entry that must be committed by the next check for a stall."""
         self._timer_role = Role.FOLLOWER
         """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
-        self._is_writing = False
-        """Whether a journal write has started, and no step has processed its completion yet."""
-        self._written: WriteGroup | None = None
-        """The write group whose journal write has finished, until a step has processed it."""
         self._step_is_due = False
         """Whether a step is scheduled or running."""
         self._tick_is_due = False
         """Whether the next step must tick and set the timer, even if there is nothing to commit or apply."""
-        self._is_about_to_flush = False
-        """Whether the links are about to be flushed anyway, so that a buffered message need not schedule a step."""
-        self._is_idle = True
-        """Whether no journal write is in progress, and the entries that earlier writes committed are applied."""
         self._became_idle: asyncio.Event | None = None
         self.is_closed = False
         """Whether the node has been closed or has failed."""
@@ -151,13 +143,13 @@ class Driver:
 
     async def wait_idle(self) -> None:
         """Wait until no journal write is in progress and the entries that the writes committed are applied."""
-        if not self._is_idle:
+        if not self.is_closed and (self._step_is_due or self._log.in_flight is not None):
             self._became_idle = self._became_idle or asyncio.Event()
             await self._became_idle.wait()
 
     def close(self) -> None:
         """Cancel the timer, and ignore all further requests for work."""
-        self.is_closed = self._is_idle = True
+        self.is_closed = True
         self._wakeup.set(None)
         self._spare_wakeup.set(None)
         if self._became_idle is not None:
@@ -191,37 +183,34 @@ class Driver:
         self.step_soon()
 
     def step_soon(self) -> None:
-        """Schedule one step, to run after all other events of this loop iteration."""
+        """Schedule one step, to run as soon as the current event has been handled."""
         if not self._step_is_due and not self.is_closed:
             self._step_is_due = True
-            self._loop.call_soon(self._step)
+            self._follow_ups.add(self._step)
 
     def flush_links(self) -> None:
         if self._carrier is not None:
             self._carrier.flush()
 
-    def flush_soon(self) -> None:
-        """Make sure that a message that was just buffered is sent by the end of the next loop iteration."""
-        if not (self._is_about_to_flush or self._step_is_due):
-            self.step_soon()
-
     def replicate(self) -> None:
         """Send newly proposed entries to the followers, and start writing them to the journal."""
-        self._is_about_to_flush = True
-        if self._peers is None:
-            self.write()
-            return
+        if self._peers is not None:
+            self._send_proposed()
+        self.write()
+        if self._log.in_flight is None:  # a log without a journal has no write to wait for
+            self.step_soon()
+
+    def _send_proposed(self) -> None:
         previous_s, self._proposed_s = self._proposed_s, self._loop.time()
         is_due = self._proposed_s >= self._spares_due_s or self._proposed_s > previous_s + STALL_S
         # While this node's own disk is behind, the quorum needs one more follower.
-        if is_due or self._is_writing or len(self._log[-1].command) >= SMALL_BYTES:
+        if is_due or self._log.in_flight is not None or len(self._log[-1].command) >= SMALL_BYTES:
             self._flush_spares()
         else:
             had_spares = bool(self._replica.spares)
             self._replica.flush_to_quorum()
             if self._replica.spares and not had_spares:
                 self._await_commit()
-            self.write()
 
     def _await_commit(self) -> None:
         self._awaited_index = self._log[-1].index
@@ -235,9 +224,8 @@ class Driver:
             self._flush_spares()
 
     def _flush_spares(self) -> None:
-        self._is_about_to_flush, self._spares_due_s = True, self._loop.time() + SPARE_INTERVAL_S
+        self._spares_due_s = self._loop.time() + SPARE_INTERVAL_S
         self._replica.flush()
-        self.write()
 
     def set_timer(self) -> None:
         """Schedule a wakeup for the earliest timeout of Raft, the links to other nodes and the snapshot transfers."""
@@ -253,70 +241,64 @@ class Driver:
 
     def write(self) -> None:
         """Send the buffered messages, then start writing pending journal records unless a write is in progress."""
-        self._is_about_to_flush = False
         if self.is_closed:
             return
         if self._carrier is not None:
             self._carrier.flush()
-        group = None if self._is_writing or self._log.synced == self._log.lsn else self._log.take()
-        if group is None:
-            return
-        self._is_writing, self._is_idle = True, False
-        self.writes += 1
-        # A cluster leader must not block its event loop, or its queued deliveries would be sent late (R16).
-        may_block = self._peers is None or (self._consensus.role is Role.FOLLOWER and self._lease.is_drained)
-        if self._writer.submit(group, self._on_written, may_block=may_block):
-            self._written = group
-            if not self._step_is_due:
-                self._step_is_due = True
-                self._follow_ups.add(self._step)
+        log = self._log
+        if log.synced != log.lsn and log.in_flight is None and (group := log.take()) is not None:
+            self.writes += 1
+            # A cluster leader must not block its event loop, or its queued deliveries would be sent late (R16).
+            may_block = self._peers is None or (self._consensus.role is Role.FOLLOWER and self._lease.is_drained)
+            self._writer.submit(group, self._on_written, may_block=may_block)
 
     def _on_written(self, group: WriteGroup) -> None:
-        self._written = group
-        if not self._step_is_due:
-            self._follow_ups.run(self._step)
+        if not self.is_closed:
+            self._log.done(group)
+            if not self._step_is_due:
+                self._follow_ups.run(self._step)
 
-    def _step(self) -> None:  # noqa: C901  each stage is skipped if it has nothing to do
+    def _step(self) -> None:
         """Send, write, commit and apply, and schedule another step if that leaves work."""
         self._step_is_due = True
-        has_backlog = can_wait = False
+        is_forced, self._tick_is_due = self._tick_is_due, False
+        has_backlog = False
         try:
-            if self._written is None:
-                self.write()
-            if self._written is not None and not self.is_closed:
-                can_wait = (
-                    self._consensus.role is Role.FOLLOWER
-                    and self._written.record_bytes < SMALL_BYTES
-                    and self._consensus.commit_index - self._consensus.applied_index < UNAPPLIED_MAX
-                )
-                self._log.done(self._written)
-                self._is_writing, self._written = False, None
-                if self._gate.waiting:
-                    for member, message in self._gate.release():
-                        self._node.send_now(member, message)
-                self.write()  # the disk writes the next records while these are applied
-            was_due, self._tick_is_due = self._tick_is_due, False
-            if not self.is_closed and (was_due or (not can_wait and self._consensus.can_advance)):
+            if self._gate.waiting and not self.is_closed:
+                for member, message in self._gate.release():
+                    self._node.send_now(member, message)
+            self.write()  # the disk writes the next records while the tick applies these
+            if not self.is_closed and (is_forced or self._should_tick()):
                 self.ticks += 1
                 self._replica.tick()
                 self.write()
-                has_backlog = self._consensus.has_committed_unapplied
-            if was_due or self._consensus.role is not self._timer_role:  # a commit makes no deadline earlier
+                has_backlog = self._should_tick()
+            if is_forced or self._consensus.role is not self._timer_role:  # a commit makes no deadline earlier
                 self.set_timer()
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self._node.fail(error)
-        if self.is_closed:
+        if (has_backlog or self._tick_is_due) and not self.is_closed:
+            self._follow_ups.postpone(self._step)  # the sockets are read between two time slices
             return
-        if has_backlog or self._tick_is_due:
-            self._loop.call_soon(self._step)  # the sockets are read between two time slices
-        elif self._written is not None:
-            self._follow_ups.add(self._step)
-        else:
-            self._step_is_due = False
-            self._is_idle = not self._is_writing
-            if self._is_idle and self._became_idle is not None:
-                self._became_idle.set()
-                self._became_idle = None
+        self._step_is_due = False
+        if self._became_idle is not None and self._log.in_flight is None:
+            self._became_idle.set()
+            self._became_idle = None
+
+    def _should_tick(self) -> bool:
+        """Return whether there are entries to commit or apply, unless a follower can apply them later with others.
+
+        It can if its newest entry is small and uncommitted, because the leader will then send another message.
+        """
+        consensus, last = self._consensus, self._log[-1]
+        if consensus.applied_index >= last.index:
+            return False
+        if consensus.is_leader:
+            return consensus.can_commit() or consensus.has_committed_unapplied
+        committed = consensus.commit_index
+        if committed < min(last.index, consensus.applied_index + UNAPPLIED_MAX) and len(last.command) < SMALL_BYTES:
+            return False
+        return consensus.has_committed_unapplied
 
     def _on_timer(self) -> None:
         now = self._loop.time()

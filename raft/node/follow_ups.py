@@ -10,6 +10,7 @@ A follow-up may always be postponed to the next loop iteration, so nothing but s
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from .wakeup import Scheduler
@@ -37,7 +38,11 @@ class FollowUps:
         if self._is_running:
             self._queue.append(callback)
         else:
-            self._loop.call_soon(callback)
+            self.postpone(callback)
+
+    def postpone(self, callback: Callable[[], object]) -> None:
+        """Run `callback` in the next loop iteration, as a handler that can have follow-ups of its own."""
+        self._loop.call_soon(partial(self.run, callback))
 
     def run(self, handler: Callable[[], object]) -> None:
         """Call the event handler `handler`, then the follow-ups that it queues, including those that they queue.
@@ -57,4 +62,4 @@ class FollowUps:
         finally:
             self._is_running = False
             while queue:
-                self._loop.call_soon(queue.popleft())
+                self.postpone(queue.popleft())

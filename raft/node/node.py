@@ -470,7 +470,7 @@ class RaftNode:
         """Send `message` to `member` at once, without first waiting for the Raft log to be fsynced."""
         if self._peers is not None:
             self._peers.send(member, message)
-            self._driver.flush_soon()
+            self._driver.step_soon()
 
     def on_connected(self, member: Member) -> None:
         self._replica.connected(member)

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Callable
 from pathlib import Path
 
-from raft.journal.log import Log
+from raft.journal.log import Log, MemoryLog
 from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
@@ -198,7 +198,7 @@ def _identity(found: StoredInfo | None, cluster_id: str) -> StoreIdentity:
 
 
 def _log_after(index: int, term: int) -> Log:
-    log = Log(term=term)
+    log = MemoryLog(term=term)
     if index > 1:  # entry 1 is the same in every log and is written again
         log.reset(index, term, term)
     return log

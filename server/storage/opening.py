@@ -16,7 +16,7 @@ from typing import Final
 
 from raft.engine import CONFIGURATION
 from raft.journal.files import open_journal
-from raft.journal.log import Log
+from raft.journal.log import Log, MemoryLog
 from raft.journal.writer import FileWriter, JournalWriter, MemoryWriter
 from raft.membership import Member, decode_configuration
 from server.config.model import Options
@@ -159,7 +159,7 @@ def _open(
             directory=None,
             journal_directory=None,
             recovered_channels=None,
-            log=Log(),
+            log=MemoryLog(),
             writer=MemoryWriter(),
             store=store,
         )

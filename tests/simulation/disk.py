@@ -91,19 +91,17 @@ class SimulatedWriter:
         self._tripwire = tripwire
         self._under_way: tuple[WriteGroup, Call] | None = None
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
-        """Write `group`, then call `done`. Return True instead if it was written inline."""
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
+        """Write `group`, then call `done`."""
         if self._loop.is_dead:
-            return False
+            return
         if self._under_way is not None:
             raise ViolationError("journal", "a group was submitted before the one before it was done")
         delay_s = self._speed.delay(self._random)
         if may_block and delay_s < FAST_SYNC_S:
-            self._image.write(group)
-            self._tripwire("written")
-            return True
-        self._under_way = (group, self._time.later(delay_s, self._written, group, done))
-        return False
+            self._written(group, done)
+        else:
+            self._under_way = (group, self._time.later(delay_s, self._written, group, done))
 
     def shrink(self) -> None:
         """Do nothing, because there are no files to delete."""

@@ -364,7 +364,6 @@ class LeaderShell:
     def propose(self, parts: Sequence[bytes], done: Callable[[Outcome], None], operations: object) -> None:
         """Propose a log entry. `done` is called even if the lease has lapsed or the leadership has ended by then."""
         self.raft.propose(parts, partial(self._report, done), operations)
-        self.confirm()  # writing the entry may have outlasted the lease
 
     def _report(self, done: Callable[[Outcome], None], outcome: Outcome) -> None:
         if not self.confirm():

@@ -94,7 +94,7 @@ def test_commit_needs_a_majority_of_the_configuration(others, is_member, needed_
         committed_with = None
         for count, name in enumerate(others, start=1):
             node.matches(name, 2)
-            is_tick_useful = node.consensus.can_advance
+            is_tick_useful = node.consensus.can_commit()
             node.consensus.tick()
             if node.consensus.commit_index == 2 and committed_with is None:
                 committed_with = count

@@ -36,8 +36,7 @@ async def run(journal: OpenJournal, count: int) -> None:
         done: asyncio.Future[object] = loop.create_future()
         group = log.take()
         assert group is not None
-        if writer.submit(group, done.set_result, may_block=True):
-            done.set_result(group)
+        writer.submit(group, done.set_result, may_block=True)
         await asyncio.wait([done, failure], return_when=asyncio.FIRST_COMPLETED)
         if failure.done():
             break
@@ -50,7 +49,7 @@ async def run(journal: OpenJournal, count: int) -> None:
         log.add(b"late", log[-1][1] + 1, log[-1][2])
         late = log.take() if log.synced == log.lsn else group
         assert late is not None
-        assert not writer.submit(late, lambda _: say("acked after a failure"), may_block=True)
+        writer.submit(late, lambda _: say("acked after a failure"), may_block=True)
         say("failed", type(error).__name__, error.__cause__.errno)
     writer.close()
     say("closed")

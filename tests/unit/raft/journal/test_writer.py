@@ -12,8 +12,8 @@ import pytest
 
 from raft.errors import SyncFailedError
 from raft.journal.inline_rule import InlineRule
-from raft.journal.log import Log
-from raft.journal.writer import FileWriter, MemoryWriter
+from raft.journal.log import Log, MemoryLog
+from raft.journal.writer import FileWriter
 from tests.unit.raft.journal.journals import command, open_small, segments, state
 
 DEADLINE_S = 60
@@ -31,9 +31,9 @@ async def written(writer, log) -> None:
     """Submit what the log has and wait until it is durable."""
     done = asyncio.get_running_loop().create_future()
     group = log.take()
-    is_durable = writer.submit(group, done.set_result, may_block=True)
+    writer.submit(group, done.set_result, may_block=True)
     assert not done.done(), "the callback never runs inside submit"
-    assert is_durable or await asyncio.wait_for(done, DEADLINE_S) is group
+    assert await asyncio.wait_for(done, DEADLINE_S) is group
     log.done(group)
 
 
@@ -125,15 +125,13 @@ async def test_idle_writer_prepares_files(tmp_path):
     assert (tmp_path / "1.spare").stat().st_size == 4096
 
 
-@pytest.mark.asyncio
-async def test_memory_writer_is_done_at_once():
-    """A journal in memory is done at once."""
-    log = Log()
-    log.add(b"\0", 1, 0)
-    writer = MemoryWriter()
-    await written(writer, log)
-    assert (log.durable_index, log.synced) == (1, 1)
-    writer.close()
+def test_log_without_a_journal_is_durable_at_once():
+    log = MemoryLog()
+    log.reset(7, 1, 1)
+    assert log.durable_index == 7
+    log.setCurrentTerm(2, "a")
+    log.add(b"\0", 8, 2)
+    assert (log.durable_index, log.synced, log.lsn, log.take()) == (8, 3, 3, None)
 
 
 def test_failed_write_is_reported_once_and_ends_all_writing(tmp_path):
@@ -244,11 +242,11 @@ async def test_failure_of_the_caller_is_the_last_word_too(tmp_path):
     with Path(os.devnull).open("rb") as unwritable:
         os.dup2(unwritable.fileno(), journal.files._descriptor)  # the next write gets EBADF
     journal.log.add(command(2), 2, 1)
-    assert not writer.submit(journal.log.take(), pytest.fail, may_block=True)
+    writer.submit(journal.log.take(), pytest.fail, may_block=True)
     error = await asyncio.wait_for(failed, DEADLINE_S)
     assert isinstance(error, SyncFailedError)
     assert isinstance(error.__cause__, OSError)
-    assert not writer.submit(group_of(3), pytest.fail, may_block=True)
+    writer.submit(group_of(3), pytest.fail, may_block=True)
     writer.close()
     await asyncio.sleep(0)
     assert contents(tmp_path) == before
@@ -310,7 +308,7 @@ def test_nothing_is_written_after_close(tmp_path):
     descriptor = journal.files._descriptor
     writer.close()
     reuse(descriptor, tmp_path / "other")
-    assert not writer.submit(group_of(1), print, may_block=True)
+    writer.submit(group_of(1), print, may_block=True)
     os.close(descriptor)
     assert (tmp_path / "other").read_bytes() == b""
     assert told == []
@@ -338,7 +336,7 @@ def test_nothing_is_written_after_the_thread_has_ended(tmp_path):
     assert str(failures.get(timeout=DEADLINE_S)) == "the loop is closed"
     writer.close()
     reuse(descriptor, tmp_path / "other")
-    assert not writer.submit(group_of(2), print, may_block=True)
+    writer.submit(group_of(2), print, may_block=True)
     os.close(descriptor)
     assert (tmp_path / "other").read_bytes() == b""
     assert failures.empty()
@@ -359,7 +357,7 @@ def test_guard_is_asked_before_each_write(tmp_path, may_block):
         guard=(tmp_path / "nothing").stat,
     )
     journal.log.add(command(1), 1, 1)
-    assert not writer.submit(journal.log.take(), pytest.fail, may_block=may_block)
+    writer.submit(journal.log.take(), pytest.fail, may_block=may_block)
     assert isinstance(failures.get(timeout=DEADLINE_S), FileNotFoundError)
     writer.close()
     journal = open_small(tmp_path)
@@ -408,7 +406,7 @@ async def test_failed_sync_ends_the_writer(tmp_path, monkeypatch):
     assert isinstance(await asyncio.wait_for(failed, DEADLINE_S), SyncFailedError)
     done = []
     journal.log.add(command(1), 1, 1)
-    assert not writer.submit(journal.log.take(), done.append, may_block=True)
+    writer.submit(journal.log.take(), done.append, may_block=True)
     writer.close()
     await asyncio.sleep(0)
     assert done == []

@@ -34,7 +34,7 @@ def test_stages_run_in_order_and_the_rest_waits_for_the_loop(length: int, stage_
     chain.follow_ups.run(chain.stage)
     assert chain.ran == list(range(at_once))
     chain.loop.iterate()
-    assert chain.ran == list(range(min(length, at_once + 1)))
+    assert chain.ran == list(range(min(length, 2 * at_once)))
     chain.loop.run()
     assert chain.ran == list(range(length))
 

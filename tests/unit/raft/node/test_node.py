@@ -8,6 +8,7 @@ import pytest
 from raft.engine import NO_OP, REGULAR, Role
 from raft.engine.consensus import APPLY_SLICE_S
 from raft.errors import NotLeaderError, RecoveryError
+from raft.journal.log import MemoryLog
 from raft.journal.writer import MemoryWriter
 from raft.membership import Configuration
 from raft.node import RaftNode
@@ -481,7 +482,7 @@ def test_runs_on_an_asyncio_loop_with_a_journal_in_memory(new_log):
 
         node = RaftNode(
             member=member("a"),
-            log=new_log(),
+            log=MemoryLog(new_log()),
             writer=MemoryWriter(),
             state_machine=Store(),
             events=node_events(leading=lambda term: leading.set(), lost=leading.clear, fatal=told.append),

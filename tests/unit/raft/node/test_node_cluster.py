@@ -250,6 +250,19 @@ class TestLease:
         three.move(2 * TIMING.heartbeat_s)
         assert [len(node.data) for node in nodes] == [42] * 3
 
+    def test_busy_followers_apply_small_entries_together(self, three):
+        leader = three.leader()
+        followers = three.followers(leader)
+        three.move(0.5)
+        before = [node.node.statistics().ticks for node in followers]
+        for _ in range(40):
+            leader.propose("x")
+            three.move(0.0005)
+        assert len(leader.data) == 40
+        assert max(node.node.statistics().ticks - ticks for node, ticks in zip(followers, before, strict=True)) <= 3
+        three.move(2 * TIMING.heartbeat_s)
+        assert [len(node.data) for node in followers] == [40, 40]
+
     def test_slow_disk_of_the_leader_does_not_end_it_either(self, three):
         """Its followers commit without it."""
         leader = three.leader()
@@ -344,7 +357,7 @@ class TestJournalAndSnapshots:
         leader = nodes.leader()
         for number in range(30):
             leader.propose(str(number))
-            nodes.move(0.05)
+            nodes.move(1.5 * TIMING.heartbeat_s)  # each is applied alone, so the log can be trimmed at any index
         nodes.move(0.5)
         victim = nodes.followers(leader)[0]
         victim.node.trim(20)

@@ -331,7 +331,7 @@ def test_release_into_the_next_doubt(leader):
 def test_one_question_per_turn(leader):
     """The number of lease checks on the hot path does not depend on the number of messages.
 
-    There is one for a read, a proposal, an applied entry, a callback, and a write to NATS.
+    There is one for a read, an applied entry, a callback, and a write to NATS.
     """
     me = leader.client()
     subs = [me.subscribe("foo", f"in{number}") for number in range(10)]
@@ -341,11 +341,11 @@ def test_one_question_per_turn(leader):
     leader.log.is_applying_at_once = False
     leader.confirm_count = 0
     leader.feed(data)
-    assert leader.confirm_count == 2
+    assert leader.confirm_count == 1
     leader.log.apply_next(runs=False)
-    assert leader.confirm_count == 3
+    assert leader.confirm_count == 2
     leader.loop.turn()
-    assert leader.confirm_count == 5
+    assert leader.confirm_count == 4
 
 
 def slow_propose(leader):
