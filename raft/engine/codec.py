@@ -6,8 +6,8 @@ value, for the placeholder entries that it writes when it resets the log.
 
 PySyncObj logs a call of a replicated method as `type byte + dumps((method number, arguments))`, and applies it with
 `loads(command[1:])`. There is one such method, and its one argument is already encoded, so a log entry consists of the
-type byte and that argument. An entry can have many megabytes, and neither the `+` nor the slice copies it. This
-module provides `dumps` and `loads`, and takes the place of `pickle` inside the library.
+type byte and that argument. An entry can have many megabytes, so the slice does not copy it. This module
+provides `dumps` and `loads`, and takes the place of `pickle` inside the library.
 """
 
 from collections.abc import Sequence
@@ -28,15 +28,6 @@ METHOD_NUMBER: Final = 0
 """PySyncObj's number for `ReplicatedStore.apply`, the only replicated method."""
 
 
-class ProposedCommand(tuple[bytes | memoryview, ...]):
-    """The buffers of a proposed entry. PySyncObj's `type byte + command` joins them, so they are copied only once."""
-
-    __slots__ = ()
-
-    def __radd__(self, type_byte: bytes) -> bytes:
-        return b"".join((type_byte, *self))
-
-
 class CommittedCommand:
     """Poses as a command's bytes to avoid a copy: PySyncObj's `[:1]` gives the type byte, and `[1:]` the entry."""
 
@@ -49,10 +40,10 @@ class CommittedCommand:
         return REGULAR if part.start is None else self._entry
 
 
-def dumps(call: tuple[int, tuple[Sequence[bytes | memoryview]]]) -> ProposedCommand:
+def dumps(call: tuple[int, tuple[Sequence[bytes | memoryview]]]) -> Sequence[bytes | memoryview]:
     method_number, (parts,) = call
     assert method_number == METHOD_NUMBER
-    return ProposedCommand(parts)
+    return parts
 
 
 def loads(entry: CommittedEntry) -> tuple[int, tuple[CommittedEntry]]:

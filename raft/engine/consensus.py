@@ -209,12 +209,15 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
         The entry is not sent to the followers yet. This method may be called from the callback of another proposal.
         """
-        syncobj.monotonicTime, syncobj.random = self._hooks
-        assert self.role is Role.LEADER  # a follower would forward the call
-        last = self._log[-1]
+        assert self.is_leader
         self._machine.apply(parts, callback=callback)
-        while self._log[-1] is last:  # the library returns early if the process was paused
-            self._checkCommandsToApply()
+
+    def _applyCommand(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None, _: int) -> None:  # noqa: N802
+        """Log a call of the replicated method at once. PySyncObj would queue it for its own thread's next tick."""
+        index, term = self._log[-1].index + 1, self._SyncObj__raftCurrentTerm
+        self._log.add(b"".join((REGULAR, *parts)), index, term)
+        if callback is not None:
+            self._SyncObj__commandsWaitingCommit[index].append((term, callback))
 
     def tick(self) -> None:
         """Commit, apply and send whatever is due, but start no election. The store's exceptions propagate.
@@ -388,6 +391,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """Replace PySyncObj's sender, which lacks flow control and pickles large entries, with `LogSender`."""
         self._SyncObj__newAppendEntriesTime = self._clock() + self.conf.appendEntriesPeriod
         self._ports.on_heartbeat_due()
+
+    def _checkCommandsToApply(self) -> None:  # noqa: N802
+        """Save time in each tick: `_applyCommand` leaves the queue of calls empty."""
+
+    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
+        """Save time in each tick: the configuration never makes a snapshot due."""
 
     def translate_and_send(self, member: Member, message: LibraryMessage) -> None:
         match message["type"]:

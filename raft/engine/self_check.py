@@ -15,10 +15,11 @@ ALLOWED_VERSION: Final = "0.3.17"
 REPLACED_GLOBALS: Final = ("createJournal", "monotonicTime", "pickle", "random")
 """The globals of `pysyncobj.syncobj` that `Consensus` replaces."""
 
-PRIVATE_METHODS: Final = ("_SyncObj__getEntries", "_SyncObj__sendAppendEntries", "_checkCommandsToApply")
-"""The private methods that `Consensus` overrides or calls. An override of a renamed method would go unused."""
+PRIVATE_METHODS: Final = ("_SyncObj__getEntries", "_SyncObj__sendAppendEntries", "_applyCommand")
+"""The private methods that `Consensus` must override. An override of a renamed method would go unused."""
 
 PRIVATE_ATTRIBUTES: Final = (
+    "_SyncObj__commandsWaitingCommit",
     "_SyncObj__lastResponseTime",
     "_SyncObj__newAppendEntriesTime",
     "_SyncObj__otherNodes",

@@ -58,20 +58,19 @@ def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: in
 
     `blocks` are buffers that concatenate to the blocks, and are not copied. `time_ns` is the leader's wall clock.
     """
-    envelope = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns)
-    data, size = b"", 0
+    # Protobuf messages can be concatenated, which joins their lists of operations.
+    data, size = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns).SerializeToString(), 0
     for kind, run in groupby(operations, type):
-        if kind is Append:  # protobuf messages can be concatenated, which joins their lists of operations
+        if kind is Append:
             rows = [*map(_ROW_OF, run)]
             size += sum(map(_SIZE_IN_ROW, rows))
-            data += envelope.SerializeToString() + write_appends(rows)
-            envelope.Clear()
+            data += write_appends(rows)
         else:
-            write, add = _WRITERS[kind], envelope.operations.add
+            envelope, write = pb.Envelope(), _WRITERS[kind]
             for operation in run:
-                write(add(), operation)
+                write(envelope.operations.add(), operation)
+            data += envelope.SerializeToString()
     assert size == sum(map(len, blocks))
-    data += envelope.SerializeToString()
     return [PREFIX.pack(len(data)) + data, *blocks]
 
 

@@ -50,14 +50,6 @@ def test_an_entry_is_copied_only_to_join_its_parts():
     assert seen[0].data.obj is node.log[-1].command
 
 
-def test_a_proposal_is_logged_even_if_the_process_pauses():
-    """PySyncObj stops reading its command queue after one heartbeat interval, which a pause can use up."""
-    node, times = BareNode().elect_alone(), iter([0.0, 60.0])
-    node.consensus._hooks = (lambda: next(times, 60.0)), node.consensus._random
-    node.consensus.propose([b"x"])
-    assert node.log[-1] == (REGULAR + b"x", 3, 1)
-
-
 def test_no_ops_and_configurations_reach_the_store():
     """PySyncObj skips both, but the store must record their index, and a snapshot must contain the configuration."""
     node = BareNode(log=Log([(NO_OP, 1, 0), (CONFIGURATION + b"members", 2, 0), (REGULAR + b"members", 3, 1)], term=1))

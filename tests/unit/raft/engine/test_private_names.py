@@ -3,6 +3,7 @@
 import pickle
 import random
 import time
+from types import SimpleNamespace
 
 import pytest
 from pysyncobj import SyncObj, journal, poller, syncobj
@@ -66,7 +67,10 @@ NEEDS = {
         raft_rules.test_random_source_and_clock_are_each_members_own,
     ),
     "random": (stock_global("random", random), raft_rules.test_random_source_and_clock_are_each_members_own),
-    "pickle": (stock_global("pickle", pickle), machine.test_the_library_applies_a_proposal_and_reports_its_result),
+    "pickle": (
+        stock_global("pickle", SimpleNamespace(dumps=lambda call: [pickle.dumps(call)])),
+        machine.test_the_library_applies_a_proposal_and_reports_its_result,
+    ),
     "_SyncObj__getEntries": (
         stock_method("_SyncObj__getEntries"),
         machine.test_no_ops_and_configurations_reach_the_store,
@@ -75,8 +79,9 @@ NEEDS = {
         stock_method("_SyncObj__sendAppendEntries"),
         raft_rules.test_stock_sender_never_runs,
     ),
-    "_checkCommandsToApply": (
-        [(Consensus, "propose", lambda self, parts, callback: self._machine.apply(parts, callback=callback))],
+    "_applyCommand": (without("_applyCommand"), machine.test_the_library_applies_a_proposal_and_reports_its_result),
+    "_SyncObj__commandsWaitingCommit": (
+        [(Consensus, "propose", lambda self, parts, callback: self._machine.apply(parts))],
         machine.test_the_library_applies_a_proposal_and_reports_its_result,
     ),
     "_SyncObj__lastResponseTime": (
