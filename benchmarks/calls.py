@@ -28,17 +28,18 @@ COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
 
 PUBLISHES = 16
 
-LIMITS = {(1, "leader"): (163, 1), (3, "leader"): (313, 4), (3, "follower"): (104, 1)}
-"""Calls (about 5% above the count) and loop iterations, by cluster size and role.
+LIMITS = {(1, "leader"): (143, 2), (3, "leader"): (289, 4), (3, "follower"): (98, 2)}
+"""Calls (about 5% above the count) and event loop callbacks, by cluster size and role.
 
-A cluster leader needs an iteration for the publish, one for its journal write, and one for each follower's response.
+A node needs a callback for the publish or entry and one for its journal write. A leader also needs one for each
+follower's response.
 """
 
 
 def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]:
-    """Return each node's Python calls during `work`, without those made by the checks, and its loop iterations."""
+    """Return each node's Python calls during `work`, without those made by the checks, and its event loop callbacks."""
     counts: Counter[str] = Counter()
-    iterations: Counter[str] = Counter()
+    callbacks: Counter[str] = Counter()
     check: FrameType | None = None
 
     def profile(frame: FrameType, event: str, _argument: object) -> None:
@@ -50,7 +51,7 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
             if module == "tests.simulation.checks":
                 check = frame
                 if frame.f_code.co_name == "after_call":
-                    iterations[frame.f_locals["process"].host.node_id] += 1
+                    callbacks[frame.f_locals["process"].host.node_id] += 1
             elif module.startswith(COUNTED_PACKAGES) and frame.f_code.co_name not in COMPREHENSIONS:
                 process = getattr(asyncio._get_running_loop(), "owner", None)  # noqa: SLF001  None outside a loop
                 if process is not None:
@@ -62,11 +63,11 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
         work()
     finally:
         sys.setprofile(previous)
-    return counts, iterations
+    return counts, callbacks
 
 
 def measure(node_count: int) -> Iterator[tuple[str, float, float]]:
-    """Yield each node's role, calls and loop iterations. The median sample has no heartbeat or store transaction."""
+    """Yield each node's role, calls and event loop callbacks. The median sample has no heartbeat or store transaction."""
     with Scenario(0, Profile(node_counts=(node_count,), disk_s=(0.0001,), write_s=1.0)) as world:
         leader_id = world.begin().host.node_id
         client = Client(world, "me")
@@ -80,21 +81,21 @@ def measure(node_count: int) -> Iterator[tuple[str, float, float]]:
         publish()
         samples = [count_calls(publish) for _ in range(PUBLISHES)]
         for node_id in world.hosts:
-            calls, iterations = (median(counts[node_id] for counts in kind) for kind in zip(*samples, strict=True))
-            yield "leader" if node_id == leader_id else "follower", calls, iterations
+            calls, callbacks = (median(counts[node_id] for counts in kind) for kind in zip(*samples, strict=True))
+            yield "leader" if node_id == leader_id else "follower", calls, callbacks
 
 
 def main() -> int:
     """Print one line per node, and return the exit status."""
     status = 0
     for node_count in (1, 3):
-        for role, calls, iterations in measure(node_count):
-            calls_max, iterations_max = LIMITS[node_count, role]
+        for role, calls, callbacks in measure(node_count):
+            calls_max, callbacks_max = LIMITS[node_count, role]
             print(
                 f"{role} of {node_count}: {calls:g} calls (limit {calls_max}), "
-                f"{iterations:g} loop iterations (limit {iterations_max})"
+                f"{callbacks:g} callbacks (limit {callbacks_max})"
             )
-            status |= not (0 < calls <= calls_max and 0 < iterations <= iterations_max)
+            status |= not (0 < calls <= calls_max and 0 < callbacks <= callbacks_max)
     return status
 
 
