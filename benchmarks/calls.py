@@ -67,7 +67,7 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
 
 
 def measure(node_count: int) -> Iterator[tuple[str, float, float]]:
-    """Yield each node's role, calls and event loop callbacks. The median sample has no heartbeat or store transaction."""
+    """Yield each node's role, calls and callbacks. The median sample has no heartbeat or store transaction."""
     with Scenario(0, Profile(node_counts=(node_count,), disk_s=(0.0001,), write_s=1.0)) as world:
         leader_id = world.begin().host.node_id
         client = Client(world, "me")
