@@ -32,7 +32,10 @@ LABEL org.opencontainers.image.title="nats-streaming-server" \
       org.opencontainers.image.version="0.6.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /opt/nats-streaming-server /opt/nats-streaming-server
-RUN ln -s /opt/nats-streaming-server/bin/nats-streaming-server /nats-streaming-server
+# The official Python images have no bytecode for the standard library, so every container would compile it on startup.
+RUN python3 -m compileall -q -x '/(site-packages|tests?|idlelib|lib2to3|tkinter|turtledemo|pydoc_data)/' \
+        "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')" \
+    && ln -s /opt/nats-streaming-server/bin/nats-streaming-server /nats-streaming-server
 ENV PATH=/opt/nats-streaming-server/bin:$PATH
 # `--build-arg COMMIT=$(git rev-parse HEAD)` sets the label. The server logs its commit even without this argument.
 ARG COMMIT=""

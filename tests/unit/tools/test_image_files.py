@@ -20,3 +20,9 @@ def test_health_check_is_a_module_that_is_there() -> None:
     assert f'"{alive_command.__name__}"]' in DOCKERFILE
     (timeout_s,) = re.findall(r"--timeout=(\d+)s", DOCKERFILE)
     assert int(timeout_s) > alive_command.TIMEOUT_S
+
+
+def test_the_final_image_has_bytecode_for_the_standard_library() -> None:
+    """Compiling it in the build stage would have no effect, because only the virtual environment is copied."""
+    installed = DOCKERFILE.partition(" AS installed\n")[2].partition("\nFROM ")[0]
+    assert re.search(r'-m compileall .*\n.*get_path\("stdlib"\)', installed)
