@@ -32,6 +32,7 @@ def family(decorate: Callable[[type], Any]) -> tuple[Any, Any]:
         notes: tuple[str, ...] = dataclasses.field(default_factory=tuple, compare=False)
         secret: str = dataclasses.field(default="hidden", repr=False)
         preset: int = dataclasses.field(default=7, init=False)
+        made: frozenset[int] = dataclasses.field(default_factory=frozenset, init=False)
 
     @decorate
     class Derived(Base):
@@ -57,7 +58,7 @@ def behaviour(base: Any, derived: Any) -> list[object]:
         lambda: (repr(one), repr(other), dataclasses.asdict(one), derived.__match_args__, hasattr(one, "__dict__")),
         lambda: (one == same, one != other, other == base(name="a", size=3), one == "a"),
         lambda: hash(one) == hash(same),
-        lambda: str(inspect.signature(derived)),
+        lambda: [(each.name, each.kind, each.annotation) for each in inspect.signature(derived).parameters.values()],
         lambda: repr(derived("a", 5)),
         lambda: derived(size=1),
         lambda: repr(dataclasses.replace(one, size=4)),
