@@ -2,8 +2,9 @@
 
     python benchmarks/starts.py [--starts 20] [--poll-ms 2]
 
-Prints one JSON line per row, with medians in seconds from the spawn. Each start uses a new interpreter with compiled
-modules.
+Prints one JSON line per row, with medians in seconds from the spawn. `cpu_s` is the CPU time of all the server's
+processes until the first connect is answered, which determines the duration of a start under a CPU limit. Each start
+uses a new interpreter with compiled modules.
 """
 
 import argparse
@@ -20,10 +21,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from benchmarks.processes import tree_cpu_s
 from server.nats.embedded.binary import find
 from tests.support.ports import HOST, free_port
 from tests.support.processes import START_TIMEOUT_S
@@ -48,6 +50,14 @@ ROWS: Final = {
 """Options of the server, and what the script waits for."""
 
 
+class Start(NamedTuple):
+    """The seconds until the probe succeeded, and the seconds and CPU seconds until a STAN connect was answered."""
+
+    open_s: float
+    connect_s: float | None = None
+    cpu_s: float | None = None
+
+
 def knock(port: int) -> None:
     """Raises OSError unless the port is open."""
     socket.create_connection((HOST, port)).close()
@@ -58,10 +68,8 @@ def get(url: str) -> None:
     urllib.request.urlopen(url, timeout=START_TIMEOUT_S).close()
 
 
-async def one_start(
-    command: list[str], probe: Callable[[], None], port: int, poll_s: float
-) -> tuple[float, float | None]:
-    """Seconds until `probe` succeeds, and until one STAN connect to `port` has. None if that failed, or `port` is 0."""
+async def one_start(command: list[str], probe: Callable[[], None], port: int, poll_s: float) -> Start:
+    """Run `command`, wait until `probe` succeeds, and then try one STAN connect to `port`, unless that is 0."""
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
     begin = time.perf_counter()
     with subprocess.Popen(command, cwd=REPOSITORY, env=environment, stderr=subprocess.DEVNULL) as process:
@@ -69,12 +77,12 @@ async def one_start(
             wait_for(probe, process, poll_s)
             open_s = time.perf_counter() - begin
             if not port:
-                return open_s, None
+                return Start(open_s)
             try:
                 async with await RawClient.connect(port, "first", timeout_s=CONNECT_TIMEOUT_S):
-                    return open_s, time.perf_counter() - begin
+                    return Start(open_s, time.perf_counter() - begin, tree_cpu_s(process.pid))
             except (OSError, NoRespondersError):
-                return open_s, None
+                return Start(open_s)
         finally:
             process.terminate()
 
@@ -89,7 +97,7 @@ def wait_for(probe: Callable[[], None], process: subprocess.Popen[bytes], poll_s
     raise SystemExit(f"{process.args!r} exited with status {process.returncode}")
 
 
-def our_start(options: str, awaited: str, poll_s: float) -> tuple[float, float | None]:
+def our_start(options: str, awaited: str, poll_s: float) -> Start:
     """`one_start` for a row."""
     port, http = free_port(), free_port()
     probes = {"client port": partial(knock, port), "monitoring port": partial(knock, http)}
@@ -103,7 +111,7 @@ def our_start(options: str, awaited: str, poll_s: float) -> tuple[float, float |
 def nats_start(poll_s: float) -> float:
     """Seconds until the port of nats-server alone is open."""
     port = free_port()
-    return asyncio.run(one_start([str(find()), "-a", HOST, "-p", str(port)], partial(knock, port), 0, poll_s))[0]
+    return asyncio.run(one_start([str(find()), "-a", HOST, "-p", str(port)], partial(knock, port), 0, poll_s)).open_s
 
 
 def main() -> None:
@@ -119,11 +127,13 @@ def main() -> None:
     print(json.dumps({"row": "nats-server alone", "open_s": round(alone_s, 3)}), flush=True)
     for name in [arguments.only] if arguments.only else ROWS:
         found = [our_start(*ROWS[name], poll_s) for _ in range(arguments.starts)]
-        connects = [connect_s for _, connect_s in found if connect_s is not None]
+        connects = [start.connect_s for start in found if start.connect_s is not None]
+        cpu = [start.cpu_s for start in found if start.cpu_s is not None]
         row = {
             "row": name,
-            "open_s": round(median(open_s for open_s, _ in found), 3),
+            "open_s": round(median(start.open_s for start in found), 3),
             "first_connect_s": round(median(connects), 3) if connects else None,
+            "cpu_s": round(median(cpu), 3) if cpu else None,
             "starts": len(found),
             "lost": len(found) - len(connects),
         }
