@@ -59,7 +59,7 @@ def _run(argv: Sequence[str]) -> int:
         from . import signal_command  # noqa: PLC0415  only this option needs it
 
         return signal_command.run(str(signals[-1]))
-    gc.set_threshold(100_000)  # imports make little garbage; `memory.resume_gc` sets the thresholds for serving
+    gc.disable()  # imports make little garbage; `memory.resume_gc` enables it for serving
     _warn_about_memory()
     from server.runtime.signals import held  # noqa: PLC0415  only needed to run the server
 

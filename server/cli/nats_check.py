@@ -21,12 +21,13 @@ from server.nats.embedded.output import PLAIN_LEVEL, without_secrets
 from server.nats.embedded.supervisor import DIRECTORY_PREFIX, write_private
 from server.node.component_options import child_config
 from store.files.temporary import TemporaryDirectory
+from store.patterns import lazy_pattern
 
 _TIMEOUT_S: Final = 10.0
 
 _EXPECTED_ERROR: Final = "Could not write pidfile"
 
-_UNKNOWN_KEY: Final = re.compile(r'configuration, key "([^"]+)": unknown field "([^"]+)"$', re.MULTILINE)
+_UNKNOWN_KEY: Final = lazy_pattern(r'configuration, key "([^"]+)": unknown field "([^"]+)"$', re.MULTILINE)
 
 
 def without_unknown_keys(evaluation: Evaluation) -> Evaluation:

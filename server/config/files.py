@@ -7,7 +7,6 @@ and the streaming settings only from `-sc`.
 import codecs
 import errno
 import os
-import re
 import stat
 from collections.abc import Mapping
 from dataclasses import field
@@ -18,6 +17,7 @@ from pydantic import SecretStr
 
 from server.errors import OptionError, os_reason
 from store.data_classes import dataclass
+from store.patterns import lazy_pattern
 
 from . import nats_section, streaming_section
 from .cluster import SECRET_MAX_BYTES
@@ -30,7 +30,7 @@ from .units import quote
 
 FILE_MAX_BYTES: Final = 16 * 1024 * 1024
 
-_STRING_OR_COMMENT: Final = re.compile(rb""""(?:[^"\\\n]|\\.)*"|'[^'\n]*'|(?<!\S)(?P<comment>(?:#|//)[^\r\n]*)""")
+_STRING_OR_COMMENT: Final = lazy_pattern(rb""""(?:[^"\\\n]|\\.)*"|'[^'\n]*'|(?<!\S)(?P<comment>(?:#|//)[^\r\n]*)""")
 
 
 @dataclass(slots=True)

@@ -13,6 +13,7 @@ from dataclasses import field
 from typing import Final, TypeAlias
 
 from store.data_classes import dataclass
+from store.patterns import lazy_pattern
 
 from .lexer import END, NEW_LINES, GrammarError, IgnoredNumber, Position, Reference, Scalar, Scanner, excerpt
 
@@ -38,7 +39,7 @@ WARNINGS_MAX: Final = 100
 _BCRYPT: Final = "2a$"
 """Prefix, after the `$`, of a bcrypt password hash. Such a value is not a variable reference (O142)."""
 
-_SECRET_KEY: Final = re.compile("pass|token|secret|seed|key", re.IGNORECASE)
+_SECRET_KEY: Final = lazy_pattern("pass|token|secret|seed|key", re.IGNORECASE)
 """Matches the keys whose values must not appear in errors or warnings."""
 
 PlainValue: TypeAlias = "Scalar | list[PlainValue] | dict[str, PlainValue]"

@@ -15,14 +15,15 @@ from typing import Final
 
 from server.errors import OptionError
 from store.data_classes import dataclass
+from store.patterns import lazy_pattern
 
 from . import files
 
 CREDENTIALS_KEY: Final = "credentials"
 SEED_KEY: Final = "nkey_seed_file"
 
-_JWT: Final = re.compile(rb"^[ \t]*(eyJ[\w-]*\.[\w-]+\.[\w-]+)[ \t]*\r?$", re.MULTILINE)
-_SEED: Final = re.compile(rb"^[ \t]*(SU[A-Z2-7]*)[ \t]*\r?$", re.MULTILINE)
+_JWT: Final = lazy_pattern(rb"^[ \t]*(eyJ[\w-]*\.[\w-]+\.[\w-]+)[ \t]*\r?$", re.MULTILINE)
+_SEED: Final = lazy_pattern(rb"^[ \t]*(SU[A-Z2-7]*)[ \t]*\r?$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)

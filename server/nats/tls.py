@@ -16,11 +16,12 @@ from server.config.client_tls import CA_OPTION, CERT_OPTION, KEY_OPTION, ClientT
 from server.config.nats_checks import lower_keys
 from server.config.units import quote
 from store.data_classes import dataclass
+from store.patterns import lazy_pattern
 from store.tls import client_context, load_certificate
 
 from . import files
 
-_CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+_CERTIFICATE: Final = lazy_pattern(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 _CA: Final = ("client CA", CA_OPTION)
 _CERT: Final = ("client certificate", CERT_OPTION)

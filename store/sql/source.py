@@ -13,6 +13,7 @@ from urllib.parse import unquote, unquote_plus
 from store.data_classes import dataclass
 from store.errors import SourceError
 from store.go_text import SECOND_NS, parse_duration, quote
+from store.patterns import lazy_pattern
 
 Driver = Literal["mysql", "postgres"]
 Tls = Literal["false", "true", "skip-verify", "preferred"]
@@ -208,14 +209,14 @@ _LIBPQ: Final = frozenset(
 _GO_POSTGRES_PARAMETERS: Final = frozenset(("binary_parameters", "disable_prepared_binary_result"))
 """Ignored parameters, which affect only the internals of the Go PostgreSQL driver."""
 
-_LIBPQ_ITEM = re.compile(
+_LIBPQ_ITEM = lazy_pattern(
     r"\s*([A-Za-z_][\w.$]*)\s*="
     r"(?:\s++(?![A-Za-z_][\w.$]*\s*=))?"  # spaces may precede the value, which is empty if another pair follows
     r"(?:'((?:[^'\\]|\\.)*)'(?=\s|$)|((?!')(?:[^\s\\]|\\.)*))",
     re.DOTALL,
 )
 
-_URL_SERVER = re.compile(r"(?:\[[^\]]*\]|[\w.%~-]*)(?::[0-9]*)?")
+_URL_SERVER = lazy_pattern(r"(?:\[[^\]]*\]|[\w.%~-]*)(?::[0-9]*)?")
 
 
 def _parse_postgres(text: str) -> Source:
