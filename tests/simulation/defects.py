@@ -25,7 +25,7 @@ from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.promises import Promises
-from server.broker.ingest.ack_windows import AckWindow, MemberWindow
+from server.broker.ingest import parser
 from server.broker.ingest.parser import IngestParser
 from server.broker.requests.partition import Partition
 from server.extensions.moves.cut import Incoming, Outgoing
@@ -433,7 +433,7 @@ DEFECTS: Final[dict[str, Defect]] = {
         "acks have no effect",
         lambda: [
             (IngestParser, "general_ack", lambda *_: None),
-            *[(kind, "ack_all", lambda *_: None) for kind in (AckWindow, MemberWindow)],
+            (parser, "apply_acks", lambda *_: None),
         ],
         "move_with_a_subscriber",
         ("R11",),

@@ -55,6 +55,11 @@ class Dispatcher(ABC):
     subclass decides which subscriber receives a message.
     """
 
+    __slots__ = (
+        "_alarm", "_prefers_new", "_retry_ns", "_step_bytes", "channel", "context", "extensions", "key", "limits",
+        "log", "record", "redelivery", "schedule", "subscribers", "window",
+    )  # fmt: skip
+
     record: Subscription | Group
     window: Window
 
@@ -148,6 +153,14 @@ class Dispatcher(ABC):
         if self.subscribers.get(subscriber.record.slot) is subscriber:
             self.refresh(subscriber)
             self.redelivery.reconsider(subscriber)
+            self.context.scheduler.wake(self)
+
+    def note_acked(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> None:
+        """React to acks that the subscriber's window has already recorded."""
+        self.context.probes.note_active(subscriber, now_ns)
+        retries = self.redelivery.retries
+        if retries is not None and retries.acked(subscriber, seqs, now_ns):
+            self.reconsider(subscriber)
             self.context.scheduler.wake(self)
 
     def serve_request(

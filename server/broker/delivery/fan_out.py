@@ -9,8 +9,13 @@ from typing import Final
 
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
-from server.broker.delivery.plain import PlainDispatcher
 from server.nats.output_buffer import delivery_frames_to
+from store.compiled import IS_COMPILED
+
+if IS_COMPILED:
+    from server.broker.delivery._bookkeeping import note_sent_to_all, take_caught_up
+else:
+    from server.broker.delivery.bookkeeping import note_sent_to_all, take_caught_up
 
 DELIVERIES_MAX: Final = 256
 """The most subscriptions that one step serves. They take about as long as a step of redeliveries."""
@@ -24,33 +29,10 @@ def fan_out(context: DeliveryContext, waiting: deque[Dispatcher], last: int, mes
     count, size = len(messages), sum(map(len, messages))
     if size > context.max_payload or not context.scheduler.can_send():
         return
-    first, changed = last + 1 - count, context.progress.changed
-    served: list[PlainDispatcher] = []
-    heads: list[bytes] = []
-    for _ in range(min(len(waiting), DELIVERIES_MAX, STEP_MAX_BYTES // size)):
-        dispatcher = waiting[0]
-        if type(dispatcher) is not PlainDispatcher or not dispatcher.subscribers:  # a removed one has none
-            break
-        window, redelivery, subscriber = dispatcher.window, dispatcher.redelivery, dispatcher.subscribers[0]
-        if (
-            window.next_seq != first
-            or last + 1 - window.floor - window.ahead > window.max_in_flight
-            or last > dispatcher.log.send_limit
-            or first <= dispatcher.record.suspect_to
-            or redelivery.in_first_pass
-            or redelivery.retries is not None
-            or subscriber.contact.limit_bytes
-            or subscriber.contact.failed_ns is not None
-        ):
-            break
-        waiting.popleft()
-        served.append(dispatcher)
-        changed[dispatcher.key] = dispatcher
-        heads += [subscriber.frame_head] * count
+    seqs = range(last + 1 - count, last + 1)
+    served, heads = take_caught_up(waiting, seqs.start, count, min(DELIVERIES_MAX, STEP_MAX_BYTES // size))
     if served:
         delivery_frames_to(heads, messages * len(served), context.output.parts)
-        seqs, now_ns = range(first, last + 1), context.monotonic_ns()
-        for dispatcher in served:
-            dispatcher.note_sent(seqs, size, now_ns)
+        note_sent_to_all(served, context.progress.changed, seqs, size, context.monotonic_ns())
         context.delivered += len(heads)
         context.sent(size * len(served))

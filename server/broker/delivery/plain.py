@@ -19,6 +19,8 @@ logger = logging.getLogger(__name__)
 class PlainDispatcher(Dispatcher):
     """The dispatcher of one online plain subscription, whose subscriber is in slot 0."""
 
+    __slots__ = ("_reported",)
+
     record: Subscription
     window: AckWindow
 

@@ -20,10 +20,16 @@ from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
 from server.broker.ingest.open_batch import LiveChannel
 from server.nats.output_buffer import delivery_frames_to
+from store.compiled import IS_COMPILED
 from store.data_classes import dataclass
 from store.entries.holders import Holders
 from store.entries.operations import GroupProgress
 from store.machine.state import Channel, Group
+
+if IS_COMPILED:
+    from server.broker.delivery._bookkeeping import note_shared
+else:
+    from server.broker.delivery.bookkeeping import note_shared
 
 REASSIGNED_PER_REQUEST: Final = 1000
 """The number of pending messages whose reassignment takes about as long to apply as one client request."""
@@ -340,15 +346,11 @@ class QueueGroupDispatcher(Dispatcher):
         """Add each message to the output for its chosen member, and return the time."""
         context, now_ns = self.context, self.context.monotonic_ns()
         delivery_frames_to([member.subscriber.frame_head for member in chosen], frames, context.output.parts)
-        receivers = dict.fromkeys(chosen)
-        is_exact = size > SMALL_BYTES * len(frames)
-        indexes: dict[QueueMember, list[int]] = {}
-        for member in receivers:
-            if not is_exact and member.subscriber.receipts is None:
-                context.probes.note_sent(member.subscriber, seqs, size // len(receivers), now_ns, is_new=is_new)
-            else:
-                indexes[member] = []
-        if indexes:
+        receivers: Collection[QueueMember] = dict.fromkeys(chosen)
+        if size <= SMALL_BYTES * len(frames):
+            receivers = note_shared(context.probes, receivers, seqs, size // len(receivers), now_ns, is_new)
+        if receivers:
+            indexes: dict[QueueMember, list[int]] = {member: [] for member in receivers}
             for index, member in enumerate(chosen):
                 if member in indexes:
                     indexes[member].append(index)

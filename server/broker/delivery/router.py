@@ -19,8 +19,14 @@ from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.open_batch import LiveChannel
 from server.runtime.time_slices import clear_in_steps
+from store.compiled import IS_COMPILED
 from store.entries.operations import GroupProgress, Subscribe
 from store.machine.state import Channel, GroupKey, Subscription, group_key
+
+if IS_COMPILED:
+    from server.broker.delivery._bookkeeping import note_acks
+else:
+    from server.broker.delivery.bookkeeping import note_acks
 
 
 class DeliveryRouter:
@@ -249,21 +255,10 @@ class DeliveryRouter:
 
     def take_acks(self, touched: dict[AckWindow, list[int]]) -> None:
         """Schedule progress and further deliveries, given the newly acked sequences of each ack window (B232, B249)."""
-        context, now_ns = self.context, self.context.monotonic_ns()
-        acked: dict[int, Dispatcher] = {}
-        for window, seqs in touched.items():
-            if (known := self._by_subscription.get(window.subscription_id)) is not None:
-                subscriber, dispatcher = known
-                context.probes.note_active(subscriber, now_ns)
-                retries = dispatcher.redelivery.retries
-                if retries is not None and retries.acked(subscriber, seqs, now_ns):
-                    dispatcher.reconsider(subscriber)
-                    context.scheduler.wake(dispatcher)
-                acked[dispatcher.key] = dispatcher
-        context.progress.changed.update(acked)
-        for dispatcher in acked.values():
-            if dispatcher.window.next_seq <= dispatcher.channel.deliverable_seq:
-                context.scheduler.wake_acked(dispatcher)
+        context = self.context
+        behind = note_acks(touched, self._by_subscription, context.progress.changed, context.monotonic_ns())
+        for dispatcher in behind.values():
+            context.scheduler.wake_acked(dispatcher)
 
     def take_progress(self, max_count: int) -> list[AnyProgress]:
         """Return the progress of the urgent dispatchers and of `max_count` others, for the next log entry."""

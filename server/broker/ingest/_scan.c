@@ -58,6 +58,7 @@ typedef struct {
 /* Attribute names, interned once. */
 static struct {
     PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *settled_guids, *size, *timestamp_ns;
+    PyObject *ack_all, *ahead, *counts, *floor, *next_seq;
 } names;
 
 /* ---- reading and writing bytes */
@@ -436,6 +437,44 @@ static Outcome add_ack(Scan *scan, Span input)
     return append_new(route->acked_seqs, PyLong_FromUnsignedLongLong(seq));
 }
 
+/* Return a field that is a non-negative number. An exception that is already set is kept. */
+static uint64_t number_field(PyObject *object, PyObject *name)
+{
+    PyObject *value = PyErr_Occurred() ? NULL : PyObject_GetAttr(object, name);
+    uint64_t number = value ? PyLong_AsUnsignedLongLong(value) : 0;
+    Py_XDECREF(value);
+    return number;
+}
+
+/* The first case of `AckWindow.ack_all`: acks in order only raise the floor. A queue member's own window is empty. */
+static Outcome raise_floor(PyObject *window, PyObject *seqs)
+{
+    uint64_t floor = number_field(window, names.floor), next_seq = number_field(window, names.next_seq);
+    if (PyErr_Occurred() || !PyList_Check(seqs) || (uint64_t)PyList_GET_SIZE(seqs) > next_seq - floor)
+        return PyErr_Occurred() ? FAILED : HANDED_BACK;
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(seqs); i++) {
+        if (PyLong_AsUnsignedLongLong(PyList_GET_ITEM(seqs, i)) != floor++)
+            return PyErr_Occurred() ? FAILED : HANDED_BACK;
+    }
+    uint64_t ahead = number_field(window, names.ahead);
+    PyObject *counts = PyErr_Occurred() ? NULL : attribute(window, names.counts, &PyDict_Type);
+    Outcome outcome = !counts ? FAILED : ahead || PyDict_GET_SIZE(counts) ? HANDED_BACK : DONE;
+    Py_XDECREF(counts);
+    return outcome == DONE ? set_new(window, names.floor, PyLong_FromUnsignedLongLong(floor)) : outcome;
+}
+
+static PyObject *apply_acks(PyObject *Py_UNUSED(module), PyObject *acked)
+{
+    if (!PyDict_Check(acked))
+        return PyErr_Format(PyExc_TypeError, "the acks must be a dict");
+    PyObject *window, *seqs;
+    for (Py_ssize_t position = 0; !PyErr_Occurred() && PyDict_Next(acked, &position, &window, &seqs);) {
+        if (raise_floor(window, seqs) == HANDED_BACK)
+            Py_XDECREF(PyObject_CallMethodOneArg(window, names.ack_all, seqs));
+    }
+    return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
+}
+
 /* ---- the loop */
 
 /* Process frames, and leave the first unprocessed one at the start of `input`. */
@@ -499,7 +538,8 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     return result;
 }
 
-static PyMethodDef functions[] = {{"scan", scan, METH_VARARGS, NULL}, {NULL, NULL, 0, NULL}};
+static PyMethodDef functions[] = {
+    {"scan", scan, METH_VARARGS, NULL}, {"apply_acks", apply_acks, METH_O, NULL}, {NULL, NULL, 0, NULL}};
 
 static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_scan", .m_size = -1, .m_methods = functions};
 
@@ -508,7 +548,8 @@ static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_scan"
 PyMODINIT_FUNC PyInit__scan(void)
 {
     if (!INTERN(acks) || !INTERN(channel) || !INTERN(channels) || !INTERN(encoded_name) || !INTERN(messages) ||
-        !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_ns))
+        !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_ns) || !INTERN(ack_all) ||
+        !INTERN(ahead) || !INTERN(counts) || !INTERN(floor) || !INTERN(next_seq))
         return NULL;
     return PyModule_Create(&definition);
 }

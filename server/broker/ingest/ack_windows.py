@@ -19,6 +19,11 @@ def forget_nothing(_seq: int) -> None:
 class AckWindow:
     """The ack window of a plain subscription. For speed, its invariants are asserted only by `check`."""
 
+    __slots__ = (
+        "acked_ahead", "ahead", "base", "channel", "counts", "floor", "forget", "is_acked", "max_in_flight", "next_seq",
+        "skipped", "subscription_id",
+    )  # fmt: skip
+
     def __init__(self, channel: LiveChannel, subscription_id: int, max_in_flight: int, next_seq: int) -> None:
         self.channel: LiveChannel = channel
         self.subscription_id: int = subscription_id
@@ -107,10 +112,8 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        floor = self.floor
-        end = floor + len(seqs)
-        is_in_order = seqs == [floor] or seqs == [*range(floor, end)]  # the first test is faster for a single ack
-        if is_in_order and end <= self.next_seq and not self.ahead and not self.counts:
+        end = self.floor + len(seqs)
+        if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
             self.floor = end
         else:
             for seq in seqs:
@@ -153,6 +156,8 @@ class AckWindow:
 
 class MemberWindow(AckWindow):
     """The ack window of a queue member. It only passes acks on to the window that its queue group shares."""
+
+    __slots__ = ("group", "slot")
 
     def __init__(
         self,

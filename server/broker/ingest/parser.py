@@ -27,9 +27,9 @@ from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
 from store.compiled import IS_COMPILED
 
 if IS_COMPILED:
-    from server.broker.ingest._scan import scan
+    from server.broker.ingest._scan import apply_acks, scan
 else:
-    from server.broker.ingest.scan import scan
+    from server.broker.ingest.scan import apply_acks, scan
 
 CRLF: Final = b"\r\n"
 
@@ -206,8 +206,7 @@ class IngestParser(LineParser):
                     self.work_left -= len(batch.channels) - channels_before
                     self.received_count += count
                     self.received_bytes += size
-                for window, seqs in acked.items():
-                    window.ack_all(seqs)
+                apply_acks(acked)
                 if self.touched:
                     for window, seqs in acked.items():
                         self.touched.setdefault(window, []).extend(seqs)

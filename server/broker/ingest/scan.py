@@ -1,4 +1,4 @@
-"""The inner loop over the frames of a socket read. `_scan.c` implements the same function. Pure.
+"""The inner loop over the frames of a socket read. `_scan.c` implements the same functions. Pure.
 
 The loop handles only frames whose outcome is already decided (see `control_lines.Routes`), and only the encoding that
 client libraries produce:
@@ -95,6 +95,12 @@ def scan(
     if pub_acks:
         batch.acks.append(b"".join(pub_acks))
     return pos, count, total, acked
+
+
+def apply_acks(acked: dict[AckWindow, list[int]], /) -> None:
+    """Record the acks that `scan` has returned in their windows."""
+    for window, seqs in acked.items():
+        window.ack_all(seqs)
 
 
 def _publish_fields(data: bytes, start: int, stop: int, before_data: bytes) -> tuple[bytes, bytes, bytes] | None:

@@ -1,72 +1,82 @@
 """Subscriptions that are served together receive exactly what they would receive one by one."""
 
-import random
+import sys
+from collections import deque
 
 import pytest
 
-from server.broker.delivery import dispatcher, fan_out, pacing
-from server.config.channel_limits import ChannelLimits
-from server.config.model import StoreLimits
-from server.node.leader import promotion
+from server.broker.delivery import bookkeeping, fan_out
+from tests.fuzz.bookkeeping import transcript, transcript_with
+from tests.fuzz.inner_loops import implementations
 from tests.support.effort import seeds
 from tests.support.leader_harness import leading
-
-NEVER_NS = 10**18
-
-
-def transcript(seed):
-    """Run a random workload, and return what each inbox has received after each step, and the totals."""
-    chance = random.Random(seed)
-    limits = StoreLimits(channels={"foo": ChannelLimits(max_deliveries=chance.choice([0, 0, 0, 2]))})
-    with leading(limits=limits, hb_interval_ns=NEVER_NS, pacing=chance.choice(["auto", "auto", "always"])) as leader:
-        clients = [leader.client(f"c{number}") for number in range(3)]
-        subscribers = {
-            f"in{number}": (
-                chance.choice(clients),
-                {"max_in_flight": chance.choice([2, 5, 1000]), "ack_wait_s": chance.choice([1, 3]), "group": group},
-            )
-            for number, group in enumerate(chance.choices(["", "", "", "", "g"], k=8))
-        }
-        records = {
-            inbox: client.subscribe("foo", inbox, durable=inbox, **options)
-            for inbox, (client, options) in subscribers.items()
-        }
-        unacked, seen = {inbox: set() for inbox in subscribers}, []
-        for step in chance.choices(["publish", "ack", "wait", "outage", "resume", "crash"], [9, 9, 3, 1, 1, 1], k=80):
-            inbox = chance.choice(list(subscribers))
-            client, options = subscribers[inbox]
-            if step == "publish":
-                client.publish("foo", chance.randint(1, 3), bytes(chance.choice([1, 300])))
-            elif step == "ack":
-                for name in chance.sample(list(subscribers), 7):
-                    client.ack(records[name], *sorted(unacked[name]))
-                    unacked[name].clear()
-            elif step == "wait":
-                leader.loop.move(chance.choice([0.03, 0.7]))
-            elif step == "outage":
-                leader.absent ^= {inbox, client.heartbeat_inbox}
-            elif step == "resume":
-                client.end("subclose", "foo", inbox)
-                records[inbox] = client.subscribe("foo", inbox, durable=inbox, **options)
-            else:
-                leader.crash()
-                leader.restart()
-            for name, seqs in unacked.items():
-                received = leader.received(name)
-                seqs.update(message.sequence for message in received)
-                seen.append((step, name, [(message.sequence, message.redeliveryCount) for message in received]))
-        return seen, leader.delivery(), leader.leadership.components.delivery.context.sent_bytes
 
 
 @seeds(quick=10, slow=60)
 def test_same_deliveries_as_one_by_one(seed, monkeypatch):
     """B230, B232, B260, B394, B451, B465: every reason to withhold or mark a message still applies."""
-    for module in (dispatcher, promotion):
-        monkeypatch.setattr(module, "SEND_AHEAD_MAX", 8)
-    monkeypatch.setattr(pacing, "LIMIT_MIN_BYTES", 1000)
     together = transcript(seed)
     monkeypatch.setattr(fan_out, "DELIVERIES_MAX", 0)
     assert together == transcript(seed)
+
+
+@seeds(quick=10, slow=60)
+def test_compiled_loops_leave_the_same_state(seed):
+    transcripts = [transcript_with(loops, seed) for loops in implementations(bookkeeping)]
+    assert transcripts[0] == transcripts[-1]
+
+
+@pytest.mark.parametrize("loops", implementations(bookkeeping), ids=lambda module: module.__name__)
+@pytest.mark.parametrize(
+    ("owner", "field", "passes", "stops"),
+    [
+        ("window", "max_in_flight", 2, 1),
+        ("log", "send_limit", 2, 1),
+        ("record", "suspect_to", 0, 1),
+        ("redelivery", "in_first_pass", False, True),
+    ],
+)
+def test_fan_out_stops_exactly_at_each_limit(loops, owner, field, passes, stops):
+    with leading() as leader:
+        me = leader.client()
+        for inbox in "abc":
+            me.subscribe("foo", inbox)
+        waiting = deque(leader.leadership.components.delivery.dispatchers.values())
+        first, second, third = waiting
+        setattr(getattr(first, owner), field, passes)
+        setattr(getattr(second, owner), field, stops)
+        assert loops.take_caught_up(waiting, 1, 2, 3) == ([first], [b"PUB a "] * 2)
+        assert list(waiting) == [second, third]
+
+
+def test_deadline_is_set_after_the_timer_has_found_nothing_pending():
+    """B260: the third message is sent so soon after the second that only the timer needs an update."""
+    with leading() as leader:
+        me = leader.client()
+        records = [me.subscribe("foo", inbox, ack_wait_s=1) for inbox in "ab"]
+        for seq, pause_s in ((1, 0.95), (2, 0.06)):
+            me.publish("foo")
+            leader.feed(b"".join(me.ack_bytes(record, seq) for record in records))
+            leader.loop.move(pause_s)
+        me.publish("foo")
+        leader.loop.move(1.1)
+        assert leader.seqs("b") == [1, 2, 3, "3r1"]
+
+
+def test_loops_keep_no_reference():
+    with leading() as leader:
+        me, delivery = leader.client(), leader.leadership.components.delivery
+        groups = ["", "", "", "g", "g"]
+        records = [me.subscribe("foo", f"in{number}", group=group) for number, group in enumerate(groups)]
+        watched = [*delivery.dispatchers.values(), *delivery._by_subscription.values()]
+        for subscriber in delivery.context.probes.subscribers.values():
+            watched += (subscriber, subscriber.frame_head)
+        counts = []
+        for seq in range(1, 20, 2):
+            me.publish("foo", 2)
+            leader.feed(b"".join(me.ack_bytes(record, seq, seq + 1) for record in records))
+            counts.append([sys.getrefcount(one) for one in watched])
+        assert counts[4] == counts[-1]
 
 
 @pytest.mark.parametrize(
