@@ -1,4 +1,4 @@
-"""Measures the fixed cost of a log entry, which is most of the cost of a synchronous publish.
+"""Measures the fixed cost of a log entry, of an ack that frees a window, and of a message to many subscribers.
 
     python benchmarks/calls.py
 
@@ -17,9 +17,10 @@ from types import FrameType
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.simulation.client import Client
+from tests.simulation.client import Client, Subscription
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
+from tests.support.history import Kind, Recording
 
 COUNTED_PACKAGES = ("server.", "raft.", "store.", "pysyncobj.")
 
@@ -34,6 +35,11 @@ LIMITS = {(1, "leader"): (143, 2), (3, "leader"): (289, 4), (3, "follower"): (98
 A node needs a callback for the publish or entry and one for its journal write. A leader also needs one for each
 follower's response.
 """
+
+DELIVERY_LIMITS = {"one-by-one": 54, "fan-out": 6}
+"""Calls per delivered and acknowledged message on a standalone server with the C modules, about 5% above the count."""
+
+DELIVERIES = 1000
 
 
 def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]:
@@ -85,8 +91,43 @@ def measure(node_count: int) -> Iterator[tuple[str, float, float]]:
             yield "leader" if node_id == leader_id else "follower", calls, callbacks
 
 
+def measure_delivery(load: str) -> float:
+    """Return the mean calls per delivery, including its ack and its share of recording progress.
+
+    In `one-by-one`, four queue members with MaxInflight 1 drain a backlog. In `fan-out`, one synchronous publisher
+    sends to 50 subscriptions.
+    """
+    with Scenario(0, Profile(node_counts=(1,), disk_s=(0.0001,), write_s=1.0)) as world:
+        leader_id = world.begin().host.node_id
+        client = Client(world, "me")
+        world.do(client.connect())
+        is_queue = load == "one-by-one"
+        kind, count, max_in_flight = (Kind.GROUP, 4, 1) if is_queue else (Kind.PLAIN, 50, 1024)
+
+        def publish(messages: int) -> None:
+            for _ in range(messages):
+                client.publish("a")
+            world.until(lambda: not client.open, "no PubAck")
+
+        def drain() -> None:
+            world.until(lambda: world.counts["deliveries"] >= DELIVERIES, "deliveries are missing")
+
+        def fan_out() -> None:
+            for _ in range(DELIVERIES // count):
+                publish(1)
+            drain()
+
+        for _ in range(count):
+            world.do(Subscription(client, Recording("d", "a", kind, max_in_flight, 30 * 10**9)).open())
+        if is_queue:
+            publish(DELIVERIES)
+        before = world.counts["deliveries"]
+        calls, _ = count_calls(drain if is_queue else fan_out)
+        return calls[leader_id] / (world.counts["deliveries"] - before)
+
+
 def main() -> int:
-    """Print one line per node, and return the exit status."""
+    """Print one line per node and delivery load, and return the exit status."""
     status = 0
     for node_count in (1, 3):
         for role, calls, callbacks in measure(node_count):
@@ -96,6 +137,10 @@ def main() -> int:
                 f"{callbacks:g} callbacks (limit {callbacks_max})"
             )
             status |= not (0 < calls <= calls_max and 0 < callbacks <= callbacks_max)
+    for load, limit in DELIVERY_LIMITS.items():
+        calls = measure_delivery(load)
+        print(f"{load}: {calls:.1f} calls per delivery (limit {limit})")
+        status |= not 0 < calls <= limit
     return status
 
 
