@@ -29,7 +29,7 @@ from store.sql.sealing import ROW_OVERHEAD_BYTES, RowCipher
 from store.sql.sessions import activity_markers
 from store.sql.sizes import Sizes
 from store.sql.transfer import export, load_tables, replace_all
-from store.sql.write import REPLACE_INFO, write
+from store.sql.write import REPLACE_INFO, write, write_at_once
 
 
 class SqlBackend:
@@ -163,11 +163,12 @@ class SqlBackend:
         """Write `batch`, retrying while the database is unreachable. No other batch is built meanwhile."""
 
         def attempt() -> None:
+            markers = self._activity_markers
+            if markers is None and write_at_once(self._database, batch, self._keeper.lock_row.owner, self._row_cipher):
+                return
             with self._database.transaction() as connection:
-                if (
-                    self._activity_markers is not None
-                ):  # the original may have started since the last check, or be hidden
-                    opening.refuse_original(connection, self._database, self._activity_markers)
+                if markers is not None:  # the original may have started since the last check, or be hidden
+                    opening.refuse_original(connection, self._database, markers)
                 write(connection, batch, self.place, self._row_cipher)
                 self._keeper.lock_row.confirm(connection)
 

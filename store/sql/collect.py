@@ -72,6 +72,12 @@ class RowBatch:
     last_timestamps: dict[int, tuple[int, int]] = field(default_factory=dict)
     """The sequence and timestamp to store for the newest message of each channel with new messages, by channel ID."""
 
+    @property
+    def has_only_messages(self) -> bool:
+        bare = RowBatch(self.index, self.block_bytes, self.info_before, self.info)
+        bare.messages, bare.last_timestamps = self.messages, self.last_timestamps
+        return self == bare
+
 
 @dataclass(slots=True)
 class SubscriptionRow:

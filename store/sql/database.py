@@ -64,10 +64,30 @@ class Database:
                 _rollback(session)
                 raise
             finally:
-                if session.is_lost or self._is_closed:
-                    session.close()
-                else:
-                    self._idle.append(session)
+                self._release(session)
+
+    def try_alone(self, statement: str, parameters: Sequence[object]) -> int:
+        """Run one statement as a transaction of its own, and return the number of affected rows. This call blocks.
+
+        Returns 0 if no suitable connection is idle, or on any error, after which the statement may have committed.
+        """
+        with self._connection_slots:
+            try:
+                session = self._idle.pop()
+            except IndexError:
+                return 0
+            try:
+                return 0 if session.is_pooled else session.execute(statement, parameters)
+            except session.errors:
+                return 0
+            finally:
+                self._release(session)
+
+    def _release(self, session: Session) -> None:
+        if session.is_lost or self._is_closed:
+            session.close()
+        else:
+            self._idle.append(session)
 
     def close(self) -> None:
         """Close the idle connections. A connection in use is closed when its transaction finishes."""

@@ -34,6 +34,8 @@ class Session(Protocol):
     `PostgresSession` and `MysqlSession` implement this protocol.
     """
 
+    is_pooled: bool
+    """Whether the connection goes through a pooler, so that its settings apply only after `begin`."""
     packed_sizes: str
     """SQL aggregate that concatenates message sizes in sequence order, each as a 4-byte big-endian integer."""
 

@@ -40,7 +40,7 @@ class LockRow:
 
     def __init__(self, database: Database, owner: str, *, pause: Callable[[float], None] = time.sleep) -> None:
         self._database = database
-        self._owner = owner
+        self.owner = owner
         self._pause = pause
         self._tick = 0
         """The lock row's renewal counter when this server took the lock. Any later owner stores a higher value."""
@@ -92,7 +92,7 @@ class LockRow:
         if another server holds the lock, or LostCommitsError if the database has reverted to a state from before this
         server took it.
         """
-        if not connection.execute("UPDATE StoreLock SET tick=tick+1 WHERE id=%s", (self._owner,)):
+        if not connection.execute("UPDATE StoreLock SET tick=tick+1 WHERE id=%s", (self.owner,)):
             is_older = _last_tick(connection.rows("SELECT id, tick FROM StoreLock")) < self._tick
             raise (LostCommitsError if is_older else LockLostError)(self._database.place)
 
@@ -102,7 +102,7 @@ class LockRow:
         Raises DatabaseError, in which case other servers must wait for the lock to expire.
         """
         with self._database.transaction() as connection:
-            connection.execute("UPDATE StoreLock SET id='', tick=tick+1 WHERE id=%s", (self._owner,))
+            connection.execute("UPDATE StoreLock SET id='', tick=tick+1 WHERE id=%s", (self.owner,))
 
     def _terminate_writers(self) -> None:
         """Terminate the transactions that the previous owner left open and can never commit.
@@ -121,7 +121,7 @@ class LockRow:
             return connection.rows("SELECT id, tick FROM StoreLock")
 
     def _is_free(self, rows: list[Row]) -> bool:
-        return all(owner in (None, "", self._owner) for owner, _ in rows)
+        return all(owner in (None, "", self.owner) for owner, _ in rows)
 
     def _take(self, seen: list[Row]) -> bool:
         """Take the lock, unless the lock table has changed since it was read as `seen`. Return whether it was taken."""
@@ -133,7 +133,7 @@ class LockRow:
                 return False
             self._tick = _last_tick(found) + 1
             connection.execute("DELETE FROM StoreLock")
-            connection.insert("StoreLock", ("id", "tick"), [(self._owner, self._tick)])
+            connection.insert("StoreLock", ("id", "tick"), [(self.owner, self._tick)])
             return True
 
 

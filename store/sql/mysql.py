@@ -47,6 +47,7 @@ class MysqlSession:
     """One MySQL or MariaDB connection. `dialect.Session` documents the methods."""
 
     errors: tuple[type[Exception], ...] = (pymysql.err.Error, OSError)
+    is_pooled = False
     packed_sizes = "GROUP_CONCAT(UNHEX(LPAD(HEX(size), 8, '0')) ORDER BY seq SEPARATOR '')"
 
     def __init__(self, source: Source) -> None:

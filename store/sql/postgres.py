@@ -53,6 +53,7 @@ class PostgresSession:
     """One PostgreSQL connection. `dialect.Session` documents the methods."""
 
     errors: tuple[type[Exception], ...] = (psycopg.Error, OSError)
+    is_pooled = False
     packed_sizes = "string_agg(int4send(size), ''::bytea ORDER BY seq)"
 
     def __init__(self, source: Source) -> None:
@@ -74,7 +75,7 @@ class PostgresSession:
         A pooler is detected because the process ID that it reports differs from that of the server's backend.
         """
         ((process_id,),) = self.rows("SELECT pg_backend_pid()", ())
-        is_pooled = process_id != self._connection.info.backend_pid
+        self.is_pooled = is_pooled = process_id != self._connection.info.backend_pid
         calls = [
             sql.SQL("set_config({}, {}, {})").format(name, value, is_pooled).as_string(self._connection)
             for name, value in settings.items()

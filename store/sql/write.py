@@ -2,9 +2,12 @@
 
 The ServerInfo row is updated first, and only if it still has the value that this server last wrote. This detects other
 writers. It also detects a transaction that committed although the reply was lost, which is then not written twice.
+
+That takes at least five round trips. PostgreSQL can store a few messages under the same conditions in one.
 """
 
 from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 from typing import Final, cast
 
 from google.protobuf.message import DecodeError
@@ -16,7 +19,7 @@ from store.migrate.messages import TIMESTAMP_BYTES
 from store.sql import chunked, pending
 from store.sql import rows_pb2 as pb
 from store.sql.collect import RowBatch
-from store.sql.database import Connection
+from store.sql.database import Connection, Database
 from store.sql.sealing import RowCipher
 
 KEYS_MAX: Final = 1000
@@ -30,6 +33,18 @@ The field is last in a message, so from this time on it can be found without par
 """
 
 MESSAGE_COLUMNS: Final = ("id", "seq", "timestamp", "size", "data")
+
+AT_ONCE_MAX_ROWS: Final = 7
+"""The most messages that `write_at_once` stores. Each number of rows needs a prepared statement."""
+
+_AT_ONCE: Final = (
+    "WITH owned AS (UPDATE StoreLock SET tick=tick+1 WHERE id=%s"
+    " AND EXISTS (SELECT FROM ServerInfo WHERE uniquerow=1 AND proto=%b FOR UPDATE) RETURNING 1),"
+    " advanced AS (UPDATE ServerInfo SET proto=%b WHERE uniquerow=1 AND EXISTS (SELECT FROM owned) RETURNING 1)"
+    ' INSERT INTO Messages (id, seq, "timestamp", size, data) SELECT * FROM (VALUES {}) AS added'
+    " WHERE EXISTS (SELECT FROM advanced)"
+)
+"""Changes nothing unless the lock and the ServerInfo row are this server's. It locks rows in the order of `write`."""
 
 
 class OtherWriterError(StoreError):
@@ -47,6 +62,20 @@ def write(connection: Connection, batch: RowBatch, place: str, cipher: RowCipher
             add(connection, batch, cipher)
         except RowExistsError as error:  # the original writes without changing the ServerInfo row
             raise OtherWriterError(place) from error
+
+
+def write_at_once(database: Database, batch: RowBatch, lock_owner: str, cipher: RowCipher | None) -> bool:
+    """Try to commit a batch that only adds a few messages with one statement, and return whether that succeeded.
+
+    If not, `write` must follow. It finds out whether the batch was committed after all, and reports any error.
+    """
+    if database.driver != "postgres" or not batch.has_only_messages:
+        return False
+    rows = list(islice(message_rows(batch, cipher), AT_ONCE_MAX_ROWS + 1))
+    if not 0 < len(rows) <= AT_ONCE_MAX_ROWS:
+        return False
+    statement = _AT_ONCE.format(", ".join(["(%b, %b, %b, %b, %b)"] * len(rows)))
+    return database.try_alone(statement, (lock_owner, batch.info_before, batch.info, *chain(*rows))) > 0
 
 
 def advance_info(connection: Connection, batch: RowBatch, place: str) -> bool:
