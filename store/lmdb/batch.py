@@ -83,7 +83,7 @@ class Collector:
         encoded, self._records = self._records, _empty_records()
         meta = encoded[layout.META]
         meta[layout.APPLIED_KEY] = records.seal(layout.APPLIED_KEY, records.encode_applied(index, term))
-        if changes.is_cluster_changed:
+        if changes.is_cluster_changed or changes.is_client_number_changed:
             meta[layout.CLUSTER_KEY] = records.seal(layout.CLUSTER_KEY, records.encode_cluster(state))
             if state.used_level:
                 version = records.encode_version(STORE_FORMAT_VERSION, state.used_level)

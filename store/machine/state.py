@@ -252,6 +252,9 @@ class Changes:
 
     is_cluster_changed: bool = False
     """True if a cluster-wide field of `State` has changed, such as an ID counter or the configuration."""
+    is_client_number_changed: bool = False
+    """True if `next_client_number` has changed. It is stored with the cluster-wide fields, but need not be written
+    early, which would cause a transaction every 20 ms while clients keep connecting."""
     channels: set[int] = field(default_factory=set)
     limits: set[int] = field(default_factory=set)
     """The IDs of the channels whose leader-enforced limits (age, inactivity, subscription count) have changed."""

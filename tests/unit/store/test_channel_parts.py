@@ -74,7 +74,7 @@ def test_every_field_is_declared():
     changes = [name for part in PARTS for name in part.changes]
     assert sorted(FIELDS) == sorted(field.name for field in fields(Channel))
     assert sorted([*INDEXES, *CLUSTER_WIDE]) == sorted(field.name for field in fields(State))
-    assert sorted([*changes, "is_cluster_changed", "clients", "closed"]) == sorted(
+    assert sorted([*changes, "is_cluster_changed", "is_client_number_changed", "clients", "closed"]) == sorted(
         field.name for field in fields(Changes)
     )
 

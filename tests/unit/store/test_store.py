@@ -16,6 +16,7 @@ from store.entries.operations import (
     CleanStop,
     CloseClient,
     CloseSubscription,
+    ConnectClient,
     CreateChannel,
     DeleteChannel,
     Expire,
@@ -129,6 +130,20 @@ def test_writes_are_delayed_until_something_needs_one(tmp_path, monkeypatch):
         fill(store, 1)
     with opened(tmp_path) as (reopened, _):
         assert reopened.last_applied() == store.last_applied()
+
+
+def test_a_new_client_waits_for_the_next_transaction(tmp_path, monkeypatch):
+    """The transaction then stores the counter of clients, even if the client has been closed."""
+    monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
+    with opened(tmp_path) as (store, host):
+        setup(store)
+        host.run_until(lambda: host.durable == [1])
+        store.apply([log_entry(2, [ConnectClient("brief", b"id", "hb", 1, 5, 3), CloseClient("brief")])])
+        time.sleep(2 * WRITE_PAUSE_S)
+        host.run_ready()
+        assert store.durable_index() == 1
+    with opened(tmp_path) as (reopened, _):
+        assert reopened.state.next_client_number == store.state.next_client_number
 
 
 def test_much_is_collected_in_turns(tmp_path):
