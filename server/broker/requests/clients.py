@@ -79,6 +79,7 @@ class Clients:
         self.subjects = subjects
         self.refusal_log = refusal_log
         self.missed = missed
+        self._is_grouped = disconnects.is_recording
         self.batches = disconnects.batches
         self.unapplied = disconnects.unapplied
         self.probes = disconnects.delivery.context.probes
@@ -108,7 +109,7 @@ class Clients:
             self._refuse_connect(reply, responses.INVALID_CONNECT, request)
         elif not names.is_client_id(client_id):
             self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
-        elif self.is_closed(_digest(request), client_id):
+        elif self._was_closed(request):
             self._note_answered(client_id, reply)
         elif client_id in self.connecting:
             # A saved copy of this very request may have been replayed first. It is answered when that one completes.
@@ -132,9 +133,8 @@ class Clients:
                     lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
                 )
 
-    @property
-    def _is_grouped(self) -> bool:
-        return self.disconnects.is_recording
+    def _was_closed(self, request: ConnectRequest) -> bool:
+        return self._is_grouped and self.is_closed(_digest(request), request.clientID)
 
     def is_closed(self, connection: bytes, client_id: str) -> bool:
         """Return whether this cluster group has closed or is closing the connection with this hash (O790)."""
@@ -324,7 +324,7 @@ class Clients:
         """Refuse the connect if the current owner of the client ID replied, and otherwise replace that client (B50)."""
         del self._probing[old.client_id]
         self.unapplied.contested.discard(old.client_id)
-        if is_answered or self.is_closed(_digest(request), old.client_id):
+        if is_answered or self._was_closed(request):
             self.connecting.pop(request.clientID, None)
             self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
             if is_answered and self.unapplied.client(old.client_id) is old:
@@ -355,7 +355,7 @@ class Clients:
         )
 
         def propose() -> None:
-            if self.is_closed(_digest(request), request.clientID):  # recorded while it waited for the close
+            if self._was_closed(request):  # recorded while it waited for the close
                 del self.connecting[request.clientID]
             else:
                 self.batches.add(operation, lambda result: self._registered(request, reply, result, read_ns, log_text))
