@@ -163,9 +163,14 @@ class LeaderShell:
     # ---- running work
 
     def run_or_hold(self, callback: Callable[[], object]) -> None:
-        """Call `callback` without the end-of-iteration work. Hold it if the lease has lapsed or other work is held."""
+        """Call `callback`, or hold it if the lease has lapsed or other work is held.
+
+        The caller must call `finish_iteration` afterwards, so `finish_soon` has no effect during the callback.
+        """
         if not self._held and self.confirm():
+            was_scheduled, self._is_finish_scheduled = self._is_finish_scheduled, True
             self._call(callback)
+            self._is_finish_scheduled = was_scheduled
         elif not self.is_ended:
             self._held.append(callback)
 
@@ -203,7 +208,7 @@ class LeaderShell:
     def finish_soon(self) -> None:
         if not self._is_finish_scheduled:
             self._is_finish_scheduled = True
-            self.loop.call_soon(self._call, self._finish_scheduled)
+            self.follow_ups.add(partial(self._call, self._finish_scheduled))
 
     def _finish_scheduled(self) -> None:
         self._is_finish_scheduled = False

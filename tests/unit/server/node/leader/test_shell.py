@@ -62,6 +62,20 @@ def test_failed_work_stops_the_node(bare, begin):
     assert [type(error) for error in bare.fatal] == [ZeroDivisionError]
 
 
+def test_a_request_leaves_the_end_of_iteration_work_to_its_caller(bare):
+    bare.shell.run_or_hold(bare.shell.finish_soon)
+    bare.loop.run()
+    assert bare.finished == 0
+    bare.shell.finish_soon()
+    bare.loop.run()
+    assert bare.finished == 1
+
+
+def test_work_that_an_event_asks_for_needs_no_further_loop_iteration(bare):
+    bare.shell.follow_ups.run(bare.shell.finish_soon)
+    assert bare.finished == 1
+
+
 def test_failed_task_is_retried(bare, caplog):
     divisors = [1, 0, 0]
 
