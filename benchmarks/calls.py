@@ -24,8 +24,8 @@ from tests.support.history import Kind, Recording
 
 COUNTED_PACKAGES = ("server.", "raft.", "store.", "pysyncobj.")
 
-COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
-"""These are calls only before Python 3.12, and are not counted."""
+UNCOUNTED = {"<listcomp>", "<setcomp>", "<dictcomp>", "<string>"}
+"""Comprehensions, which are calls only before Python 3.12, and the file name of generated constructors."""
 
 PUBLISHES = 16
 
@@ -53,12 +53,12 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
         if event == "return" and frame is check:
             check = None
         elif event == "call" and check is None:
-            module = frame.f_globals.get("__name__", "")
+            module, names = frame.f_globals.get("__name__", ""), (frame.f_code.co_name, frame.f_code.co_filename)
             if module == "tests.simulation.checks":
                 check = frame
                 if frame.f_code.co_name == "after_call":
                     callbacks[frame.f_locals["process"].host.node_id] += 1
-            elif module.startswith(COUNTED_PACKAGES) and frame.f_code.co_name not in COMPREHENSIONS:
+            elif module.startswith(COUNTED_PACKAGES) and UNCOUNTED.isdisjoint(names):
                 process = getattr(asyncio._get_running_loop(), "owner", None)  # noqa: SLF001  None outside a loop
                 if process is not None:
                     counts[process.host.node_id] += 1
