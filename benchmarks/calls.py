@@ -1,4 +1,4 @@
-"""Measures the fixed cost of a log entry, of an ack that frees a window, and of a message to many subscribers.
+"""Measures the fixed cost of a log entry, an ack that frees a window, a message to many subscribers, and a session.
 
     python benchmarks/calls.py
 
@@ -11,6 +11,7 @@ import asyncio
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from statistics import median
 from types import FrameType
@@ -40,6 +41,14 @@ DELIVERY_LIMITS = {"one-by-one": 54, "fan-out": 6}
 """Calls per delivered and acknowledged message on a standalone server with the C modules, about 5% above the count."""
 
 DELIVERIES = 1000
+
+SESSION_LIMITS = (607, 6)
+"""Calls (about 5% above the count) and event loop callbacks for a connect, a publish and a close on one node.
+
+Each of the three is a log entry, and needs two callbacks.
+"""
+
+SESSIONS = 16
 
 
 def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]:
@@ -126,8 +135,24 @@ def measure_delivery(load: str) -> float:
         return calls[leader_id] / (world.counts["deliveries"] - before)
 
 
+def measure_session() -> tuple[float, float]:
+    """Return the median calls and callbacks for a new client that connects, publishes one message and closes."""
+    with Scenario(0, Profile(node_counts=(1,), disk_s=(0.0001,), write_s=1.0)) as world:
+        leader_id = world.begin().host.node_id
+
+        def session(client: Client) -> None:
+            world.do(client.connect())
+            client.publish("a")
+            world.until(lambda: not client.open, "no PubAck")
+            world.do(client.close())
+
+        samples = [count_calls(partial(session, Client(world, f"brief{number}"))) for number in range(SESSIONS)]
+        calls, callbacks = (median(counts[leader_id] for counts in kind) for kind in zip(*samples, strict=True))
+        return calls, callbacks
+
+
 def main() -> int:
-    """Print one line per node and delivery load, and return the exit status."""
+    """Print one line per node and load, and return the exit status."""
     status = 0
     for node_count in (1, 3):
         for role, calls, callbacks in measure(node_count):
@@ -141,6 +166,10 @@ def main() -> int:
         calls = measure_delivery(load)
         print(f"{load}: {calls:.1f} calls per delivery (limit {limit})")
         status |= not 0 < calls <= limit
+    calls, callbacks = measure_session()
+    calls_max, callbacks_max = SESSION_LIMITS
+    print(f"sessions: {calls:g} calls (limit {calls_max}), {callbacks:g} callbacks (limit {callbacks_max})")
+    status |= not (0 < calls <= calls_max and 0 < callbacks <= callbacks_max)
     return status
 
 
