@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -49,9 +50,9 @@ class Listeners:
 
     def start_child(self, config: ChildConfig, program: Path) -> None:
         self.child = Supervisor(config, program, self)
-        self._begin(
-            self.child.start(self._abandoned, lambda port: self._open_lobby(Address(config.connect_host, port)))
-        )
+        # The first instance of a dataclass is slow to create, which must not delay the lobby once the port is open.
+        address = Address(config.connect_host, config.port)
+        self._begin(self.child.start(self._abandoned, lambda port: self._open_lobby(replace(address, port=port))))
 
     def use_external(self, address: Address) -> None:
         """Open the lobby on an external NATS server, in the background."""

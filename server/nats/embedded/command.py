@@ -20,7 +20,6 @@ from server.config.nats_urls import ANY_HOST
 from server.config.render import INDENT, Reference, render
 from store.data_classes import dataclass
 from store.memory_budget import BUDGET_BYTES, MIB
-from store.patterns import lazy_pattern
 
 PORT_OFF: Final = 0
 
@@ -43,11 +42,11 @@ CONFIG_NAME: Final = "nats-server.conf"
 KEY_VARIABLE: Final = "NATS_STREAMING_JETSTREAM_KEY"
 """The variable in nats-server's environment that holds JetStream's key, which must never be written to a disk."""
 
-_ENTRY: Final = lazy_pattern(r"""( *)(?:(?:"([^"]+)"|'([^']+)'|([^\s:"'{}\[\],]+))(?=: | \{))?""")
+_ENTRY: Final = re.compile(r"""( *)(?:(?:"([^"]+)"|'([^']+)'|([^\s:"'{}\[\],]+))(?=: | \{))?""")
 """Matches the indentation and key of a line in the generated file. Array items and closing braces have no key."""
 # A path matches only at the start of a word, because a trace line can have a word of a million characters.
-_POSITION: Final = lazy_pattern(rf"(?:(?<!\S)\S*/)?{re.escape(CONFIG_NAME)}:(\d+):\d+:? ")
-_WRONG_TYPE: Final = lazy_pattern(r"interface conversion: interface \{\} is (.+), not (.+)")
+_POSITION: Final = re.compile(rf"(?:(?<!\S)\S*/)?{re.escape(CONFIG_NAME)}:(\d+):\d+:? ")
+_WRONG_TYPE: Final = re.compile(r"interface conversion: interface \{\} is (.+), not (.+)")
 """Matches nats-server's error message for a value of the wrong type."""
 
 

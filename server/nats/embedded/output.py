@@ -3,8 +3,6 @@
 import re
 from typing import Final
 
-from store.patterns import lazy_pattern
-
 LINE_MAX_BYTES: Final = 64 * 1024
 """Maximum size of a buffered partial line. A longer line is relayed in chunks, which bounds memory use."""
 
@@ -12,14 +10,14 @@ PLAIN_LEVEL: Final = "INF"
 """The log level for output that is not a log line, such as the stack trace of a panic (O117)."""
 
 _TRACE_LEVEL: Final = "TRC"
-_LOGIN_OF_URL: Final = lazy_pattern(r"(?<=://).*@")
-_NO_PORT_OF_URL: Final = lazy_pattern(r"(?<=://)([^\s:/@\[\]\"]+):(?![0-9]+(?:[\s/,\]\"]|$))[^\"]*")
+_LOGIN_OF_URL: Final = re.compile(r"(?<=://).*@")
+_NO_PORT_OF_URL: Final = re.compile(r"(?<=://)([^\s:/@\[\]\"]+):(?![0-9]+(?:[\s/,\]\"]|$))[^\"]*")
 """Matches `://name:value` where the value is not a port. In a URL without a host, that value is a password."""
-_COMPARED_VALUES: Final = lazy_pattern(r"(config reload not supported for \w+): old=.*")
+_COMPARED_VALUES: Final = re.compile(r"(config reload not supported for \w+): old=.*")
 
 _HEAD: Final = r"\[\d+\] (?:\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d+ )?\[([A-Z]{3})\] "
-_HEAD_BYTES: Final = lazy_pattern(_HEAD.encode())
-_LINE: Final = lazy_pattern(f"{_HEAD}(.*)", re.DOTALL)
+_HEAD_BYTES: Final = re.compile(_HEAD.encode())
+_LINE: Final = re.compile(f"{_HEAD}(.*)", re.DOTALL)
 
 
 def parse(line: str) -> tuple[str, str]:
