@@ -1,10 +1,11 @@
-"""Maps a request target to the component that handles it (O303-O305). Pure.
+"""Maps a request target to the component that handles it (O303-O305, O313). Pure.
 
 `http_base_path` is a prefix for the embedded NATS server's endpoints only (O305). This server's endpoints are matched
 against the decoded path, as in the original. Requests for the embedded NATS server (the child process) keep the path as
 the client sent it.
 """
 
+import posixpath
 import re
 from enum import Enum, auto
 from typing import Final
@@ -20,7 +21,7 @@ HEALTH: Final = "/healthz"
 KIND: Final = "kind"
 """The query parameter whose presence routes `/healthz` to this server instead of the embedded NATS server."""
 
-_TARGET: Final = re.compile(r"(?:https?://[^/?#]*)?(/[^?]*)(?:\?(.*))?", re.DOTALL | re.IGNORECASE)
+_TARGET: Final = re.compile(r"(?is)(?:[a-z][a-z0-9+.-]*:(?://[^/?]*)?|(?=/))(/[^?]*)?(?:\?(.*))?")
 """Captures the path and query of a request target: `/path?query`, or `http://host/path?query` as proxies send it."""
 
 _PRINTABLE: Final = "".join(map(chr, range(0x21, 0x7F)))
@@ -35,6 +36,8 @@ class Responder(Enum):
     METRICS = auto()
     HEALTH = auto()
     CHILD = auto()
+    REDIRECT = auto()
+    """The path is not canonical. The route has the canonical path, percent-encoded (O313)."""
     EXTERNAL = auto()
     """The path would belong to the NATS server, but that server is external and is not proxied (O304)."""
 
@@ -44,7 +47,7 @@ _EXACT_PATHS: Final = {CONSOLE: Responder.CONSOLE, EVENTS: Responder.EVENTS, MET
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A routed request. `path` is decoded unless it is proxied to the embedded NATS server; `query` never is."""
+    """A routed request. `path` is decoded unless the request is proxied or redirected; `query` never is."""
 
     responder: Responder
     path: str
@@ -62,12 +65,21 @@ def route(target: str, *, base_path: str, has_child: bool) -> Route | None:
     match = _TARGET.fullmatch(target)
     if match is None:
         return None
-    raw_path, query = _percent_encode(match[1]), _percent_encode(match[2] or "")
-    path = unquote(raw_path)
+    raw_path, query = _percent_encode(match[1] or ""), _percent_encode(match[2] or "")
+    path = unquote(raw_path, errors="surrogateescape")
+    canonical = _canonical(path)
+    if canonical != path:
+        return Route(Responder.REDIRECT, quote(canonical, safe="/$&+,:;=@", errors="surrogateescape"), query)
     own = _own_responder(path, query, base_path=base_path, has_child=has_child)
     if own is not None:
         return Route(own, path, query)
     return Route(Responder.CHILD, raw_path, query)
+
+
+def _canonical(path: str) -> str:
+    """Remove repeated slashes and dot segments. The result has one leading slash, so it cannot name another host."""
+    canonical = posixpath.normpath("/" + path.lstrip("/"))
+    return canonical + "/" if path.endswith("/") and canonical != "/" else canonical
 
 
 def _own_responder(path: str, query: str, *, base_path: str, has_child: bool) -> Responder | None:

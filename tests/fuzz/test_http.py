@@ -18,7 +18,7 @@ INPUTS = 1500
 AT_ONCE = 50
 """Connections at the same time: most inputs are no whole request, and end only with the time for one."""
 
-ALLOWED_STATUSES = {b"200", b"204", b"400", b"404", b"405", b"413", b"502", b"503", b"505"}
+ALLOWED_STATUSES = {b"200", b"204", b"301", b"400", b"404", b"405", b"414", b"431", b"502", b"503", b"505"}
 
 METHODS = [b"GET"] * 8 + [b"HEAD", b"POST", b"get", b"PRI", b"CONNECT", b"G\x00T", b""]
 PATHS = [
@@ -116,12 +116,12 @@ class FakeChild:
         self.bad: list[bytes] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        expected = rb"(GET|HEAD|POST) /[\x21-\x7e]* HTTP/1\.1\r\nHost: 127\.0\.0\.1:\d+\r\nConnection: close\r\n\r\n"
+        expected = rb"[!-~]+ /[!-~]* HTTP/1\.1\r\nHost: 127\.0\.0\.1:\d+\r\nConnection: close\r\n\r\n"
         with suppress(OSError, asyncio.IncompleteReadError):
             head = await reader.readuntil(b"\r\n\r\n")
             if re.fullmatch(expected, head) is None:
                 self.bad.append(head)
-            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"[: -2 if head.startswith(b"HEAD") else None])
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"[: -2 if head.startswith(b"HEAD ") else None])
             await writer.drain()
         writer.close()
 

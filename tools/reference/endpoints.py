@@ -32,8 +32,8 @@ _ANYWHERE: Final = "callback"
 
 _INTRODUCTION: Final = """\
 Open the monitoring port with `-m PORT`, or with `-ms PORT` for HTTPS, which uses the certificate from `--tlscert`. The
-configuration keys are [`http` and `https`](configuration.md#nats-keys-that-act-on-this-server). The endpoints accept
-requests without a body. They have no authentication, so restrict access at the network level.
+configuration keys are [`http` and `https`](configuration.md#nats-keys-that-act-on-this-server). The endpoints ignore
+the body of a request. They have no authentication, so restrict access at the network level.
 """
 
 _OWN: Final = "this server"
@@ -293,7 +293,7 @@ def _bounds() -> str:
     values: Mapping[str, object] = asdict(HttpLimits())
     check_described("bounds", values, meanings)
     return table(
-        ("limit", "value", "meaning"), [(code(name), f"{values[name]:g}", text) for name, text in meanings.items()]
+        ("limit", "value", "meaning"), [(code(name), f"{values[name]:.10g}", text) for name, text in meanings.items()]
     )
 
 

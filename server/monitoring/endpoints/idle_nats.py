@@ -35,4 +35,5 @@ def respond(path: str, server_id: str) -> EndpointResponse:
     if path not in _FIELDS:
         return text_response(404, f"404 page not found: {NOTE}")
     document = {"server_id": server_id, "server_name": server_id, "note": NOTE, **_FIELDS[path]}
-    return EndpointResponse(200, "application/json", [json.dumps(document, indent=2)])
+    body = json.dumps(document, indent=2)
+    return EndpointResponse(200, "application/json", [body], (("Access-Control-Allow-Origin", "*"),))

@@ -73,7 +73,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             error.__traceback__ = None  # a reference cycle through asyncio's frames would retain 256 KiB per handshake
         finally:
             self._task = None
-            self._parser.close()
+            self._parser.discard_rest()
             self.abort()
 
     async def _respond_to_all(self, handle: Handler) -> None:

@@ -45,8 +45,6 @@ class Exchange:
         body, headers = text.encode(), response_headers(result)
         if result.status not in _WITHOUT_BODY:
             headers.append(("Content-Length", str(len(body))))
-        if "upgrade" in self.request.headers:
-            self.keeps_alive = False
         head = self._begin(result.status, headers)
         await self.connection.write(head + body if self.wants_body else head)
 

@@ -25,11 +25,11 @@ class HttpLimits:
     write_s: float = 10.0
     """Timeout for the client to read one write of about 64 KiB at most. A slower client is disconnected."""
     linger_s: float = 1.0
-    """Time for which a half-closed connection stays open, to finish a response or to discard a rejected body."""
-    line_max_bytes: int = 8190
-    """Maximum length of the request target, and of the name and the value of each header, in bytes."""
-    headers_max: int = 64
-    """Maximum number of header lines in a request."""
+    """Time for which a half-closed connection stays open, to finish a response or to discard a request's body."""
+    head_max_bytes: int = (1 << 20) + 4096
+    """Maximum size of a request line and its headers, in bytes, as in the original. A larger request receives 431."""
+    line_max_bytes: int = 16384
+    """Maximum size of the request line (414), and of a header that the server uses, such as `Host` (431), in bytes."""
     large_responses_max: int = 4
     """Maximum number of responses of 64 KiB or more that are sent concurrently. Further ones wait."""
     response_wait_s: float = 10.0

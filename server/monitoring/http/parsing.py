@@ -1,27 +1,34 @@
-"""Collects the callbacks of httptools into requests and responses, and limits the size of their headers. Pure.
+"""Parses the requests of clients, and the responses of the embedded NATS server (O312). Pure.
 
-An httptools parser and the object with its callbacks refer to each other, so each parser must be closed.
+Only the head of a request is parsed. A request that announces a body is the last one on its connection, so the body
+can never be mistaken for another request. Decision 13 explains why httptools parses only the responses.
 """
 
+import re
 from collections import deque
 from dataclasses import field
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, HttpResponseParser
+from httptools import HttpParserError, HttpResponseParser
 
 from store.data_classes import dataclass
 
 from .limits import HttpLimits
 
-SUPPORTED_VERSIONS: Final = ("1.0", "1.1")
-
 _ASCII: Final = bytes(range(128))
+_TOKEN: Final = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+"
+
+_REQUEST_LINE: Final = re.compile(rb"(%b) ([^\x00- \x7f]+) HTTP/(\d)\.(\d)\r?\n" % _TOKEN)
+_HEADER_LINES: Final = re.compile(rb"(?:(?:%b:|[ \t])[^\x00-\x08\n-\x1f\x7f]*+\r?\n)*" % _TOKEN)
+"""Matches any number of header lines. A line that begins with a space continues the previous one, and is ignored."""
+_USED_HEADER: Final = re.compile(rb"(?i)\n(connection|content-length|host|if-none-match|transfer-encoding):(.*)")
+"""Matches the headers that affect the response. The others, such as cookies, are not kept in memory."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request line and its headers, whose names are in lower case. Of a repeated header, the first one counts."""
+    """A request line and the headers in use. Their names are in lower case, and commas join repeated values."""
 
     method: str
     target: str
@@ -29,103 +36,123 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     keeps_alive: bool = False
     has_body: bool = False
+    error: str = ""
+    """The response to a rejected request, which begins with its status. The rest of the input counts as its body."""
 
 
-MALFORMED: Final = Request("GET", "", "1.0", has_body=True)
-"""Stands for input that is not a valid request. The rest of that input is discarded like a body."""
+class _RejectedError(Exception):
+    """The input is not an acceptable request. The message becomes `Request.error`."""
 
 
-class _HeaderCollector:
-    def __init__(self, limits: HttpLimits) -> None:
-        self.headers: list[tuple[str, str]] = []
-        self._limits = limits
-        self._unreported_bytes = 0
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if max(len(name), len(value)) > self._limits.line_max_bytes or len(self.headers) >= self._limits.headers_max:
-            raise HttpParserError
-        self.headers.append((_text(name), _text(value.rstrip())))
-        self._unreported_bytes = 0
-
-    def _limit_unreported(self, size: int) -> None:
-        """Reject an endless header line, which httptools would buffer without calling `on_header`."""
-        self._unreported_bytes += size
-        if self._unreported_bytes > 4 * self._limits.line_max_bytes:  # a target, a name, a value and some slack
-            raise HttpParserError
+_MALFORMED: Final = "400 Bad Request"
+_HEAD_TOO_LARGE: Final = "431 the request headers are too large"
 
 
-class RequestParser(_HeaderCollector):
+class RequestParser:
     """Parses a connection's input into `requests`, up to the first request after which the connection must close."""
 
     def __init__(self, limits: HttpLimits) -> None:
-        super().__init__(limits)
         self.requests: deque[Request] = deque()
-        self.has_partial_request = False
         self.is_finished = False
-        self._target = b""
-        self._parser = HttpRequestParser(self)
-        self._trailing_cr = b""
+        self._limits = limits
+        self._unparsed = bytearray()
+        self._request_line: tuple[str, str, str] | None = None
+        self._headers: dict[str, str] = {}
+        self._head_bytes = 0
+        """The size of the lines of the current request that have been parsed."""
+
+    @property
+    def has_partial_request(self) -> bool:
+        return bool(self._head_bytes or self._unparsed)
 
     def feed(self, received: memoryview) -> None:
-        data = self._normalize(received)
-        while data:
-            parsed = len(data)
-            try:
-                self._limit_unreported(len(data))
-                self._parser.feed_data(data)
-            except HttpParserUpgrade as upgrade:  # no upgrade is granted, so the rest is HTTP too
-                parsed = upgrade.args[0]
-            except HttpParserError:
-                self._add(MALFORMED)
-            data = data[parsed:]
-
-    def _normalize(self, received: memoryview) -> bytes:
-        """Correct what the original accepts but httptools does not: UTF-8 from curl, and bare LFs from `echo | nc`."""
-        data = self._trailing_cr + received
-        self._trailing_cr = b"\r" if data.endswith(b"\r") else b""
-        lines = data.removesuffix(b"\r").replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
-        return quote_from_bytes(lines, _ASCII).encode()
+        data = bytes(received)
+        self._unparsed += data
+        try:
+            if b"\n" in data:  # otherwise a long line would be scanned again for each of its parts
+                while not self.is_finished and self._parse_request_line() and self._parse_headers():
+                    self._add(self._complete_request())
+            self._check_size(len(self._unparsed))
+        except _RejectedError as error:
+            self._add(Request("GET", "", "1.0", has_body=True, error=str(error)))
 
     def discard_rest(self) -> None:
         self.is_finished = True
         self.requests.clear()
+        self._unparsed.clear()
 
-    def close(self) -> None:
-        self.discard_rest()
-        del self._parser
+    def _parse_request_line(self) -> bool:
+        """Return whether the request line is complete."""
+        if self._request_line is None:
+            self._unparsed = self._unparsed.lstrip(b"\r\n")
+            line = self._take(self._unparsed.find(b"\n") + 1)
+            if not line:
+                return False
+            match = _REQUEST_LINE.fullmatch(line)
+            if match is None:
+                raise _RejectedError(_MALFORMED)
+            method, target, major, minor = match.groups()
+            if major != b"1":
+                raise _RejectedError("505 HTTP version not supported: use HTTP/1.0 or HTTP/1.1")
+            self._request_line = method.decode(), quote_from_bytes(target, _ASCII), "1.0" if minor == b"0" else "1.1"
+        return True
 
-    def on_message_begin(self) -> None:
-        self.has_partial_request = True
-        self.headers, self._target = [], b""
+    def _parse_headers(self) -> bool:
+        """Parse all complete header lines at once, because there may be thousands. Return whether they have ended."""
+        match = _HEADER_LINES.match(self._unparsed)
+        assert match is not None
+        for raw_name, raw_value in _USED_HEADER.findall(b"\n" + self._take(match.end())):
+            name, value = raw_name.decode().lower(), _text(raw_value.strip())
+            self._headers[name] = f"{self._headers[name]},{value}" if name in self._headers else value
+            if len(self._headers[name]) > self._limits.line_max_bytes:
+                raise _RejectedError(_HEAD_TOO_LARGE)
+        line = self._take(self._unparsed.find(b"\n") + 1)
+        if line not in (b"", b"\n", b"\r\n"):
+            raise _RejectedError(_MALFORMED)
+        return bool(line)
 
-    def on_url(self, part: bytes) -> None:
-        self._target += part
-        if len(self._target) > self._limits.line_max_bytes:
-            raise HttpParserError
-
-    def on_headers_complete(self) -> None:
-        method, version = self._parser.get_method().decode(), self._parser.get_http_version()
-        headers = {name.lower(): value for name, value in reversed(self.headers)}
+    def _complete_request(self) -> Request:
+        assert self._request_line is not None
+        (method, target, version), headers = self._request_line, self._headers
         if version == "1.1" and "host" not in headers:
-            raise HttpParserError
-        has_body = method == "CONNECT" or "transfer-encoding" in headers or int(headers.get("content-length", 0)) > 0
-        keeps_alive = self._parser.should_keep_alive() and version in SUPPORTED_VERSIONS and not has_body
-        self._add(Request(method, _text(self._target), version, headers, keeps_alive, has_body))
+            raise _RejectedError(_MALFORMED)
+        has_body = method == "CONNECT" or "transfer-encoding" in headers or headers.get("content-length", "0") != "0"
+        options = {option.strip() for option in headers.get("connection", "").lower().split(",")}
+        keeps_alive = not has_body and "close" not in options and (version == "1.1" or "keep-alive" in options)
+        return Request(method, target, version, headers, keeps_alive, has_body)
+
+    def _take(self, size: int) -> bytes:
+        self._check_size(size)
+        taken = bytes(self._unparsed[:size])
+        del self._unparsed[:size]
+        self._head_bytes += size
+        return taken
+
+    def _check_size(self, further_bytes: int) -> None:
+        if self._request_line is None and further_bytes > self._limits.line_max_bytes:
+            raise _RejectedError("414 the request line is too long")
+        if self._head_bytes + further_bytes > self._limits.head_max_bytes:
+            raise _RejectedError(_HEAD_TOO_LARGE)
 
     def _add(self, request: Request) -> None:
-        if not self.is_finished:
-            self.requests.append(request)
-            self.has_partial_request = False
-            self.is_finished = not request.keeps_alive
+        self.requests.append(request)
+        self._request_line, self._headers, self._head_bytes = None, {}, 0
+        if not request.keeps_alive:
+            self.is_finished = True
+            self._unparsed.clear()
 
 
-class ResponseParser(_HeaderCollector):
-    """Parses one response. `status` is 0 until the headers are complete."""
+class ResponseParser:
+    """Parses one response. `status` is 0 until the headers are complete.
+
+    This object and its httptools parser refer to each other, so it must be closed.
+    """
 
     def __init__(self, limits: HttpLimits) -> None:
-        super().__init__(limits)
         self.status = 0
+        self.headers: list[tuple[str, str]] = []
         self.is_finished = False
+        self._head_bytes_left = limits.line_max_bytes
         self._body: list[bytes] = []
         self._parser = HttpResponseParser(self)
 
@@ -134,7 +161,9 @@ class ResponseParser(_HeaderCollector):
         self._body = []
         self._parser.feed_data(data)
         if not self.status:
-            self._limit_unreported(len(data))
+            self._head_bytes_left -= len(data)
+            if self._head_bytes_left < 0:
+                raise HttpParserError
         if not data:
             is_framed = any(name.lower() in ("content-length", "transfer-encoding") for name, _ in self.headers)
             if is_framed or not self.status:
@@ -144,6 +173,9 @@ class ResponseParser(_HeaderCollector):
 
     def close(self) -> None:
         del self._parser
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.headers.append((_text(name), _text(value.rstrip())))
 
     def on_headers_complete(self) -> None:
         self.status = self._parser.get_status_code()

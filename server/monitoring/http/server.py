@@ -1,6 +1,6 @@
 """The HTTP server, which validates each request and passes it to the endpoint that `routes` selects (O300-O311).
 
-Any method is answered like GET. Unlike the original, it rejects requests with a body, which no endpoint needs (O305).
+Any method but CONNECT is answered like GET, and the body of a request is ignored (O305).
 """
 
 import asyncio
@@ -11,9 +11,10 @@ from typing import Protocol
 from server.monitoring import routes
 from server.monitoring.console.page import Console
 from server.monitoring.endpoints import health, idle_nats
+from server.monitoring.endpoints.jsonp import with_callback
 from server.monitoring.endpoints.streaming import NOT_FOUND
 from server.monitoring.node_status import NodeStatus, is_degraded
-from server.monitoring.response import EndpointResponse
+from server.monitoring.response import EndpointResponse, text_response
 from server.monitoring.routes import Responder, Route
 
 from .chunked import ResponseSender
@@ -22,7 +23,6 @@ from .events import EventStream
 from .exchange import Exchange
 from .limits import HttpLimits
 from .listener import MonitoringPort
-from .parsing import MALFORMED, SUPPORTED_VERSIONS
 from .proxy import Child, ChildProxy
 
 logger = logging.getLogger(__name__)
@@ -90,14 +90,12 @@ class MonitoringServer:
 
     async def _validate_and_route(self, exchange: Exchange) -> None:
         request = exchange.request
-        if request is MALFORMED:  # not logged, or any client could flood the log
-            return await exchange.send_text(400, "400 Bad Request")
-        if request.version not in SUPPORTED_VERSIONS:
-            return await exchange.send_text(505, "505 HTTP version not supported: use HTTP/1.0 or HTTP/1.1")
+        if request.error:  # not logged, or any client could flood the log
+            return await exchange.send_text(int(request.error[:3]), request.error)
         if request.method == "CONNECT":  # a successful response would open a tunnel
             return await exchange.send_text(405, "405 method not allowed: use GET or HEAD", (("Allow", "GET, HEAD"),))
-        if request.has_body:
-            return await exchange.send_text(413, "413 requests with a body are not accepted")
+        if (request.method, request.target) == ("OPTIONS", "*"):  # a health check that needs no endpoint
+            return await exchange.send(EndpointResponse(200, "text/plain; charset=utf-8", []), "")
         route = routes.route(request.target, base_path=self._base_path, has_child=self._proxy is not None)
         if route is None:
             return await exchange.send_text(400, "400 the request has no path")
@@ -124,8 +122,12 @@ class MonitoringServer:
             case Responder.CHILD:
                 assert self._proxy is not None
                 return await self._proxy.send(exchange, route.path, route.query)
+            case Responder.REDIRECT:
+                location = f"{route.path}?{route.query}" if route.query else route.path
+                result = text_response(301, "Moved Permanently", (("Location", location),))
             case Responder.EXTERNAL:
                 result = idle_nats.respond(route.path.removeprefix(self._base_path), self._endpoints.status().server_id)
+        result = with_callback(result, route.query)
         return await exchange.send(result, "".join(result.body))
 
     def _streaming(self, path: str, query: str) -> EndpointResponse:

@@ -29,8 +29,8 @@ from server.monitoring.routes import Responder, Route, normalize_base_path, para
         ("/streamingx", Route(Responder.CHILD, "/streamingx", "")),
         ("/metrics/", Route(Responder.CHILD, "/metrics/", "")),
         ("/connz?sort=x%2Fy&a=?b", Route(Responder.CHILD, "/connz", "sort=x%2Fy&a=?b")),
-        ("/a%2Fb//c", Route(Responder.CHILD, "/a%2Fb//c", "")),
-        ("//elsewhere.example/x", Route(Responder.CHILD, "//elsewhere.example/x", "")),
+        ("/a%2Fb/c", Route(Responder.CHILD, "/a%2Fb/c", "")),
+        ("ws://host/varz", Route(Responder.CHILD, "/varz", "")),
         ("http://elsewhere.example/varz?a", Route(Responder.CHILD, "/varz", "a")),
         ("HTTPS://[::1]:80/streaming", Route(Responder.STREAMING, "/streaming", "")),
         ("/\u00fc?\udcff", Route(Responder.CHILD, "/%C3%BC", "%FF")),
@@ -42,7 +42,31 @@ def test_targets_with_a_child(target: str, expected: Route) -> None:
     assert route(target, base_path="", has_child=True) == expected
 
 
-@pytest.mark.parametrize("target", ["", "*", "varz", "http://host", "ftp://host/varz", "host:80", "?/x"])
+@pytest.mark.parametrize("has_child", [False, True])
+@pytest.mark.parametrize(
+    ("target", "path", "query"),
+    [
+        ("//streaming/channelsz?subs=1", "/streaming/channelsz", "subs=1"),
+        ("/streaming//serverz", "/streaming/serverz", ""),
+        ("///varz", "/varz", ""),
+        ("/./metrics", "/metrics", ""),
+        ("/../a/../healthz", "/healthz", ""),
+        ("/streaming/serverz/..", "/streaming", ""),
+        ("/streaming//", "/streaming/", ""),
+        ("/%2e/%2Fvarz", "/varz", ""),
+        ("//", "/", ""),
+        ("http://host?a", "/", "a"),
+        ("//elsewhere.example/x", "/elsewhere.example/x", ""),
+        ("//\\elsewhere.example", "/%5Celsewhere.example", ""),
+        ("//a%0D%0A%3F%25%FF:b", "/a%0D%0A%3F%25%FF:b", ""),
+    ],
+)
+def test_redirects(target: str, path: str, query: str, has_child: bool) -> None:
+    """O313: the location is canonical, and can neither name another host nor end its header line."""
+    assert route(target, base_path="", has_child=has_child) == Route(Responder.REDIRECT, path, query)
+
+
+@pytest.mark.parametrize("target", ["", "*", "varz", "host:80", "?/x"])
 def test_what_is_no_path(target: str) -> None:
     """Other forms of a request target have no page."""
     assert route(target, base_path="", has_child=True) is None

@@ -9,6 +9,11 @@ from server.monitoring.http.parsing import Request, RequestParser
 from tests.unit.server.monitoring.http_harness import Client, Pages, Producer, fetch, serving
 
 START = b"GET /streaming/small HTTP/1.1\r\nHost: x\r\n"
+HEAD_MAX = 1024 * 1024 + 4096
+
+
+def with_cookie(head_bytes: int) -> bytes:
+    return (START + b"Cookie: ").ljust(head_bytes - 4, b"x") + b"\r\n\r\n"
 
 
 @pytest.mark.asyncio
@@ -19,16 +24,27 @@ START = b"GET /streaming/small HTTP/1.1\r\nHost: x\r\n"
         pytest.param(b"GET /streaming/small HTTP/1.0\nX: y\n\n", 200, id="line feeds only"),
         pytest.param("GET /streaming/small?channel=заказ HTTP/1.0\r\n\r\n".encode(), 200, id="unencoded query"),
         pytest.param(START + b"Content-Length: 0\r\nExpect: 100-continue\r\n\r\n", 200, id="empty body"),
-        pytest.param(START + b"Cookie: " + b"x" * 8190 + b"\r\n\r\n", 200, id="longest header"),
-        pytest.param(START + b"Cookie: " + b"x" * 8191 + b"\r\n\r\n", 400, id="header too long"),
-        pytest.param(START + b"Cookie: " + b"x" * 50_000, 400, id="endless header"),
-        pytest.param(START + (b"X: " + b"x" * 8000 + b"\r\n") * 63 + b"\r\n", 200, id="most headers"),
-        pytest.param(START + b"X: y\r\n" * 64 + b"\r\n", 400, id="too many headers"),
-        pytest.param(b"GET /" + b"x" * 8190 + b" HTTP/1.0\r\n\r\n", 400, id="target too long"),
+        pytest.param(b"GET /streaming/small HTTP/1.2\r\nHost: x\r\n\r\n", 200, id="later minor version"),
+        pytest.param(START + b"X-Certificate: a\r\n\tb\r\n c\r\n\r\n", 200, id="folded header"),
+        pytest.param(START + b"X:\r\nY: \xff\t\xfe\r\n\r\n", 200, id="empty and binary values"),
+        pytest.param(START + b"Content-Length: 0\r\n" * 2 + b"\r\n", 200, id="repeated length"),
+        pytest.param(with_cookie(12_000), 200, id="cookies of a single sign-on proxy"),
+        pytest.param(with_cookie(HEAD_MAX), 200, id="largest head"),
+        pytest.param(with_cookie(HEAD_MAX + 1), 431, id="head too large"),
+        pytest.param(START + b"Cookie: " + b"x" * HEAD_MAX, 431, id="endless header"),
+        pytest.param(START + b"X: y\r\n" * 100_000 + b"\r\n", 200, id="many headers"),
+        pytest.param(START + b"X: y\r\n" * 200_000, 431, id="endless headers"),
+        pytest.param(START + b"Connection: y\r\n" * 10_000, 431, id="endless header that is kept"),
+        pytest.param(b"GET /" + b"x" * 16_000 + b" HTTP/1.0\r\n\r\n", 404, id="long target"),
+        pytest.param(b"GET /" + b"x" * 17_000 + b" HTTP/1.0\r\n\r\n", 414, id="target too long"),
+        pytest.param(b"GET /" + b"x" * 17_000, 414, id="endless target"),
+        pytest.param(START + b"Content-Length : 5\r\n\r\n", 400, id="space before the colon"),
+        pytest.param(START + b"X: y\rContent-Length: 5\r\n\r\n", 400, id="carriage return in a value"),
         pytest.param(b"GET / HTTP/1.1\r\n\r\n", 400, id="no host"),
     ],
 )
 async def test_which_requests_are_accepted(sent: bytes, status: int) -> None:
+    """O312: the limits and the syntax are those of the original, except for the length of the target."""
     async with serving() as server, Client(server.port) as client:
         client.send(sent)
         assert (await client.reply()).status == status
@@ -55,6 +71,9 @@ async def test_an_offer_of_http_2_is_ignored() -> None:
     async with serving(pages) as server, Client(server.port) as client:
         client.send(b"GET /streaming/long HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n" * 2)
         assert [len((await client.reply()).body) for _ in range(2)] == [100_000] * 2
+        for _ in range(2):
+            client.ask("/streaming/small", "GET", "Connection: Upgrade", "Upgrade: h2c")
+            assert (await client.reply()).body == b"small"
 
 
 @pytest.mark.asyncio
@@ -77,6 +96,28 @@ async def test_no_content_has_a_date_and_no_framing() -> None:
 
 def test_request_that_arrives_byte_by_byte() -> None:
     parser = RequestParser(HttpLimits())
-    for byte in "GET /é HTTP/1.0\r\nA: b\nC: d\r\n\r\n".encode():
+    for byte in "GET /é HTTP/1.0\r\nHOST: b\nCookie: d\r\n\r\n".encode():
         parser.feed(memoryview(bytes([byte])))
-    assert list(parser.requests) == [Request("GET", "/%C3%A9", "1.0", {"a": "b", "c": "d"})]
+    assert list(parser.requests) == [Request("GET", "/%C3%A9", "1.0", {"host": "b"})]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        b"Content-Length: 0\r\nContent-Length: 40",
+        b"Content-Length:\r\n 40",
+        b"content-length: +40",
+        b"Content-Length: 0\nTransfer-Encoding: gzip",
+    ],
+)
+def test_ambiguous_body_is_never_parsed_as_a_request(lines: bytes) -> None:
+    """O305: a proxy in front of the port might disagree about where such a body ends."""
+    parser = RequestParser(HttpLimits())
+    parser.feed(memoryview(START + lines + b"\r\n\r\n" + START + b"\r\n"))
+    assert [request.keeps_alive for request in parser.requests] == [False]
+
+
+def test_size_limit_applies_to_each_request() -> None:
+    parser = RequestParser(HttpLimits(head_max_bytes=100))
+    parser.feed(memoryview(with_cookie(100) * 3 + with_cookie(101)))
+    assert [request.error[:3] for request in parser.requests] == ["", "", "", "431"]

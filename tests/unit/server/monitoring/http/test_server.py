@@ -136,6 +136,19 @@ async def test_pages_of_an_external_nats_server() -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize("path", ["/varz", "/healthz"])
+async def test_dashboards_of_other_origins_with_an_external_nats_server(path: str) -> None:
+    """O306, O307: CORS and JSONP also apply to the endpoints that replace those of the NATS server."""
+    async with serving() as server:
+        plain, script, invalid = [
+            await fetch(server.port, path + query) for query in ("", "?callback=f", "?callback=<")
+        ]
+    assert plain.headers["access-control-allow-origin"] == "*"
+    assert (script.headers["content-type"], script.text) == ("application/javascript", f"f({plain.text})")
+    assert invalid.status == 400
+
+
+@pytest.mark.asyncio
 async def test_streaming_pages_are_not_moved() -> None:
     """O305: whatever the base path is."""
     async with serving(base_path="/nats") as server:
@@ -170,7 +183,7 @@ async def test_head_has_no_body(target: str) -> None:
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "CONNECT"])
+@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "CONNECT", "get", "X-PROBE"])
 async def test_other_methods_are_answered(method: str) -> None:
     """O305: load balancers may probe with OPTIONS. Only CONNECT is refused."""
     async with serving() as server:
@@ -182,26 +195,46 @@ async def test_other_methods_are_answered(method: str) -> None:
 @pytest.mark.parametrize(
     "lines", [("Content-Length: 3", "", "abc"), ("Transfer-Encoding: chunked", "", "3\r\nabc\r\n0", "")]
 )
-@pytest.mark.parametrize(("method", "status"), [("GET", 413), ("HEAD", 413), ("POST", 413)])
-async def test_bodies_are_refused(method: str, status: int, lines: tuple[str, ...]) -> None:
-    """A request with a body is refused, and its connection closed."""
+@pytest.mark.parametrize("method", ["GET", "HEAD", "POST"])
+async def test_bodies_are_ignored(method: str, lines: tuple[str, ...]) -> None:
+    """O305: a request with a body is answered, and nothing after its headers is taken for another request."""
     pages = Pages()
     async with serving(pages) as server, Client(server.port) as client:
         client.ask("/streaming/small", method, *lines)
+        client.ask("/streaming/serverz")
         reply = await client.reply(to_head=method == "HEAD")
-        assert reply.status == status
-        assert reply.headers["connection"] == "close"
+        assert (reply.status, reply.headers["connection"]) == (200, "close")
         assert await client.end() == b""
-    assert pages.asked == []
+    assert pages.asked == ["/streaming/small"]
+
+
+@pytest.mark.asyncio
+async def test_options_for_the_whole_server() -> None:
+    """O305: only OPTIONS may have the target `*`."""
+    async with serving() as server:
+        options, get = await fetch(server.port, "*", "OPTIONS"), await fetch(server.port, "*")
+    assert (options.status, options.body, get.status) == (200, b"", 400)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("has_child", [False, True])
+async def test_exporter_whose_url_ends_with_a_slash(has_child: bool) -> None:
+    """O313: the exporter appends its path to `http://host:8222/`, and follows the redirect."""
+    async with serving(has_child=has_child) as server, Client(server.port) as client:
+        client.ask("//streaming/serverz?subs=1")
+        redirect = await client.reply()
+        assert (redirect.status, redirect.headers["location"]) == (301, "/streaming/serverz?subs=1")
+        client.ask(redirect.headers["location"])
+        assert json.loads((await client.reply()).body) == {"q": "subs=1"}
 
 
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_long_body_is_not_awaited() -> None:
-    """The refusal comes before the body, of which nothing is kept: the connection is closed before its end."""
+    """The response comes before the body, of which nothing is kept: the connection is closed before its end."""
     async with serving() as server, Client(server.port) as client:
         client.ask("/streaming/small", "GET", f"Content-Length: {1 << 40}")
-        assert (await client.reply()).status == 413
+        assert (await client.reply()).status == 200
 
         async def sends() -> None:
             while True:
@@ -220,8 +253,7 @@ async def test_a_long_body_is_not_awaited() -> None:
         b"secret-token\r\n\r\n",
         b"GET / secret-token\r\n\r\n",
         b"GET / HTTP/1.1\r\nAuthorization secret-token\r\n\r\n",
-        b"GET / HTTP/1.1\r\nContent-Length: secret-token\r\n\r\n",
-        b"GET / HTTP/1.1\r\nX: " + b"secret-token" * 1000 + b"\r\n\r\n",
+        b"GET / HTTP/1.0\r\nX: secret-token\x00\r\n\r\n",
         b"GET /" + b"secret-token" * 1000 + b" HTTP/1.1\r\n\r\n",
         b"GET / HTTP/1.1\r\n" + b"X: secret-token\r\n" * 100 + b"\r\n",
         b"GET secret-token HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
@@ -272,9 +304,8 @@ async def test_a_connection_serves_many_requests() -> None:
 
 @pytest.mark.asyncio
 async def test_a_client_may_ask_for_the_end() -> None:
-    """`Connection: close` closes after the response; an upgrade request is not honoured and also closes."""
     async with serving() as server:
-        for lines in (("Connection: close",), ("Connection: Upgrade", "Upgrade: websocket")):
+        for lines in (("Connection: close",), ("Connection: TE", "connection: x, Close")):
             async with Client(server.port) as client:
                 client.ask("/streaming/small", "GET", *lines)
                 assert (await client.reply()).body == b"small"
