@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from server.config.model import Options
+from server.extensions.jetstream.former_mirrors import FormerMirrors
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.runtime.loop_timing import IDLE, LoadMeter
 
@@ -51,6 +52,8 @@ def build_extensions(
             from server.extensions.jetstream import commands
 
             handlers |= commands.handlers(mirrors)
+    else:
+        port.set_copier(FormerMirrors(port))
     if port.transfer is not None and port.options.cluster_group:
         from server.extensions.moves.protocol import record_of
         from server.extensions.moves.service import Moves

@@ -15,6 +15,7 @@ from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
+from server.extensions.jetstream.former_mirrors import FormerMirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
 from server.monitoring.source import (
@@ -165,17 +166,8 @@ class NodeMonitoringSource:
         )
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
-        if self._leadership is None or not self.options().jetstream.is_used:
-            return []
-        from server.extensions.jetstream.mirrors import Mirrors  # noqa: PLC0415  see `import_extensions`
-
-        extensions = self._leadership.components.extensions
-        return [
-            copy
-            for extension in extensions
-            if isinstance(extension, Mirrors)
-            for copy in extension.mirrors_and_sources()
-        ]
+        copier = None if self._leadership is None else self._leadership.components.delivery.context.channels.copier
+        return copier.mirrors_and_sources() if isinstance(copier, FormerMirrors) else []
 
     def moves(self) -> Iterator["RunningMove"]:
         if self._leadership is None or not self.options().cluster_group:

@@ -35,5 +35,10 @@ class CopyStatus(Reply):
     """The stream sequences that were lost earlier, when this mirror was a source or this source was a mirror."""
     deleted_sequences: Ranges = ()
     """The sequences of a deleted channel with the same name that are not known to have reached the stream."""
+    recreated_after: Annotated[tuple[int, ...], Strict(False)] = ()
+    """The last sequence that a source had copied from its stream, for each time that the stream was recreated.
+
+    Nobody knows how many later messages the deleted stream had, so each recreation counts as 1 in `lost`.
+    """
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""

@@ -247,7 +247,11 @@ def describe_losses(row: CopyStatus) -> str:
         for ranges, before, after in kinds
         if ranges
     ]
-    if (unlisted := row.lost - sum(_count(ranges) for ranges, _, _ in kinds)) > 0:
+    parts += (
+        f"{stream} was recreated, so any messages after its former sequence {seq} were not copied (counted as 1)"
+        for seq in row.recreated_after
+    )
+    if (unlisted := row.lost - len(row.recreated_after) - sum(_count(ranges) for ranges, _, _ in kinds)) > 0:
         parts.append(f"only the log lists {counted(unlisted, 'earlier lost message')}")
     return f"channel {quote(row.channel)}: {'; '.join(parts)}"
 

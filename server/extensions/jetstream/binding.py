@@ -1,26 +1,30 @@
-"""The binding and the other replicated records of a mirror. Pure.
+"""The binding and the other replicated records of a mirror. Pure, except that it logs.
 
 They are extension state, so they are restored and moved with the channel. They change rarely, because the mirror's
 position is read from the stream. An operator can *reverse* a mirror, which replaces it with a source from the same
 stream, and can later switch back.
 """
 
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import field, replace
 from itertools import chain
 from typing import Any, Final
 
 from server.extensions.jetstream import mirror_pb2 as pb
+from server.extensions.jetstream.names import candidates
 from server.extensions.jetstream.position import position_in
-from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses, count_of
+from server.extensions.jetstream.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of
 from server.protocol.copy_status import CopyStatus, Ranges
 from store.data_classes import dataclass
 from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 
-BINDING_KEY: Final = "jetstream.mirror"
+logger = logging.getLogger(__name__)
+
 CHECKPOINT_KEY: Final = "jetstream.checkpoint"
 REMAINS_KEY: Final = KEPT_PREFIX + BINDING_KEY
+RECREATIONS_KEY: Final = "jetstream.recreations"
 
 _SCALARS: Final = tuple(set(pb.Binding.DESCRIPTOR.fields_by_name) - {"lost", "lost_ranges", "unmirrored"})
 
@@ -85,22 +89,39 @@ class Binding:
             return status  # the usual case, which metrics request for every channel
         mirrored, copied, deleted = self.losses, position_in(values, status.stream).losses, remains_of(values)
         own, opposite = (mirrored, copied) if status.direction == "to" else (copied, mirrored)
-        status.lost = own.count + opposite.count + count_of(self.unmirrored) + deleted.lost
+        recreations = recreations_of(values, stream)
+        status.lost = own.count + opposite.count + count_of(self.unmirrored) + deleted.lost + recreations.count
+        status.recreated_after = tuple(recreations.after)
         status.lost_sequences, status.opposite_sequences = own.ranges, opposite.ranges
         status.unmirrored, status.deleted_sequences = self.unmirrored, _pairs(deleted.lost_ranges)
         return status
 
-    def added_to(self, remains: pb.Remains, first: int, last: int) -> pb.Remains:
-        """Add this mirror's losses to `remains`, the record that outlives the channel's deletion, and return it.
+    def first_uncopied(self, values: Mapping[str, bytes], stream: str, acked: int) -> int:
+        """Return the first channel sequence that belongs in `stream` and follows its confirmed sequence `acked`."""
+        copied_to = position_in(values, stream).copied_to
+        start = copied_to + 1 if copied_to > self.copied_to else self.start
+        return max(acked + 1 - self.offset, start, 1 if self.stream else self.origin)
 
-        The channel sequences `first` to `last`, which JetStream has not confirmed, count as lost too.
+    def remains(
+        self, values: Mapping[str, bytes], stream: str, first: int, last: int, *, end: int, time_ns: int
+    ) -> pb.Remains:
+        """Return the record of losses that outlives the deletion of a channel with the extension state `values`.
+
+        The channel sequences `first` to `last`, which JetStream has not confirmed, count as lost too. `end` and
+        `time_ns` are fields of the record.
         """
+        remains, position = remains_of(values), position_in(values, stream)
         known, unconfirmed = self.losses.before(first + self.offset), ((first, max(last, first - 1)),)
         shifted = ((max(low - self.offset, self.start), high - self.offset) for low, high in known.ranges)
         remains.lost += known.count + count_of(self.unmirrored + unconfirmed)
         for low, high in (*self.unmirrored, *shifted, *unconfirmed):
             remains.lost_ranges.extend((low, high) if low <= high else ())
         del remains.lost_ranges[: -2 * SHOWN_RANGES_MAX]
+        remains.lost += position.losses.count + recreations_of(values, stream).count
+        remains.copied = position.passed or remains.copied
+        if self.stream or not remains.stream:
+            remains.stream, remains.offset, remains.end, remains.time_ns = stream, self.offset, end, time_ns
+            remains.is_first = self.is_first and not self.stream
         return remains
 
     def encode(self) -> bytes:
@@ -122,6 +143,32 @@ def binding_of(channel: Channel) -> Binding | None:
 
 def remains_of(values: Mapping[str, bytes]) -> pb.Remains:
     return pb.Remains.FromString(values.get(REMAINS_KEY, b""))
+
+
+def recreations_of(values: Mapping[str, bytes], stream: str) -> pb.Recreations:
+    record = pb.Recreations.FromString(values.get(RECREATIONS_KEY, b""))
+    return record if record.stream == stream else pb.Recreations(stream=stream)
+
+
+def abandoned(channel: Channel, last: int, time_ns: int) -> pb.Remains | None:
+    """Log and return what the deletion of `channel` loses if its mirror is no longer configured.
+
+    `last` is the channel's last sequence. The result is None if the mirror was replaced with a source, or if there is
+    nothing to record.
+    """
+    binding, values = binding_of(channel), channel.extension_state
+    if binding is None or binding.reversed_at:
+        return None
+    stream = binding.stream or candidates(channel.name)[0]
+    acked = max(pb.Checkpoint.FromString(values.get(CHECKPOINT_KEY, b"")).confirmed, binding.start - 1) + binding.offset
+    first = binding.first_uncopied(values, stream, acked)
+    if first <= last:
+        logger.warning(
+            'Channel "%s" was deleted while its mirror was not configured: stream "%s" may lack its messages %d to %d',
+            channel.name, stream, first, last,
+        )  # fmt: skip
+    remains = binding.remains(values, stream, first, last, end=0, time_ns=time_ns)
+    return remains if remains.lost or remains.copied else None
 
 
 def _pairs(numbers: Sequence[int]) -> Ranges:

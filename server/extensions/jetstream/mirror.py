@@ -23,15 +23,14 @@ from server.broker.loading import until_loaded
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream import states, streams
 from server.extensions.jetstream.api import NOT_CONNECTED, POLL_INTERVAL_S, JetStreamError, stream_info
-from server.extensions.jetstream.binding import BINDING_KEY, CHECKPOINT_KEY, Binding, binding_of, remains_of
+from server.extensions.jetstream.binding import CHECKPOINT_KEY, Binding, binding_of, remains_of
 from server.extensions.jetstream.frames import IN_FLIGHT_MAX, Framer, Window
 from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
-from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.resume import CLOCK_SLACK_NS, ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.reversal import checked, foreign_message_error, past_copies, reopened
 from server.extensions.jetstream.runner import Runner, Shared
 from server.extensions.jetstream.states import Event
-from server.extensions.jetstream.status import NOT_CHECKED, SHOWN_RANGES_MAX
+from server.extensions.jetstream.status import BINDING_KEY, NOT_CHECKED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.streams import Destination, Info
 from server.nats.lines import hpub_head
@@ -110,9 +109,7 @@ class Mirror(Runner):
     @property
     def first_uncopied(self) -> int:
         """The first channel sequence that belongs in the stream, but is not known to be there."""
-        binding, copied_to = self._binding, position_in(self.channel.extension_state, self.stream).copied_to
-        start = copied_to + 1 if copied_to > binding.copied_to else binding.start
-        return max(self._window.acked + 1 - binding.offset, start, 1 if binding.stream else binding.origin)
+        return self._binding.first_uncopied(self.channel.extension_state, self.stream, self._window.acked)
 
     def describe(self) -> str:
         return f'channel "{self.name}" to stream "{self.stream}"'
@@ -216,14 +213,8 @@ class Mirror(Runner):
                 'Channel "%s" was deleted before stream "%s" confirmed its messages %d to %d: they %s lost', self.name,
                 self.stream, first, last, "are" if self._sole_writer_ns and window.sent == window.acked else "may be",
             )  # fmt: skip
-        remains = binding.added_to(remains_of(self.channel.extension_state), first, last)
-        position = position_in(self.channel.extension_state, self.stream)
-        remains.lost, remains.copied = remains.lost + position.losses.count, position.passed or remains.copied
-        if binding.stream or not remains.stream:
-            remains.end = window.acked if self.is_in_doubt else 0
-            remains.stream, remains.offset, remains.time_ns = self.stream, self.offset, self._port.shell.wall_ns()
-            remains.is_first = binding.is_first and not binding.stream
-        return remains
+        end, now_ns = window.acked if self.is_in_doubt else 0, self._port.shell.wall_ns()
+        return binding.remains(self.channel.extension_state, self.stream, first, last, end=end, time_ns=now_ns)
 
     def _require_channel(self) -> None:
         if not self.is_served:

@@ -70,6 +70,18 @@ class Remains(_message.Message):
     copied: int
     def __init__(self, stream: _Optional[str] = ..., end: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., is_first: _Optional[bool] = ..., offset: _Optional[int] = ..., time_ns: _Optional[int] = ..., copied: _Optional[int] = ...) -> None: ...
 
+class Recreations(_message.Message):
+    __slots__ = ("stream", "count", "after", "created_ns")
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    CREATED_NS_FIELD_NUMBER: _ClassVar[int]
+    stream: str
+    count: int
+    after: _containers.RepeatedScalarFieldContainer[int]
+    created_ns: int
+    def __init__(self, stream: _Optional[str] = ..., count: _Optional[int] = ..., after: _Optional[_Iterable[int]] = ..., created_ns: _Optional[int] = ...) -> None: ...
+
 class StoredMessage(_message.Message):
     __slots__ = ("sequence", "subject", "reply", "data", "timestamp")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]

@@ -8,10 +8,11 @@ from functools import partial
 from operator import methodcaller
 from typing import Final, Unpack
 
-from server.broker.channels import Copier, Feed, Uncopied
+from server.broker.channels import Feed, Uncopied
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import POLL_INTERVAL_S, RETRY_DELAYS_S, JetStream, JetStreamError, briefly
-from server.extensions.jetstream.binding import BINDING_KEY, REMAINS_KEY, Binding, binding_of, remains_of
+from server.extensions.jetstream.binding import REMAINS_KEY, Binding, binding_of, remains_of
+from server.extensions.jetstream.former_mirrors import FormerMirrors
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.mirror_pb2 import Remains
 from server.extensions.jetstream.position import POSITION_KEY
@@ -20,7 +21,7 @@ from server.extensions.jetstream.replicas import Replicas
 from server.extensions.jetstream.reversal import checked
 from server.extensions.jetstream.runner import Shared
 from server.extensions.jetstream.source import Source
-from server.extensions.jetstream.status import NOT_CHECKED, MirrorOrSource
+from server.extensions.jetstream.status import BINDING_KEY, NOT_CHECKED, MirrorOrSource
 from server.extensions.jetstream.streams import Destination, info_of
 from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import ConnectOptions
@@ -89,11 +90,12 @@ class _Deleted:
             self.remains.end = 0
 
 
-class Mirrors(Extension, Copier):
+class Mirrors(Extension, FormerMirrors):
     """Runs the mirrors (channel to stream) and the sources (stream to channel) for one leadership."""
 
     def __init__(self, port: BrokerPort, connection: JetStreamConnection) -> None:
-        self.port, self._connection = port, connection
+        super().__init__(port)
+        self._connection = connection
         self._options = options = port.options.jetstream
         self.jetstream = JetStream(connection.link, options.domain)
         self._patterns = Sublist(options.mirror)
@@ -176,6 +178,7 @@ class Mirrors(Extension, Copier):
         return [
             *(runner for runner in running if runner.is_served),
             *(report for report in deleted if report.remains.lost or report.remains.end),
+            *super().mirrors_and_sources(),
         ]
 
     def mirror_of(self, channel: Channel) -> Mirror:
@@ -270,6 +273,7 @@ class Mirrors(Extension, Copier):
     def deleting(self, channel: Channel, last_seq: int) -> None:
         name, state, record = channel.name, self.port.store.state, b""
         if (mirror := self._view(channel)) is None:
+            super().deleting(channel, last_seq)
             return
         self._deleted.pop(name, None)
         if mirror.is_served or state.stale.get(name):  # otherwise another cluster group has the messages and records

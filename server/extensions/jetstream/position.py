@@ -42,6 +42,8 @@ class StreamState:
     """The creation time. NATS before 2.15 also changes it after an edit and a restart, so it is only a hint."""
     owner: str = ""
     """The ID of the cluster whose mirror writes or wrote to the stream, if the stream records one."""
+    is_created_exact: bool = False
+    """Whether the NATS server is new enough for `created_ns` to change only when the stream is recreated."""
 
     @property
     def removed_to(self) -> int:
@@ -121,6 +123,14 @@ def beginning(stream: str, state: StreamState) -> Position:
 def is_renumbered(position: Position, state: StreamState, new: Anchor) -> bool:
     """Return whether the stream lost its newest messages or was recreated. `new` is a new message, or NO_ANCHOR."""
     return state.last < position.passed or 0 < new[0] <= position.passed
+
+
+def is_recreated(position: Position, state: StreamState, last_old: Anchor, first_new: Anchor) -> bool:
+    """Return whether a stream that lacks the anchor is another one than that in which `position` was reached."""
+    if last_old != NO_ANCHOR or state.created_ns <= position.newest_ns:
+        return False
+    was_written_earlier = 0 < (first_new[1] or state.last_ns) < state.created_ns  # as in a restored stream
+    return is_renumbered(position, state, first_new) or (state.is_created_exact and not was_written_earlier)
 
 
 def relocated(position: Position, state: StreamState, last_old: Anchor, first_new: Anchor) -> Position:

@@ -17,13 +17,13 @@ from typing import Final
 
 from server.broker.loading import read_loaded
 from server.extensions.jetstream.api import JetStreamError, time_ns
-from server.extensions.jetstream.binding import BINDING_KEY
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
 from server.extensions.jetstream.position import Position, decode
 from server.extensions.jetstream.reading import open_consumer, read_batches
 from server.extensions.jetstream.resume import CLOCK_SLACK_NS
 from server.extensions.jetstream.reversal import is_mirrored_from
 from server.extensions.jetstream.runner import Shared
+from server.extensions.jetstream.status import BINDING_KEY
 from server.extensions.jetstream.stream_view import state_of, stored_message
 from server.extensions.jetstream.streams import Info
 from server.extensions.port import BrokerPort

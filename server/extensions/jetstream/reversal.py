@@ -15,13 +15,14 @@ from server.broker.loading import read_loaded, until_loaded
 from server.errors import ServerError
 from server.extensions.jetstream import names, stream_view
 from server.extensions.jetstream.api import JetStream, stream_info
-from server.extensions.jetstream.binding import BINDING_KEY, CHECKPOINT_KEY, Binding, binding_of
+from server.extensions.jetstream.binding import CHECKPOINT_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import mark_of
 from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.position import Position, position_in
 from server.extensions.jetstream.reading import StreamMessage, probe
 from server.extensions.jetstream.resume import ChannelView, resume
 from server.extensions.jetstream.runner import Shared
+from server.extensions.jetstream.status import BINDING_KEY
 from server.extensions.jetstream.stream_view import find_boundary, state_of, stored_message, view_of
 from server.extensions.jetstream.streams import Info, channel_of
 from store.data_classes import dataclass

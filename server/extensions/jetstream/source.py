@@ -21,14 +21,22 @@ from server.broker.loading import read_loaded, until_loaded
 from server.extensions.jetstream import position as positions
 from server.extensions.jetstream import position_channel, states, stream_view, streams
 from server.extensions.jetstream.api import JetStreamError, stream_info
-from server.extensions.jetstream.binding import REMAINS_KEY, Binding, binding_of, remains_of
+from server.extensions.jetstream.binding import (
+    RECREATIONS_KEY,
+    REMAINS_KEY,
+    Binding,
+    binding_of,
+    recreations_of,
+    remains_of,
+)
 from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.mirror_pb2 import Recreations
 from server.extensions.jetstream.position import NO_ANCHOR, POSITION_KEY, Position, Step, StreamState, anchor_of, decode
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
 from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
 from server.extensions.jetstream.states import Event
-from server.extensions.jetstream.status import NOT_ATTACHED
+from server.extensions.jetstream.status import NOT_ATTACHED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.streams import Info
 from server.protocol.copy_status import CopyStatus
 from store.entries.operations import SetExtensionState
@@ -64,6 +72,8 @@ class Source(Runner):
         self._consumer: Consumer | None = None
         self._was_behind = False
         """Whether the consumer's last delivery was a heartbeat, although the stream had further messages."""
+        self._recreations: Recreations | None = None
+        """The record of a recreation that the current check has found, until it is committed with the position."""
 
     @property
     def is_served(self) -> bool:
@@ -110,6 +120,7 @@ class Source(Runner):
     async def check(self) -> Event:
         """Find the place at which to continue, commit it, and create a consumer there."""
         self.detach()
+        self._recreations = None
         await self._claim_level()
         info = await stream_info(self._jetstream, self.stream)
         self._position = before = self._stored_position()
@@ -198,6 +209,13 @@ class Source(Runner):
         search_old = partial(search, lambda message: position.has_taken(message) or is_mirrored(message))
         last_old, first_new = await until_loaded(self._port.shell, search_old)
         found = positions.relocated(position, state, last_old, first_new)
+        record = recreations_of(values_of(self._port.store.state, self.name), stream)
+        if record.created_ns != state.created_ns and positions.is_recreated(position, state, last_old, first_new):
+            after = (*record.after, position.passed)[-SHOWN_RANGES_MAX:]
+            self._recreations = Recreations(
+                stream=stream, count=record.count + 1, after=after, created_ns=state.created_ns
+            )
+            return replace(found, passed=0, holes=0)  # whatever the new stream has already removed is lost too
         if positions.is_renumbered(position, state, first_new):
             logger.warning(
                 'Stream "%s" has lost its last messages or was recreated: channel "%s" was at its sequence %d, and '
@@ -287,12 +305,20 @@ class Source(Runner):
     async def _commit(self, step: Step) -> None:
         """Store the step's messages and position in one log entry, unless that would change nothing."""
         self._require_channel()
-        if step.payloads or step.position != self._position:
+        recreations, self._recreations = self._recreations, None
+        if step.payloads or step.position != self._position or recreations:
             channel_id = self._port.check_append(self.name, "", b"")
+            if recreations:
+                self._port.propose(SetExtensionState(channel_id, RECREATIONS_KEY, recreations.SerializeToString()))
             last = self._port.append(self.name, "", *step.payloads)[1] if step.payloads else 0
             position = replace(step.position, copied_to=last or step.position.copied_to)
             await self._shared.record(channel_id, POSITION_KEY, position.encode(), last)
             self._position = position
+        if recreations:
+            logger.warning(
+                'Stream "%s" was recreated: channel "%s" lacks any messages that the deleted stream had after its '
+                "sequence %d, and continues with the new stream", self.stream, self.name, recreations.after[-1],
+            )  # fmt: skip
         if step.removed:
             logger.warning(
                 'Channel "%s" is missing messages of stream "%s" that were removed before they could be copied: %s',

@@ -5,6 +5,9 @@ from typing import Final, Protocol
 from server.protocol.copy_status import CopyStatus, Ranges
 from store.data_classes import dataclass
 
+BINDING_KEY: Final = "jetstream.mirror"
+"""The extension state key that every channel has once it has been mirrored."""
+
 SHOWN_RANGES_MAX: Final = 16
 """Number of ranges of lost sequences that a status lists. The log has all of them."""
 

@@ -23,6 +23,9 @@ from store.store import Store
 LISTED_SEQUENCE_BYTES: Final = 12
 """Upper estimate of the size of one sequence in a JSON list, in bytes."""
 
+EXACT_CREATED_VERSION: Final = (2, 15)
+"""The first NATS version in which editing a stream never changes its creation time."""
+
 
 def stored_message(store: Store, channel: Channel, seq: int) -> bytes:
     """Return a stored message, or b"" if the channel does not have it."""
@@ -96,7 +99,9 @@ async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[i
 def state_of(info: Info) -> StreamState:
     state, owner = info["state"], metadata_of(info["config"]).get(CLUSTER_KEY, "")
     last_ns, created_ns = time_ns(state["last_ts"]), time_ns(info["created"])
-    return StreamState(state["first_seq"], state["last_seq"], state["messages"], last_ns, created_ns, owner)
+    version = metadata_of(info["config"]).get("_nats.ver", "").split(".")[:2]  # absent before NATS 2.11
+    is_exact = tuple(int(part) for part in version if part.isdecimal()) >= EXACT_CREATED_VERSION
+    return StreamState(state["first_seq"], state["last_seq"], state["messages"], last_ns, created_ns, owner, is_exact)
 
 
 async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, anchor: Anchor) -> Anchor:

@@ -61,7 +61,7 @@ _LOSSES: Final = {
         "dead-lettered after max_deliveries attempts or a term request",
         "Fix the consumer, then replay the messages: `stan-admin manual dead-letters`",
     ),
-    "copy_lost": (ERROR, "lost instead of copied", "See `stan-admin jetstream status` for the sequences"),
+    "copy_lost": (ERROR, "lost instead of copied", "See `stan-admin jetstream status` or the log for the sequences"),
 }
 """For each kind of loss, its severity, the words that say what happened to the messages, and the advice."""
 

@@ -12,6 +12,7 @@ from server.extensions.jetstream.position import (
     StreamState,
     beginning,
     decode,
+    is_recreated,
     relocated,
     take,
 )
@@ -59,6 +60,23 @@ def test_place_in_a_stream_without_the_anchor(
     assert relocated(AT_TEN, state, last_old, first_new) == replace(
         AT_TEN, anchor=last_old, passed=passed, is_exact=False
     )
+
+
+@pytest.mark.parametrize(
+    ("state", "first_new", "is_evident", "is_new"),
+    [
+        (StreamState(1, 12, 12, 212, created_ns=200), (1, 201), True, True),
+        (StreamState(11, 12, 2, 212, created_ns=200), (11, 211), False, True),
+        (StreamState(11, 10, 0, 210, created_ns=200), NO_ANCHOR, False, True),
+        (StreamState(11, 12, 2, 212, created_ns=200), (11, 111), False, False),
+        (StreamState(11, 10, 0, 110, created_ns=200), NO_ANCHOR, False, False),
+        (StreamState(1, 12, 12, 212, created_ns=100), (1, 201), False, False),
+    ],
+)
+def test_recreation(state: StreamState, first_new: Anchor, is_evident: bool, is_new: bool) -> None:
+    """O732: an older NATS server changes the creation time of an edited stream too."""
+    assert is_recreated(AT_TEN, state, NO_ANCHOR, first_new) == is_evident
+    assert is_recreated(AT_TEN, replace(state, is_created_exact=True), NO_ANCHOR, first_new) == is_new
 
 
 def test_timestamps_decide_only_until_the_first_new_message() -> None:
