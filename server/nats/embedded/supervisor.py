@@ -66,6 +66,11 @@ RELOADED: Final = "Reloaded server configuration"
 RELOAD_FAILED: Final = "Failed to reload server configuration: "
 """The prefix of the log line in which nats-server reports a failed reload. The reason follows it."""
 
+NO_FILE: Final = f"{CONFIG_NAME}: no such file or directory"
+"""The end of the error of a reload that had no effect. The file exists only while this server requests a reload."""
+
+TRAPPED_SIGHUP: Final = 'Trapped "hangup" signal'
+
 STARTING: Final = "is not accepting clients"
 STOPPING: Final = "has not exited"
 """The phrase in the log line "nats-server has not exited after N s", which reports a slow stop."""
@@ -171,8 +176,8 @@ class Supervisor:
         self._last_exit = ""
         self._keys: list[str] = []
         """The configuration key on each line of the generated nats-server.conf, to replace line numbers in errors."""
-        self._reloading: asyncio.Future[str] | None = None
-        """The result of the reload in progress: nats-server's error message, or "" on success."""
+        self._outcomes: asyncio.Queue[str] | None = None
+        """During a reload, nats-server's response to each SIGHUP: its error message, or "" on success."""
         self._config_file_lock = asyncio.Lock()
         """This lock is held by a start or a reload until nats-server has read the generated configuration file."""
         self._running = asyncio.Event()
@@ -251,7 +256,10 @@ class Supervisor:
             await self._running.wait()
 
     async def _signal_reload(self, child: _Child, config: ChildConfig) -> str:
-        """Write `config` and send SIGHUP to the child. Return an error message, or "" on success."""
+        """Write `config` and send SIGHUP to the child. Return an error message, or "" on success.
+
+        The child may receive further signals at any time, because `systemctl kill` signals every process of the unit.
+        """
         if sys.platform == "win32":
             return "the embedded NATS server cannot be reloaded on Windows: restart instead"
         assert self._directory is not None
@@ -261,18 +269,30 @@ class Supervisor:
             path = self._write(self._directory.path, started)
         except OSError as error:
             return f"the configuration of nats-server cannot be written: {error}"
-        self._reloading = asyncio.get_running_loop().create_future()
+        outcomes = self._outcomes = asyncio.Queue[str]()
+        outcome = None
         try:
-            child.process.send_signal(signal.SIGHUP)
             async with asyncio.timeout(RELOAD_TIMEOUT_S):
-                return await self._reloading
+                child.process.send_signal(signal.SIGHUP)
+                while outcome is None:
+                    if (line := await outcomes.get()) != NO_FILE:
+                        outcome = line
+                # That may have been the outcome of someone else's signal. A reload that finds no file proves that all
+                # earlier ones have finished, so that none is mistaken for the outcome of the next reload.
+                path.unlink(missing_ok=True)
+                if outcome != EXITED:
+                    child.process.send_signal(signal.SIGHUP)
+                    while (line := await outcomes.get()) not in (NO_FILE, EXITED):
+                        outcome = outcome and line  # one success has applied the file
         except ProcessLookupError:
-            return EXITED
+            return EXITED if outcome is None else outcome
         except TimeoutError:
-            return f"nats-server did not confirm the reload within {RELOAD_TIMEOUT_S:.0f} s"
+            if outcome is None:
+                return f"nats-server did not confirm the reload within {RELOAD_TIMEOUT_S:.0f} s"
         finally:
-            self._reloading = None
+            self._outcomes = None
             path.unlink(missing_ok=True)
+        return outcome
 
     async def _watch(self) -> None:
         """Restart the child whenever it exits. An unexpected exception in this task is reported to the owner."""
@@ -339,7 +359,8 @@ class Supervisor:
         text = config_text(config, str(directory))
         self._keys = keys_by_line(text)
         path = directory / CONFIG_NAME
-        write_private(path, text)
+        write_private(draft := path.with_suffix(".new"), text)
+        draft.replace(path)  # someone else's SIGHUP must not make nats-server load an incomplete file
         return path
 
     def _pin_ports(self) -> None:
@@ -377,16 +398,21 @@ class Supervisor:
         level, text = parse(line)
         if text.startswith(MONITOR_LINE):
             return  # this port is internal, and the public monitoring port is logged instead (O204)
+        if text == TRAPPED_SIGHUP:
+            return  # there are several for each reload
+        if text.startswith(RELOAD_FAILED) and text.endswith(NO_FILE):
+            self._note_outcome(NO_FILE)
+            return
         text = replace_positions_with_keys(without_secrets(level, text), self._keys)
         self._owner.child_logged(level, text)
         if text.startswith(RELOADED):
-            self._finish_reload("")
+            self._note_outcome("")
         elif text.startswith(RELOAD_FAILED):
-            self._finish_reload(text.removeprefix(RELOAD_FAILED))
+            self._note_outcome(text.removeprefix(RELOAD_FAILED))
 
-    def _finish_reload(self, reason: str) -> None:
-        if self._reloading is not None and not self._reloading.done():
-            self._reloading.set_result(reason)
+    def _note_outcome(self, reason: str) -> None:
+        if self._outcomes is not None:
+            self._outcomes.put_nowait(reason)
 
     async def _terminate(self, child: _Child) -> None:
         with suppress(ProcessLookupError):
@@ -430,7 +456,7 @@ class Supervisor:
         release(child.guard_handle)
         self._child = None
         self._running.clear()
-        self._finish_reload(EXITED)  # so that the restart does not wait for the reload timeout
+        self._note_outcome(EXITED)  # so that the restart does not wait for the reload timeout
 
 
 def keep_private(directory: Path) -> None:

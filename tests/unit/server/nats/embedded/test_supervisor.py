@@ -414,6 +414,28 @@ async def test_reload_with_random_ports(watched: Watched) -> None:
 
 
 @pytest.mark.asyncio
+async def test_reload_among_other_signals(watched: Watched) -> None:
+    """O227: `systemctl kill -s HUP` signals nats-server too. Each reload still gets its own outcome."""
+    pid = watched.supervisor.statistics().pid
+
+    async def hang_up() -> None:
+        while True:
+            os.kill(pid, signal.SIGHUP)
+            await asyncio.sleep(0.001)
+
+    signalling = asyncio.create_task(hang_up())
+    try:
+        for size in range(100_000, 100_030):
+            assert "max_payload" in await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
+            assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": size})) == ""
+            async with await RawNats.connect(watched.supervisor.url) as client:
+                assert client.server_info["max_payload"] == size
+    finally:
+        signalling.cancel()
+    assert [text for level, text in watched.lines if level == "ERR" and "max_payload" not in text] == []
+
+
+@pytest.mark.asyncio
 async def test_restart_after_a_reload(watched: Watched) -> None:
     """O227, O118: a child that dies restarts on its ports with the last reloaded settings, and can reload again."""
     port = watched.supervisor.port
