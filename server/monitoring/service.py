@@ -42,7 +42,7 @@ class Monitoring:
         self._child = child
         self._history = History(source, monotonic_ns)
         self._sampler = Periodic("sampling of rates", self._sample)
-        self._streaming = StreamingEndpoints(source, _descriptors, status=status, history=self._history)
+        self._streaming = StreamingEndpoints(source, self._descriptors, status=status, history=self._history)
         self._overview = Overview(source, status, monotonic_ns)
         self._server: MonitoringServer | None = None
 
@@ -65,7 +65,7 @@ class Monitoring:
         varz: Mapping[str, object] | None = None
         if self._child is not None:
             varz = await fetch_varz(LOOPBACK, self._child.http_port, normalize_base_path(self._options.http_base_path))
-        return metrics(self._source, query, read_process(), varz)
+        return metrics(self._source, query, read_process(child_pid=self._child_pid()), varz)
 
     def status(self) -> NodeStatus:
         return self._source.status()
@@ -77,7 +77,8 @@ class Monitoring:
         await run_in_slices(self._history.sample())
         return HISTORY_INTERVAL_S
 
+    def _child_pid(self) -> int:
+        return 0 if self._child is None else self._child.statistics().pid
 
-def _descriptors() -> tuple[int, int]:
-    """Return the number of open file descriptors of this process, and their limit (O317)."""
-    return descriptors.open_count(), descriptors.soft_limit()
+    def _descriptors(self) -> tuple[int, int]:
+        return descriptors.usage(self._child_pid())

@@ -150,6 +150,9 @@ class MonitoringSource(Protocol):
     def snapshot_space(self) -> SnapshotSpace | None:
         """Return a snapshot's estimated size and the free disk space, or None if unknown or nothing is kept on disk."""
 
+    def descriptors(self) -> tuple[int, int]:
+        """Return a recent count of the open file descriptors, and their limit (O317). An unknown value is 0."""
+
     # The remaining results are empty unless this node is the leader. The mappings are not copies.
 
     def dispatchers(self) -> Dispatchers: ...

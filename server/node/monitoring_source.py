@@ -33,6 +33,7 @@ from server.node.nats_access import NatsAccess
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
 from server.protocol import local_socket
+from server.runtime import descriptors
 from server.runtime.loop_timing import LoopLoad, TimedSelector
 from server.storage.opening import Data
 from store.data_classes import dataclass
@@ -48,6 +49,9 @@ LAG_SAMPLE_INTERVAL_S: Final = 1.0
 
 SNAPSHOT_SPACE_INTERVAL_S: Final = 5.0
 """Minimum seconds between two estimates of a snapshot's size, because with SQL an estimate scans all channels."""
+
+DESCRIPTORS_INTERVAL_S: Final = 5.0
+"""Minimum seconds between two counts of the file descriptors, because before Linux 6.2 a count lists all of them."""
 
 
 @dataclass(slots=True)
@@ -75,6 +79,8 @@ class NodeMonitoringSource:
     _is_caught_up: bool = False
     _measured: SnapshotSpace | None = None
     _measure_at_s: float = float("-inf")
+    _descriptors: tuple[int, int] = (0, 0)
+    _count_at_s: float = float("-inf")
     _lag_ns: int = 0
     load: LoopLoad = field(default_factory=LoopLoad)
     _timer: asyncio.TimerHandle | None = None
@@ -198,6 +204,13 @@ class NodeMonitoringSource:
                     room_bytes = max(volume.free_bytes - volume.reserve_bytes, 0)
                     self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
         return self._measured
+
+    def descriptors(self) -> tuple[int, int]:
+        if (now_s := self.loop.time()) >= self._count_at_s:
+            child = None if self.nats is None else self.nats.child
+            self._descriptors = descriptors.usage(0 if child is None else child.statistics().pid)
+            self._count_at_s = now_s + DESCRIPTORS_INTERVAL_S
+        return self._descriptors
 
     @property
     def _leadership(self) -> Leadership | None:

@@ -1,4 +1,4 @@
-"""Reports the process's file descriptor usage and limit, and explains errors caused by the limit (O261, O317).
+"""Reports the server's file descriptor usage and limit, and explains errors caused by the limit (O261, O317).
 
 The server never raises the limit itself. That is the operator's decision.
 """
@@ -29,6 +29,8 @@ SOFT_LIMIT_MIN: Final = 1024
 
 OPEN_DIRECTORY: Final = Path("/proc/self/fd")
 
+PROCESSES: Final = Path("/proc")
+
 _HOW_TO_RAISE: Final = "raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
 
 
@@ -47,6 +49,27 @@ def soft_limit() -> int:
         return _read_soft_limit()
     except OSError:
         return 0
+
+
+def usage(child_pid: int, processes: Path = PROCESSES) -> tuple[int, int]:
+    """Return the open descriptors and the limit of this process or the embedded NATS server, whichever is fuller.
+
+    Each process has its own limit, so a sum would hide that one of them has reached it. `child_pid` is 0 if no NATS
+    server is running. An unknown value is 0.
+    """
+    both = (open_count(), soft_limit()), _usage_of(processes / str(child_pid)) if child_pid else (0, 0)
+    return max(both, key=lambda pair: (pair[0] / pair[1] if pair[1] else 0, pair[0]))
+
+
+def _usage_of(process: Path) -> tuple[int, int]:
+    """Read the open descriptors and the soft limit of another process. Go raises that limit, so it is not ours."""
+    try:
+        limit = (process / "limits").read_text(encoding="ascii").partition("Max open files")[2].split()[0]
+        # Since Linux 6.2, the directory's size is the count, which saves listing thousands of connections.
+        count = (process / "fd").stat().st_size or len(os.listdir(process / "fd"))  # noqa: PTH208
+    except (OSError, IndexError):
+        return 0, 0
+    return count, int(limit) if limit.isdigit() else 0
 
 
 def warning(limit: int) -> str | None:

@@ -139,6 +139,9 @@ class MonitoringSource:
     def cluster_tag(self) -> str:
         return "5ca1ab1e"
 
+    def descriptors(self) -> tuple[int, int]:
+        return 41, 1024
+
     def snapshot_space(self) -> None:
         return None
 

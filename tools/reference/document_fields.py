@@ -280,7 +280,7 @@ DOCUMENTS: Final = (
             "in_bytes": "size of those requests in bytes",
             "out_msgs": "messages sent to subscribers since the start, including redeliveries; followers send none",
             "out_bytes": "size of those messages in bytes",
-            "open_fds": "number of open file descriptors; absent if the operating system does not report it",
+            "open_fds": "open descriptors of the server or its NATS server, whichever is fuller; absent if unknown",
             "max_fds": "limit on open file descriptors; absent if the operating system does not report it",
             "unowned_channels": "the channels that a restore of this cluster group has left without an owner",
             "stale_channels": "the channels of which this cluster group keeps an outdated copy",

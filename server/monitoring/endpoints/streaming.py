@@ -97,7 +97,7 @@ class StreamingEndpoints:
 
     source: MonitoringSource
     descriptors: Callable[[], tuple[int, int]]
-    """Returns the number of open file descriptors of this process and their limit; 0 if unknown (O317)."""
+    """Returns the number of open file descriptors and their limit; 0 if unknown (O317)."""
     zone: tzinfo | None = None
     """Time zone of the timestamps in responses; None selects the local zone."""
     status: StatusView = field(kw_only=True)

@@ -398,19 +398,27 @@ PROCESS_START: Final = Metric(
 PROCESS: Final[tuple[MetricReader[ProcessStatistics], ...]] = (
     _counter(
         "process_cpu_seconds_total",
-        "User and system CPU time of this process, excluding the embedded NATS server.",
+        "User and system CPU time of the server, on Linux including the embedded NATS server.",
         lambda process: process.cpu_s,
         "seconds",
     ),
     _gauge(
         "process_resident_memory_bytes",
-        "Resident memory of this process. On macOS, the peak value.",
+        "Resident memory of the server, on Linux including the embedded NATS server. On macOS, the peak value.",
         lambda process: process.resident_bytes,
         "bytes",
     ),
-    _gauge("process_open_fds", "Number of open file descriptors.", lambda process: process.open_fds, "descriptors"),
     _gauge(
-        "process_max_fds", "Maximum number of open file descriptors.", lambda process: process.max_fds, "descriptors"
+        "process_open_fds",
+        "Open file descriptors of the server or its embedded NATS server, whichever is closer to its limit.",
+        lambda process: process.open_fds,
+        "descriptors",
+    ),
+    _gauge(
+        "process_max_fds",
+        "Limit on the file descriptors that process_open_fds counts.",
+        lambda process: process.max_fds,
+        "descriptors",
     ),
 )
 

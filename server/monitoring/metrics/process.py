@@ -1,11 +1,13 @@
-"""Reads this process's CPU time, memory use and file descriptor counts for `/metrics`. Unavailable values are 0."""
+"""Reads the server's CPU time, memory use and file descriptor counts for `/metrics`. Unavailable values are 0."""
 
 import mmap
+import os
 import sys
 import time
 from pathlib import Path
 from typing import Final
 
+from server.nats.embedded.readiness import cpu_s
 from server.runtime import descriptors
 from store.data_classes import dataclass
 
@@ -29,22 +31,28 @@ STATM_PATH: Final = Path("/proc/self/statm")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessStatistics:
-    """Resource use of this process, excluding the embedded NATS server. An unknown value is 0."""
+    """Resource use of this process and, on Linux, of the embedded NATS server. An unknown value is 0."""
 
     cpu_s: float
     """User plus system CPU time."""
     resident_bytes: int
     """Resident memory, or its peak on systems that report only the peak, such as macOS."""
     open_fds: int
+    """The open file descriptors of the process that is closer to its limit, which is `max_fds`."""
     max_fds: int
 
 
-def read_process(memory: Path = STATM_PATH) -> ProcessStatistics:
+def read_process(memory: Path = STATM_PATH, *, child_pid: int = 0) -> ProcessStatistics:
+    """Measure this process together with the embedded NATS server. `child_pid` is 0 if none is running."""
+    times = os.times()  # children that have exited count too, so that a restart of NATS does not lower the counter
+    open_fds, max_fds = descriptors.usage(child_pid)
+    child_memory = descriptors.PROCESSES / str(child_pid) / "statm"
+    child_bytes = _resident_bytes(child_memory, peak=0, platform=sys.platform) if child_pid else 0
     return ProcessStatistics(
-        cpu_s=time.process_time(),
-        resident_bytes=_resident_bytes(memory, peak=_peak(), platform=sys.platform),
-        open_fds=descriptors.open_count(),
-        max_fds=descriptors.soft_limit(),
+        cpu_s=time.process_time() + times.children_user + times.children_system + cpu_s(child_pid),
+        resident_bytes=_resident_bytes(memory, peak=_peak(), platform=sys.platform) + child_bytes,
+        open_fds=open_fds,
+        max_fds=max_fds,
     )
 
 

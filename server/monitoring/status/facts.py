@@ -44,6 +44,10 @@ class NodeFacts:
     are_queue_groups_blocked: bool = False
     load: float | None = None
     disk_free_bytes: int | None = None
+    open_fds: int = 0
+    """The open file descriptors of the node or its embedded NATS server, whichever is closer to its limit."""
+    max_fds: int = 0
+    """The limit on `open_fds`, or 0 if there is none or it is unknown."""
     is_member: bool = True
     """False if the node was removed from its cluster, or has not finished joining it."""
     is_diverged: bool = False

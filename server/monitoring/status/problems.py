@@ -31,6 +31,9 @@ SAME_KIND_MAX: Final = 5
 LOAD_MAX: Final = 0.7
 """Event loop utilisation above which a serving node gets a warning. The alert StanEventLoopBusy uses it too."""
 
+DESCRIPTOR_SHARE_MAX: Final = 0.8
+"""The share of the file descriptor limit above which there is a warning. The alert StanDescriptorsLow uses it too."""
+
 SNAPSHOT_SHARE_MAX: Final = 0.8
 """The share of the available disk space above which the size of a snapshot causes a warning."""
 
@@ -200,6 +203,10 @@ def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
         )
         text = f"{text}. {node.stream_advice}" if node.stream_advice else text
         yield _at_node(node.id, "snapshot_space", WARNING, text, _space_advice(node, text, connection))
+    if 0 < DESCRIPTOR_SHARE_MAX * node.max_fds < node.open_fds:
+        text = f"{node.open_fds} of {node.max_fds} file descriptors are in use, and at the limit no client can connect"
+        advice = "Look for leaked connections, or raise the limit with `ulimit -n` or `LimitNOFILE` and restart"
+        yield _at_node(node.id, "descriptors_low", WARNING if node.open_fds < node.max_fds else ERROR, text, advice)
     if node.is_nats_unresponsive:
         text = "its NATS server does not answer pings"
         yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")

@@ -83,6 +83,7 @@ class StatusView:
         cluster = self._source.options().cluster
         peers = () if cluster is None else cluster.peers
         has_peers = internals.raft is not None and len({*internals.raft.members, *peers}) > 1
+        open_fds, max_fds = self._source.descriptors()
         own = NodeFacts(
             id=status.node_id,
             version=VERSION,
@@ -96,6 +97,8 @@ class StatusView:
             are_queue_groups_blocked=status.are_queue_groups_blocked,
             load=round(internals.loop_load, 3),
             disk_free_bytes=None if free_bytes < 0 else free_bytes,
+            open_fds=open_fds,
+            max_fds=max_fds,
             is_member=status.is_member,
             is_diverged=status.is_diverged,
             snapshot_space=self._source.snapshot_space() if has_peers else None,

@@ -2,6 +2,8 @@
 
 import os
 import resource
+import subprocess
+import sys
 
 import pytest
 
@@ -21,7 +23,8 @@ class Used:
 def told(monkeypatch):
     """An operating system with figures of the test's choice."""
     monkeypatch.setattr(resource, "getrusage", {resource.RUSAGE_SELF: Used}.__getitem__)
-    monkeypatch.setattr(process.time, "process_time", lambda: 1.75)
+    monkeypatch.setattr(process.time, "process_time", lambda: 1.0)
+    monkeypatch.setattr(process.os, "times", lambda: os.times_result((0, 0, 0.5, 0.25, 0)))
     monkeypatch.setattr(process.descriptors, "open_count", lambda: 12)
     monkeypatch.setattr(process.descriptors, "soft_limit", lambda: 4096)
 
@@ -59,8 +62,19 @@ def test_figures_of_this_process():
 
 def test_time_goes_up():
     """A counter: work between two looks is seen in the second."""
-    before, used = read_process().cpu_s, 0.0
-    while used <= before:
-        now = resource.getrusage(resource.RUSAGE_SELF)
-        used = now.ru_utime + now.ru_stime
+    before, start = read_process().cpu_s, process.time.process_time()
+    while process.time.process_time() <= start + 0.001:
+        pass
     assert read_process().cpu_s > before
+
+
+@pytest.mark.slow
+def test_the_child_is_included():
+    """O317: its CPU time still counts after it has exited."""
+    script = "import time; x = b'x' * (100 << 20)\nwhile time.process_time() < 0.3: pass\nprint(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        alone, both = read_process(), read_process(child_pid=child.pid)
+        child.communicate(b"\n")
+    assert both.resident_bytes > alone.resident_bytes + (90 << 20)
+    assert read_process().cpu_s >= both.cpu_s - 0.02 > alone.cpu_s + 0.2

@@ -11,8 +11,8 @@ from server.monitoring.status.facts import Facts, FutureTimestamp, LeaderFacts, 
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
 from server.protocol.copy_status import CopyStatus
 
-A = NodeFacts(id="a", version="2", is_serving=True, load=0.7)
-B = NodeFacts(id="b", version="2", load=0.9, snapshot_space=SnapshotSpace(80, 100))
+A = NodeFacts(id="a", version="2", is_serving=True, load=0.7, open_fds=80, max_fds=100)
+B = NodeFacts(id="b", version="2", load=0.9, open_fds=9, snapshot_space=SnapshotSpace(80, 100))
 LEADER = LeaderFacts(
     members=[Member("a", is_up=True), Member("b", is_up=True)],
     copies=[CopyStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=900, lost=3, trouble="")],
@@ -49,6 +49,7 @@ def test_all_is_well():
         ({"a": replace(A, is_nats_unresponsive=True)}, "nats_unresponsive", 'node "a"'),
         ({"a": replace(A, are_queue_groups_blocked=True)}, "requests_blocked", 'node "a"'),
         ({"a": replace(A, load=0.71)}, "load", 'node "a"'),
+        ({"b": replace(B, open_fds=81, max_fds=100)}, "descriptors_low", 'node "b"'),
         ({"b": replace(B, shortage="full")}, "disk_low", 'node "b"'),
         ({"b": replace(B, unready="no database")}, "not_ready", 'node "b"'),
         ({"b": replace(B, snapshot_space=SnapshotSpace(81, 100))}, "snapshot_space", 'node "b"'),

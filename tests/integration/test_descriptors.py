@@ -1,0 +1,26 @@
+"""What the server reports when clients use up the file descriptors of the embedded NATS server."""
+
+import resource
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+
+from tests.support.pages import fetch, page, wait_page
+from tests.support.ports import HOST
+from tests.support.server_process import ServerProcess
+
+
+def test_descriptors_of_the_nats_server():
+    """O317: `serverz`, the metrics and the status show the process that is closer to its limit."""
+    with ServerProcess(store="MEMORY", monitoring=True) as server, ExitStack() as stack:
+        (child,) = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
+        resource.prlimit(int(child), resource.RLIMIT_NOFILE, (200, 200))
+        for _ in range(165):
+            client = stack.enter_context(socket.create_connection((HOST, server.port)))
+            client.sendall(b'CONNECT {"verbose":false}\r\n')
+            assert client.recv(4) == b"INFO"
+        shown = page(f"{server.monitoring_url}/streaming/serverz")
+        assert 165 < shown["open_fds"] < shown["max_fds"] == 200
+        assert "process_max_fds 200\n" in fetch(f"{server.monitoring_url}/metrics").text
+        statusz = f"{server.monitoring_url}/streaming/statusz"
+        wait_page(statusz, lambda found: "descriptors_low" in [one["kind"] for one in found["problems"]])
