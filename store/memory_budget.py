@@ -33,6 +33,9 @@ BUDGET_MIN_BYTES: Final = BUDGET_MAX_BYTES // 128
 _UNLIMITED_BYTES: Final = 1 << 60
 """Version 1 of cgroups reports the absence of a limit as a number above this."""
 
+_STATISTICS_FILE: Final = "memory.stat"
+"""In version 1 of cgroups, this file also reports the limits of ancestors that a container cannot see, as on ECS."""
+
 
 def parse_limit(text: str) -> int | None:
     """Return the bytes in a size such as `100MB` or `100Mi`, with the units of options (O5). None if it is invalid."""
@@ -52,12 +55,19 @@ def find_limit(environment: Mapping[str, str], process: Path = Path("/proc/self"
     with suppress(OSError, ValueError):  # there are no cgroups
         for file in _limit_files(process):
             with suppress(OSError, ValueError):  # the file is missing, or contains "max"
-                limits.append(int(file.read_bytes()))
+                limits.append(_read_limit(file))
     return min((limit for limit in limits if limit < _UNLIMITED_BYTES), default=0)
 
 
+def _read_limit(file: Path) -> int:
+    text = file.read_bytes()
+    if file.name == _STATISTICS_FILE:
+        text = text.partition(b"hierarchical_memory_limit ")[2].partition(b"\n")[0]
+    return int(text)
+
+
 def _limit_files(process: Path) -> Iterator[Path]:
-    """Yield the files with the memory limits of the process's cgroup and of its visible ancestors."""
+    """Yield the files with the memory limits of the process's cgroup and of its ancestors."""
     cgroups = {}
     for line in os.fsdecode((process / "cgroup").read_bytes()).splitlines():
         _, controllers, path = line.split(":", 2)
@@ -72,7 +82,10 @@ def _limit_files(process: Path) -> Iterator[Path]:
         root, mount_point = line.split()[3:5]
         # In a container, the root of the mount is the container's own cgroup.
         below = cgroup.relative_to(root) if cgroup and cgroup.is_relative_to(root) else PurePosixPath()
-        yield from (Path(mount_point, level, name) for level in (below, *below.parents) for name in names)
+        levels = [Path(mount_point, level) for level in (below, *below.parents)]
+        yield from (level / name for level in levels for name in names)
+        if " - cgroup " in line:  # only the innermost level: the kernel adds up all cgroups below the one that is read
+            yield next(filter(os.path.isdir, levels), levels[0]) / _STATISTICS_FILE
 
 
 def budget_for(limit_bytes: int) -> int:

@@ -41,16 +41,21 @@ from store.data_classes import dataclass
 from store.encryption.key_file import open_key_file, read_key_file
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
-from store.files.directory import DataDirectory, DirectoryLock, own_directory, stop_original
+from store.files.directory import DataDirectory, DirectoryLock, memory_parent, own_directory, stop_original
 from store.files.system import sync_directory
+from store.files.volume import read_volume
 from store.lmdb import layout
 from store.lmdb.environment import StoreIdentity, read_meta, read_store_identity
+from store.memory_budget import MIB
 from store.store import Callbacks, Store, open_store
 
 logger = logging.getLogger(__name__)
 
 DIVERGED_FILE: Final = "diverged"
 """The empty file in the journal's directory that marks a node whose history differs from the quorum's (O656)."""
+
+MEMORY_SMALL_BYTES: Final = 256 * MIB
+"""The free space below which the MEMORY store causes a warning. A container's /dev/shm has 64 MiB by default."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -153,6 +158,8 @@ def _open(
         store = open_store(
             None, StoreIdentity(options.cluster_id, node_id, incarnation), callbacks, operator_key=operator_key
         )
+        if store.free_bytes() < MEMORY_SMALL_BYTES:
+            _warn_about_small_volume()
         return Data(
             node_id=node_id,
             incarnation=incarnation,
@@ -183,6 +190,19 @@ def _open(
     with explain_access_errors():
         held = lock.held if isinstance(lock, FileLock) else None
         return _open_files(options, loop, callbacks, operator_key, held)
+
+
+def _warn_about_small_volume() -> None:
+    """Warn if its volume limits the MEMORY store, because operators expect only memory to limit it (O886)."""
+    parent = memory_parent()
+    free_bytes = read_volume(parent).free_bytes
+    if free_bytes < MEMORY_SMALL_BYTES:
+        logger.warning(
+            "the MEMORY store is kept in %s, which has only %d MiB free: publishes are refused when it is nearly full;"
+            " enlarge that volume, or set TMPDIR to a larger one",
+            quote(str(parent)),
+            free_bytes // MIB,
+        )
 
 
 def _open_files(

@@ -237,9 +237,7 @@ def private_directory(parent: Path | None = None) -> Iterator[Path]:
     Files that are open at that point remain usable until they are closed, so their space is freed however the process
     exits. On Windows, the directory is removed when the process exits, or at the next start.
     """
-    if parent is None:
-        parent = SHARED_MEMORY if _is_usable_tmpfs(SHARED_MEMORY) else default_parent()
-    directory = TemporaryDirectory(MEMORY_PREFIX, parent)
+    directory = TemporaryDirectory(MEMORY_PREFIX, memory_parent() if parent is None else parent)
     try:
         yield directory.path
     finally:
@@ -247,6 +245,11 @@ def private_directory(parent: Path | None = None) -> Iterator[Path]:
             directory.remove()
         else:
             atexit.register(directory.remove)
+
+
+def memory_parent() -> Path:
+    """Return the directory in which the MEMORY store keeps its unlinked file. Raises OSError."""
+    return SHARED_MEMORY if _is_usable_tmpfs(SHARED_MEMORY) else default_parent()
 
 
 def _is_usable_tmpfs(directory: Path) -> bool:

@@ -196,6 +196,20 @@ async def test_full_memory(tmp_path: Path, channel: str) -> None:
         server.kill()
 
 
+@pytest.mark.skipif(Capability.NAMESPACES in capabilities.missing(), reason="mounting a small file system needs root")
+@pytest.mark.parametrize("mib", [64, 512])
+def test_memory_store_with_a_read_only_root(mib: int) -> None:
+    """O886: only /dev/shm is writable."""
+    read_only = 'for path in /tmp /var/tmp; do mount --rbind $path $path; mount -o remount,bind,ro $path; done'
+    inside = f'{read_only}; mount -t tmpfs -o size={mib}m shm /dev/shm; cd /tmp; unset TMPDIR TEMP TMP; exec "$@"'
+    command = ("unshare", "-m", "sh", "-ec", inside, "sh", *SERVER)
+    environment = {**os.environ, "PYTHONPATH": str(REPOSITORY)}
+    with ServerProcess(store="MEMORY", command=command, environment=environment) as server:
+        warnings = [line for line in server.lines if "[WRN]" in line and "the MEMORY store" in line]
+    assert len(warnings) == (mib == 64)
+    assert all('is kept in "/dev/shm", which has only 63 MiB free' in line for line in warnings)
+
+
 def test_names_that_do_not_resolve(tmp_path: Path) -> None:
     """O241, O412: of the NATS server, the host is named; of routes, too, and then which peers are missing."""
     reason = fatal_line(refused_start(ServerProcess(nats_url=f"nats://{UNKNOWN_HOST}:4222")))

@@ -7,6 +7,8 @@ from store.memory_budget import BUDGET_MAX_BYTES, LIMIT_VARIABLE, MIB, budget_fo
 
 V1 = "cgroup cgroup rw,memory"
 V2 = "cgroup2 cgroup2 rw"
+NONE = 9223372036854771712
+STAT = "cache 1\nhierarchical_memory_limit {}\nhierarchical_memsw_limit 2\ntotal_cache 3"
 
 
 @pytest.mark.parametrize(
@@ -19,7 +21,11 @@ V2 = "cgroup2 cgroup2 rw"
         (V1, "4:memory:/docker/a\n0::/", "/docker/a", {"memory.limit_in_bytes": 100}, 100),
         (V1, "4:memory:/", "/docker/a", {"memory.limit_in_bytes": 100}, 100),
         (V1, "4:cpu,memory:/a\n3:pids:/b", "/", {"a/memory.limit_in_bytes": 100}, 100),
-        (V1, "4:memory:/", "/", {"memory.limit_in_bytes": 9223372036854771712}, 0),
+        (V1, "4:memory:/", "/", {"memory.limit_in_bytes": NONE, "memory.stat": STAT.format(NONE)}, 0),
+        (V1, "4:memory:/ecs/a", "/ecs/a", {"memory.limit_in_bytes": NONE, "memory.stat": STAT.format(100)}, 100),
+        (V1, "4:memory:/a", "/", {"a/memory.stat": STAT.format(100), "memory.stat": STAT.format(NONE)}, 100),
+        (V1, "4:memory:/a", "/", {"memory.stat": STAT.format(100)}, 100),
+        (V1, "4:memory:/", "/", {"memory.limit_in_bytes": 100, "memory.stat": "cache 1"}, 100),
         (V1, "nonsense", "/", {}, 0),
     ],
 )
