@@ -1,11 +1,28 @@
-"""A hatchling build hook that compiles the C modules and records the Git commit. See pyproject.toml."""
+"""A hatchling build hook that compiles the C modules, records the Git commit and adds the spare NATS library."""
 
+import base64
+import hashlib
+import importlib.metadata
 import runpy
 import tempfile
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+LIBRARY = "asyncio-nats-client"
+
+
+def spare_library() -> dict[str, str]:
+    """Map the library's modules and licence to their paths in the wheel. server/nats/library.py explains the copy."""
+    files = {}
+    for file in importlib.metadata.files(LIBRARY) or ():
+        if file.suffix == ".py" or file.name == "LICENSE":
+            digest = base64.urlsafe_b64encode(hashlib.new(file.hash.mode, file.read_binary()).digest())
+            if digest.decode().rstrip("=") != file.hash.value:
+                raise RuntimeError(f"{file} of {LIBRARY} was overwritten: reinstall it, or build with isolation")
+            files[str(file.locate())] = f"nats_streaming_spare/{file if file.suffix else file.name}"
+    return files
 
 
 class BuildHook(BuildHookInterface):
@@ -21,6 +38,8 @@ class BuildHook(BuildHookInterface):
             names += modules
             build_data.update(infer_tag=True, pure_python=False)
         build_data["force_include"].update({str(scratch / name): name for name in names})
+        if self.target_name == "wheel":
+            build_data["force_include"].update(spare_library())
         if self.target_name == "wheel" and not is_editable:  # for `stan-admin manual`
             build_data["force_include"][str(Path(self.root, "docs", "operate"))] = "server/admin/pages"
 

@@ -1,6 +1,6 @@
 """Installs this project's packages and commands into the current Python environment. The Dockerfiles run this script.
 
-It is equivalent to `pip install .`, but needs no tools for building a wheel.
+It is equivalent to `pip install .`, but needs no tools for building a wheel, and omits the spare NATS library.
 """
 
 # ruff: noqa: INP001  this file is a script, not part of a package
@@ -31,10 +31,11 @@ def main() -> int:
         c_modules["build_in_place"](Path.cwd())
     except c_modules["CompileError"] as error:
         print(c_modules["warning"](error), file=sys.stderr)
-    for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]:
-        shutil.copytree(package, library / package)
+    for name in project["tool"]["hatch"]["build"]["targets"]["wheel"]["only-include"]:
+        is_package = Path(name).is_dir()
+        (shutil.copytree if is_package else shutil.copy)(name, library / name)
         # The directory is read-only at run time, and startup takes twice as long without cached bytecode.
-        if not compileall.compile_dir(library / package, quiet=1):
+        if not (compileall.compile_dir if is_package else compileall.compile_file)(library / name, quiet=1):
             return 1
     shutil.copytree("docs/operate", library / "server" / "admin" / "pages")  # for `stan-admin manual`
     names = runpy.run_path(str(library / "server" / "version.py"))

@@ -13,17 +13,15 @@ from collections.abc import Callable, Mapping
 from dataclasses import field, replace
 from typing import Any, Final
 
-import nats.aio.client
-from nats.aio.errors import ErrAuthorization, NatsError
-
 from server.config.client_tls import ClientTls
 from server.errors import ConfigError, NatsUnavailableError, OptionError
 from store.data_classes import dataclass
 
-from . import compat, tls
+from . import compat, library, tls
 from .address import Address, Login
 from .control import PING, STEP_TIMEOUT_S, connect_line
 from .credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile, UserKey
+from .library import ErrAuthorization, NatsError
 
 NO_SERVERS: Final = "nats: no servers available for connection"
 """Error message for when every address refuses the connection (O241)."""
@@ -135,7 +133,7 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
 
     Raises SelfCheckError if the installed library is not the supported version.
     """
-    compat.install(nats.aio.client)
+    compat.install(library.client)
     try:
         key = security.key_file.read() if security.key_file is not None else None
         context = security.tls_context()
@@ -181,7 +179,7 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
         raise DialError(_error_message(error, client), is_refused=isinstance(error, ConnectionRefusedError)) from error
 
 
-class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is not typed
+class _Client(library.client.Client):  # type: ignore[misc]  # the library is not typed
     """The library's client, modified to send this server's CONNECT line and to stop reading after the handshake."""
 
     _io_reader: Any
@@ -204,7 +202,7 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
         if not self._tls_first:
             return
         loop = asyncio.get_running_loop()
-        reader = asyncio.StreamReader(limit=nats.aio.client.DEFAULT_BUFFER_SIZE)
+        reader = asyncio.StreamReader(limit=library.client.DEFAULT_BUFFER_SIZE)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport = await loop.start_tls(
             self._io_writer.transport,

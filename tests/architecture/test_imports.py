@@ -12,13 +12,12 @@ import pytest
 from server.admin.main import COMMANDS
 from tests.architecture.checkout import PACKAGES, ROOT
 
-SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
 ENTRY_POINTS = {
     "server.__main__",
     "server.admin.__main__",
     "server.cli.alive_command",
     "server.nats.embedded.launcher",
-    *(target.partition(":")[0] for target in SCRIPTS.values()),
+    *re.findall(r"from (\S+) import main", (ROOT / "nats_streaming_commands.py").read_text(encoding="utf-8")),
     *(f"server.admin.{target.partition(':')[0]}" for target in COMMANDS.values()),
 }
 

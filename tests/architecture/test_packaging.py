@@ -14,6 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from server.nats.library import SPARE_PACKAGE
 from server.version import COMMIT_FILE, checked_out
 from store.build_record import RECORD, SUFFIX
 from store.compiled import IS_PYTHON_FORCED
@@ -51,6 +52,12 @@ def test_required_packages_are_declared() -> None:
     """The design rests on these five (CONTRIBUTING.md, "Dependencies")."""
     declared = {Requirement(text).name for text in project()["project"]["dependencies"]}
     assert declared >= {"asyncio-nats-client", "lmdb", "protobuf", "pydantic", "pysyncobj"}
+
+
+def test_the_spare_library_has_the_required_version() -> None:
+    """The build copies the version of asyncio-nats-client that the server requires."""
+    (pin,) = (line for line in project()["project"]["dependencies"] if line.startswith("asyncio-nats-client"))
+    assert pin in project()["build-system"]["requires"]
 
 
 @pytest.mark.parametrize("name", LOCKS)
@@ -100,7 +107,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.slow
 def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
-    """The wheel has exactly the three packages at its top level, and contains all of their files."""
+    """The wheel has all files of the three packages, the entry points, and the spare NATS library with its licence."""
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = {relative(path) for path in files(*PACKAGES, suffix="") if path.is_file()}
@@ -111,8 +118,9 @@ def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
     expected |= {f"server/admin/pages/{path.relative_to(manual)}" for path in manual.rglob("*.md")}
     if checked_out(ROOT):
         expected.add(f"server/{COMMIT_FILE}")
-    assert {name.split("/")[0] for name in names} == set(PACKAGES)
-    assert names == expected
+    spare = {name for name in names if name.startswith(f"{SPARE_PACKAGE}/")}
+    assert spare >= {f"{SPARE_PACKAGE}/LICENSE", f"{SPARE_PACKAGE}/nats/aio/client.py"}
+    assert names - spare == expected | {"nats_streaming_commands.py"}
 
 
 @pytest.mark.slow
@@ -143,8 +151,8 @@ def test_wheel_installs_the_commands_and_the_licence(wheel: Path) -> None:
     """The distribution brings the console commands and its licence text."""
     with zipfile.ZipFile(wheel) as archive:
         names = {name.split("/", 1)[1]: name for name in archive.namelist() if ".dist-info/" in name}
-        assert b"nats-streaming-server = server.cli.main:main" in archive.read(names["entry_points.txt"])
-        assert b"stan-admin = server.admin.main:main" in archive.read(names["entry_points.txt"])
+        assert b"nats-streaming-server = nats_streaming_commands:server" in archive.read(names["entry_points.txt"])
+        assert b"stan-admin = nats_streaming_commands:admin" in archive.read(names["entry_points.txt"])
         assert b"Apache License" in archive.read(names["licenses/LICENSE"])
 
 

@@ -200,7 +200,7 @@ async def test_full_memory(tmp_path: Path, channel: str) -> None:
 @pytest.mark.parametrize("mib", [64, 512])
 def test_memory_store_with_a_read_only_root(mib: int) -> None:
     """O886: only /dev/shm is writable."""
-    read_only = 'for path in /tmp /var/tmp; do mount --rbind $path $path; mount -o remount,bind,ro $path; done'
+    read_only = "for path in /tmp /var/tmp; do mount --rbind $path $path; mount -o remount,bind,ro $path; done"
     inside = f'{read_only}; mount -t tmpfs -o size={mib}m shm /dev/shm; cd /tmp; unset TMPDIR TEMP TMP; exec "$@"'
     command = ("unshare", "-m", "sh", "-ec", inside, "sh", *SERVER)
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY)}

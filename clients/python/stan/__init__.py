@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
+from stan import _installation  # noqa: F401  must run before nats-py is used
 from stan.aio.client import Client, Msg, Subscription
 from stan.aio.connection import CONNECT_S, DEFAULT_URL, Connection
 from stan.aio.errors import StanError
