@@ -34,6 +34,8 @@ class AppendEntries:
     """The leader's leadership ID, or 0 if it has none."""
     history: bytes = b""
     """Sent only while the leader probes the follower."""
+    is_patient: bool = False
+    """Whether the follower responds slowly, and should stretch its timeouts (`raft.consensus.lease`)."""
 
 
 @dataclass(slots=True)
@@ -50,6 +52,8 @@ class AppendResponse:
     round: int
     is_success: bool
     is_rejection: bool
+    is_patient: bool = False
+    """Whether the follower has stretched its timeouts, so that the leader may stretch its lease."""
 
 
 @dataclass(frozen=True, slots=True)

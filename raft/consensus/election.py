@@ -8,6 +8,7 @@ Rules (Raft dissertation, sections 9.6 and 4.2.3):
 - Only members of the configuration can cast a vote or pre-vote, and each counts once.
 """
 
+import math
 from dataclasses import field
 
 from raft.membership import Configuration, Member
@@ -50,8 +51,11 @@ class Stickiness:
     heard_s: float
     """The clock time at which this node last heard from a leader, or initially the time at which it started."""
 
+    promised_s: float = -math.inf
+    """The clock time until which this node has promised a leader to be patient."""
+
     def holds(self, now: float) -> bool:
-        return now - self.heard_s < self.election_min_s
+        return now - self.heard_s < self.election_min_s or now < self.promised_s
 
 
 def is_up_to_date(last_term: int, last_index: int, own_term: int, own_index: int) -> bool:

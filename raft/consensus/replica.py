@@ -46,7 +46,7 @@ from store.memory_budget import scaled
 from .catch_up import LAG_MAX_TIMEOUTS, CatchUp
 from .election import Ballot, Stickiness, is_up_to_date
 from .history_check import HistoryCheck
-from .lease import confirmed_until
+from .lease import Voters
 from .sender import LogSender
 
 logger = logging.getLogger(__name__)
@@ -89,6 +89,10 @@ class Replica:
         self._pre_votes = Ballot()
         self._votes = Ballot()
         self._stickiness = Stickiness(timing.election_min_s, clock())
+        self.is_patient = False
+        """Whether this follower has stretched its timeouts at the leader's request."""
+        if log and log[-1].index > 1 and timing.stretch > 1:  # the previous process may have made a promise
+            self._stickiness.promised_s = clock() + timing.stretch * timing.election_min_s
         self._catch_up = CatchUp()
         self._sample_due_s = float("-inf")  # the leader's commit index is sampled once per heartbeat interval
         self.sender: LogSender | None = None
@@ -162,16 +166,15 @@ class Replica:
     @property
     def lease_until_s(self) -> float:
         """The clock time at which this leader's lease expires (B401)."""
+        return self.voters.lease_until_s(self._timing)
+
+    @property
+    def voters(self) -> Voters:
+        """What this leader knows of the other voters. On any other node, they have confirmed nothing."""
         sender, configuration = self.sender, self.configuration
         if sender is None or configuration is None:
-            return float("-inf")
-        found = (sender.find(member) for member in configuration.members)
-        return confirmed_until(
-            (progress.confirmed_s for progress in found if progress is not None),
-            majority=configuration.majority,
-            is_member=self.is_voter,
-            lease_s=self._timing.lease_s,
-        )
+            return Voters([], 1, is_member=False)
+        return Voters([*filter(None, map(sender.find, configuration.members))], configuration.majority, self.is_voter)
 
     def resign(self) -> None:
         """Step down by moving to the next term without voting.
@@ -245,8 +248,8 @@ class Replica:
             consensus.postpone_election()
         elif self.is_alone or consensus.is_taking_over:
             consensus.elect(self.history_check.encode(configuration))
-        elif self._clock() < self._defers_until_s:
-            consensus.postpone_election()
+        elif self._clock() < (earliest_s := max(self._defers_until_s, self._stickiness.promised_s)):
+            consensus.postpone_election(earliest_s)
         else:
             consensus.postpone_election()
             self._pre_votes.open(consensus.term, self.me)
@@ -336,7 +339,7 @@ class Replica:
                     self.consensus.term_seen(member, message.term)
             case Dispute():
                 if self.sender is not None:
-                    self.sender.disputed(member, message, self.lease_until_s - self._timing.lease_s)
+                    self.sender.disputed(member, message, self.voters.confirmed_s)
             case Overruled():
                 if message.leadership == self.history_check.disputed != self.history_check.followed:
                     self.diverge()
@@ -369,14 +372,24 @@ class Replica:
         if message.leadership != self.history_check.followed and not self._accepts_history(member, message):
             return False
         self._included(term)
-        self._stickiness.heard_s = self._clock()
-        self._pre_votes.close()
+        if isinstance(message, AppendEntries) and message.is_patient is not self.is_patient:
+            # A promise needs a log on disk, by which the next process knows that there may have been one.
+            self.is_patient = message.is_patient and self._timing.stretch > 1 and self._log.durable_index > 1
+            self.consensus.stretch_timeouts(self._timing.stretch if self.is_patient else 1.0)
+        self._hear_leader()
         return True
+
+    def _hear_leader(self) -> None:
+        self._stickiness.heard_s = now = self._clock()
+        if self.is_patient:
+            self._stickiness.promised_s = now + self._timing.stretch * self._timing.election_min_s
+        self._pre_votes.close()
 
     def _accepts_history(self, member: Member, message: AppendEntries | SnapshotOffer) -> bool:
         """Dispute a new leader that lacks a committed entry. Otherwise drop the entries it lacks, and follow it."""
         history, committed = decode_history(message.history), self.consensus.commit_index
         if message.leadership and not history:  # the rejection makes the leader probe
+            self._hear_leader()  # it also renews the lease
             self._ports.send(member, AppendResponse(self.consensus.term, committed + 1, message.round, False, True))
             return False
         conflict = self.history_check.first_conflict(history, committed)
@@ -405,8 +418,7 @@ class Replica:
         """
         if self.consensus.is_leader or member != self.consensus.leader:
             return False
-        self._stickiness.heard_s = self._clock()
-        self._pre_votes.close()
+        self._hear_leader()
         self.consensus.postpone_election()
         return True
 
@@ -571,6 +583,8 @@ class Replica:
                 commit_index=lambda: self.consensus.commit_index,
                 clock=self._clock,
                 history=self.history_check.followed_history,
+                slow_round_trip_s=self._timing.slow_round_trip_s,
+                is_distant=self.is_patient,
             )
             self._set_sender_members()
         self.sender.send(is_heartbeat=True)

@@ -44,6 +44,9 @@ APPEND_ENTRIES_MAX: Final = 512
 IN_FLIGHT_TIMEOUT_S: Final = 1.0
 """The time without a response after which the appends in flight are presumed lost, and the follower is probed."""
 
+SAMPLE_WEIGHT: Final = 0.125
+"""The weight of each response in a follower's average round trip, as in TCP."""
+
 ROUNDS_KEPT: Final = 1024
 """The maximum number of unanswered messages per follower whose send times are kept for computing the lease."""
 
@@ -93,6 +96,10 @@ class MemberProgress:
     """The clock time of the follower's last response of any kind, or initially the time this record was created."""
     confirmed_s: float = -1.0
     """The send time of the latest message that the follower has answered, or -1 if none. The lease is based on it."""
+    patient_s: float = -math.inf
+    """Like `confirmed_s`, but only for the responses of a patient follower."""
+    round_trip_s: float = 0.0
+    """A moving average of the time that the follower takes to respond, or 0 before its first response."""
     disputed_s: float = math.inf
     """The clock time of the follower's first `Dispute` since it connected, or infinity."""
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
@@ -109,6 +116,18 @@ class MemberProgress:
 
     def __post_init__(self) -> None:
         self.barrier = self.round
+
+    def confirm(self, answer: AppendResponse) -> None:
+        """Record that the follower has received the messages up to `answer.round`, as it reported at `heard_s`."""
+        sent_s = self.sent_s
+        if not sent_s or sent_s[0][0] > answer.round:
+            return
+        while sent_s and sent_s[0][0] <= answer.round:
+            self.confirmed_s = sent_s.popleft()[1]
+        if answer.is_patient:
+            self.patient_s = self.confirmed_s
+        weight = SAMPLE_WEIGHT if self.round_trip_s else 1.0
+        self.round_trip_s += weight * (self.heard_s - self.confirmed_s - self.round_trip_s)
 
     def probe(self) -> None:
         """Start probing. The appends in flight are treated as lost, and their responses as stale."""
@@ -129,7 +148,7 @@ class MemberProgress:
 class LogSender:
     """Replicates the leader's log to all followers during one term."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # keyword-only collaborators
         self,
         *,
         log: Log,
@@ -139,8 +158,16 @@ class LogSender:
         commit_index: Callable[[], int],
         clock: Callable[[], float],
         history: History = (),
+        slow_round_trip_s: float = math.inf,
+        is_distant: bool = False,
     ) -> None:
-        """`history` ends with this leadership, or is empty if the leader records none."""
+        """`history` ends with this leadership, or is empty if the leader records none.
+
+        A follower whose round trip exceeds `slow_round_trip_s` is asked to be patient. With `is_distant`, so is one
+        that has not responded yet.
+        """
+        self._slow_round_trip_s = slow_round_trip_s
+        self._is_distant = is_distant
         self._first_index, _, self._leadership = history[-1] if history else (0, 0, 0)
         self._history = encode_history(history)
         self._log = log
@@ -208,8 +235,7 @@ class LogSender:
         last = self._log[-1].index
         if answer.round > progress.round or answer.next_index - 1 > last:
             return progress  # this leader sent no such message
-        while progress.sent_s and progress.sent_s[0][0] <= answer.round:
-            progress.confirmed_s = progress.sent_s.popleft()[1]
+        progress.confirm(answer)
         if answer.is_success or answer.is_rejection:
             while progress.in_flight and progress.in_flight[0][0] <= answer.round:
                 progress.in_flight_bytes -= progress.in_flight.popleft()[1]
@@ -287,6 +313,8 @@ class LogSender:
             )
             if progress.is_probing:
                 message.history = self._history
+            round_trip_s = progress.round_trip_s
+            message.is_patient = round_trip_s > self._slow_round_trip_s if round_trip_s else self._is_distant
             self._send(progress.member, message)
             must_send = False
 

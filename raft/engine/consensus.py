@@ -279,10 +279,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         # The own vote may count before its fsync, because the vote requests and every commit wait for that fsync.
         self._receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
 
-    def postpone_election(self) -> None:
-        """Restart the election timeout with a new random duration."""
-        shortest, longest = self._timing.election_min_s, self._timing.election_max_s
-        self._set_election_deadline(self._clock() + shortest + (longest - shortest) * self._random.random())
+    def postpone_election(self, earliest_s: float | None = None) -> None:
+        """Restart the election timeout with a new random duration, whose minimum ends at `earliest_s` if given."""
+        shortest, longest = self.conf.raftMinTimeout, self.conf.raftMaxTimeout
+        earliest_s = self._clock() + shortest if earliest_s is None else earliest_s
+        self._set_election_deadline(earliest_s + (longest - shortest) * self._random.random())
+
+    def stretch_timeouts(self, factor: float) -> None:
+        """Make further election timeouts `factor` times as long as the configured ones."""
+        self.conf.raftMinTimeout = factor * self._timing.election_min_s
+        self.conf.raftMaxTimeout = factor * self._timing.election_max_s
 
     def _set_election_deadline(self, deadline_s: float) -> None:
         self._SyncObj__raftElectionDeadline = deadline_s

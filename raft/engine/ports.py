@@ -1,5 +1,6 @@
 """The types that `Consensus` shares with its callers: roles, timeouts, and what it needs from its node. Pure."""
 
+import math
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Protocol, TypeAlias
@@ -43,6 +44,8 @@ class Timing:
 
     `quorum_silence_s` is how long a leader keeps its role without hearing from a quorum. If a quorum responds within
     that time, the leader resumes serving.
+
+    For a follower that responds slowly, the election timeouts and the lease are `stretch` times as long.
     """
 
     election_min_s: float = 0.6
@@ -50,6 +53,7 @@ class Timing:
     heartbeat_s: float = 0.15
     lease_s: float = 0.5
     quorum_silence_s: float = 2.0
+    stretch: float = 1.0
 
     def __post_init__(self) -> None:
         if not 0 < 3 * self.heartbeat_s < self.election_min_s < self.election_max_s:
@@ -58,6 +62,18 @@ class Timing:
             raise ValueError(f"{self}: allowed: heartbeat_s < lease_s < election_min_s")
         if not self.lease_s <= self.quorum_silence_s:
             raise ValueError(f"{self}: allowed: lease_s <= quorum_silence_s")
+        if self.stretch < 1:
+            raise ValueError(f"{self}: allowed: stretch >= 1")
+
+    @property
+    def slow_round_trip_s(self) -> float:
+        """The round trip above which a follower is asked to stretch its timeouts, well before the lease would lapse."""
+        return self.lease_s - 2 * self.heartbeat_s if self.stretch > 1 else math.inf
+
+    @property
+    def round_trip_max_s(self) -> float:
+        """The longest round trip with which heartbeats keep the lease valid."""
+        return self.stretch * self.lease_s - self.heartbeat_s
 
 
 class ConsensusPorts(Protocol):

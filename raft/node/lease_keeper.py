@@ -29,6 +29,7 @@ class LeaseKeeper:
         self._replica = replica
         self._loop = loop
         self._renewal_threshold_s = RENEWAL_THRESHOLD * timing.lease_s
+        self._round_trip_max_s = timing.round_trip_max_s
         self._events = events
         self._wakeup = Wakeup(loop, self.update)
         self._is_serving = False
@@ -44,6 +45,11 @@ class LeaseKeeper:
         Only then may a follower block its event loop on a disk write.
         """
         return not self._is_serving and self._loop.time() > self._ended_s + DRAIN_S
+
+    @property
+    def excessive_round_trip_s(self) -> float:
+        round_trip_s = self._replica.voters.round_trip_s
+        return round_trip_s if round_trip_s > self._round_trip_max_s else 0.0
 
     def is_confirmed(self) -> bool:
         return not self.is_suspended and self._loop.time() < self._until_s
@@ -84,6 +90,10 @@ class LeaseKeeper:
             self._events.on_suspended()
         elif self.is_suspended:
             logger.warning("no majority confirms this leader: not serving clients until quorum is restored")
+            if round_trip_s := self.excessive_round_trip_s:
+                logger.warning(
+                    "a round trip to a quorum takes %.2f s: raise raft_lease_timeout on all nodes", round_trip_s
+                )
             self._events.on_suspended()
         else:
             logger.info("a majority confirms this leader again: resuming service to clients")

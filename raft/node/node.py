@@ -172,6 +172,11 @@ class RaftNode:
         return self._lease.is_confirmed()
 
     @property
+    def round_trip_s(self) -> float:
+        """The time in which a quorum responds to this leader, or 0 if that is unknown."""
+        return self._replica.voters.round_trip_s
+
+    @property
     def leader(self) -> Member | None:
         return self._consensus.leader
 
@@ -218,6 +223,7 @@ class RaftNode:
             snapshot_status="" if self._exchange is None else self._exchange.status,
             is_serving=self._leader_role.is_serving,
             is_suspended=self._lease.is_suspended,
+            excessive_round_trip_s=self._lease.excessive_round_trip_s,
             members=() if self.configuration is None else self.configuration.node_ids,
             last_index=self._consensus.last_index,
             durable_index=self._log.durable_index,
@@ -347,6 +353,8 @@ class RaftNode:
         Proposals that are still uncommitted complete as `Unknown`. The caller must close the log and the writer.
         """
         self._leader_role.is_stopped = True
+        if self.leader is not None and self._consensus.has_committed_unapplied:  # a follower may have postponed them
+            self._driver.tick_soon()
         await self._driver.wait_idle()
         self._end()
 
@@ -469,6 +477,8 @@ class RaftNode:
     def send_now(self, member: Member, message: Message) -> None:
         """Send `message` to `member` at once, without first waiting for the Raft log to be fsynced."""
         if self._peers is not None:
+            if self._replica.is_patient and isinstance(message, AppendResponse):
+                message.is_patient = True
             self._peers.send(member, message)
             self._driver.step_soon()
 

@@ -47,6 +47,8 @@ class NodeStatistics:
     ticks: int
     writes: int
     peers: tuple[PeerStatistics, ...]
+    excessive_round_trip_s: float = 0.0
+    """The time in which a quorum responds to this leader if that is too long for the lease, and otherwise 0."""
     is_member: bool = True
     """False for a node that was removed, or is still joining."""
     is_in_sync: bool = True

@@ -140,6 +140,7 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
     target.previous_term = message.previous_term
     target.round = message.round
     target.leadership = message.leadership
+    target.is_patient = message.is_patient
     if message.history:
         target.history = message.history
     commands, _, terms = zip(*entries, strict=True) if entries else ((), (), ())
@@ -190,7 +191,9 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
             )
         entries.append(LogEntry(command, index, entry_term))
         start = end
-    return AppendEntries(term, commit_index, previous_index, previous_term, round_number, entries, leadership, history)
+    return AppendEntries(
+        term, commit_index, previous_index, previous_term, round_number, entries, leadership, history, head.is_patient
+    )
 
 
 def _check_terms(terms: list[int], previous: int, last: int) -> None:

@@ -42,7 +42,7 @@ class MessageHead(_message.Message):
     def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., overruled: _Optional[_Union[Overruled, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
-    __slots__ = ("term", "commit_index", "previous_index", "previous_term", "round", "terms", "sizes", "leadership", "history")
+    __slots__ = ("term", "commit_index", "previous_index", "previous_term", "round", "terms", "sizes", "leadership", "history", "is_patient")
     TERM_FIELD_NUMBER: _ClassVar[int]
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -52,6 +52,7 @@ class AppendEntries(_message.Message):
     SIZES_FIELD_NUMBER: _ClassVar[int]
     LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    IS_PATIENT_FIELD_NUMBER: _ClassVar[int]
     term: int
     commit_index: int
     previous_index: int
@@ -61,21 +62,24 @@ class AppendEntries(_message.Message):
     sizes: _containers.RepeatedScalarFieldContainer[int]
     leadership: int
     history: bytes
-    def __init__(self, term: _Optional[int] = ..., commit_index: _Optional[int] = ..., previous_index: _Optional[int] = ..., previous_term: _Optional[int] = ..., round: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., leadership: _Optional[int] = ..., history: _Optional[bytes] = ...) -> None: ...
+    is_patient: bool
+    def __init__(self, term: _Optional[int] = ..., commit_index: _Optional[int] = ..., previous_index: _Optional[int] = ..., previous_term: _Optional[int] = ..., round: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., leadership: _Optional[int] = ..., history: _Optional[bytes] = ..., is_patient: _Optional[bool] = ...) -> None: ...
 
 class AppendResponse(_message.Message):
-    __slots__ = ("term", "next_index", "round", "is_success", "is_rejection")
+    __slots__ = ("term", "next_index", "round", "is_success", "is_rejection", "is_patient")
     TERM_FIELD_NUMBER: _ClassVar[int]
     NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
     IS_SUCCESS_FIELD_NUMBER: _ClassVar[int]
     IS_REJECTION_FIELD_NUMBER: _ClassVar[int]
+    IS_PATIENT_FIELD_NUMBER: _ClassVar[int]
     term: int
     next_index: int
     round: int
     is_success: bool
     is_rejection: bool
-    def __init__(self, term: _Optional[int] = ..., next_index: _Optional[int] = ..., round: _Optional[int] = ..., is_success: _Optional[bool] = ..., is_rejection: _Optional[bool] = ...) -> None: ...
+    is_patient: bool
+    def __init__(self, term: _Optional[int] = ..., next_index: _Optional[int] = ..., round: _Optional[int] = ..., is_success: _Optional[bool] = ..., is_rejection: _Optional[bool] = ..., is_patient: _Optional[bool] = ...) -> None: ...
 
 class VoteRequest(_message.Message):
     __slots__ = ("term", "last_index", "last_term", "is_forced", "history")

@@ -89,10 +89,10 @@ class ClusterNode:
             announced=lambda: {} if self._node is None else self._node.feature_levels(),
             is_cluster_group=bool(options.group),
         )
-        secret = options.secret.get_secret_value()
+        self.secret = options.secret.get_secret_value().encode()
         self.network = Network(
             cluster_id=cluster_id,
-            secret=secret.encode() if secret else None,
+            secret=self.secret or None,
             carrier=self.link,
             new_session=self._new_session,
             settings_digest=lambda: self._limits_digest,
@@ -120,7 +120,7 @@ class ClusterNode:
             self.link,
             node,
             lambda: self._data.store.state,
-            secret=self._options.secret.get_secret_value().encode(),
+            secret=self.secret,
             ping_subject=self._ping_subject,
             on_fatal=self._on_fatal,
         )

@@ -28,6 +28,12 @@ It keeps leadership from rotating constantly if every node has the same fault. O
 TRANSFER_TIMEOUT_S: Final = 2.0
 """Time that another node has to take over, in seconds. After that, this node steps down in any case."""
 
+PREFERRED_TIMEOUT_S: Final = 1.0
+"""Time that the node which holds the clients' requests has to take over, before any other node may."""
+
+STOP_WAIT_S: Final = 6.0
+"""The longest time for which a shutdown waits for a transfer in progress."""
+
 SUCCESSOR_LAG_MAX: Final = 1000
 """Maximum number of log entries by which the target of an operator's leadership transfer may lag.
 
@@ -52,10 +58,13 @@ class StepDown:
         node: RaftNode,
         loop: asyncio.AbstractEventLoop,
         *,
-        end_leadership: Callable[[], Awaitable[None]],
+        end_leadership: Callable[[str], Awaitable[bool]],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        """`end_leadership` is awaited before each transfer, to finish client requests and stop serving."""
+        """`end_leadership` is awaited before each transfer, to finish client requests and stop serving.
+
+        It receives the ID of the intended successor, and returns whether that node is holding the later requests.
+        """
         self._node = node
         self._loop = loop
         self._end_leadership = end_leadership
@@ -94,9 +103,10 @@ class StepDown:
         self._task = self._loop.create_task(self._run(node_id, done))
 
     async def stop(self) -> None:
-        """Cancel any transfer in progress and refuse further ones, because the node is shutting down."""
+        """Finish any transfer in progress and refuse further ones, because the node is shutting down."""
         self._next_s = float("inf")
         if self._task is not None:
+            await asyncio.wait([self._task], timeout=STOP_WAIT_S)
             self._task.cancel()
             with suppress(asyncio.CancelledError):
                 await self._task
@@ -113,6 +123,11 @@ class StepDown:
             for peer in statistics.peers
             if peer.is_up and peer.node_id in statistics.members and peer.node_id not in full
         }
+
+    def successor(self) -> str:
+        """Return the ID of the member that is best placed to take over, or "" if there is none."""
+        lags = self._successors()
+        return min(lags, key=lags.__getitem__, default="")
 
     def _full_ids(self) -> set[str]:
         """Return the IDs of the other members that report a full disk (O609)."""
@@ -144,10 +159,13 @@ class StepDown:
     async def _run(self, node_id: str = "", done: MembershipCallback = lambda _error: None) -> None:
         term = self._node.term
         try:
-            await self._end_leadership()
+            successor = node_id or self.successor()
+            is_holding = await self._end_leadership(successor)
             if self._node.term != term:  # leadership was already lost, and a later one must not be ended
                 done(LEADERSHIP_LOST)
                 return
+            if is_holding and not node_id:
+                await self._node.transfer(PREFERRED_TIMEOUT_S, node_id=successor)
             await self._node.transfer(TRANSFER_TIMEOUT_S, keep_running=True, node_id=node_id)
             done(None)
         except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node

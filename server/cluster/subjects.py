@@ -55,6 +55,10 @@ class RaftSubjects:
         """The subject on which followers forward the requests from their local sockets to the leader (O871)."""
         return self.node("local/request")
 
+    def handover(self, node_id: str) -> str:
+        """Return the subject on which a node learns that it is to be the next leader (B467)."""
+        return self.node(f"handover/{node_id}")
+
     @property
     def takeover(self) -> str:
         """The subject on which nodes agree whose data to import (O807), and find other clusters (O809)."""

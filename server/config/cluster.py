@@ -45,6 +45,9 @@ ORIGINAL_TIMEOUTS_NS: Final = {
 }
 """The default Raft timeouts of the original, in nanoseconds (O172)."""
 
+_STRETCH: Final = 2.0
+"""The factor by which the default timeouts grow for a distant node, which makes the lease as long as the original's."""
+
 _NAME_ALLOWED: Final = f"at most {NAME_MAX_BYTES} bytes without slashes"
 
 
@@ -179,6 +182,7 @@ class ClusterOptions(Frozen):
             lease_s=lease_ns / SECOND_NS,
             # With long timeouts, stepping down before the others can elect a leader would only prolong the outage.
             quorum_silence_s=max(_QUORUM_SILENCE_MIN_NS, election_max_ns) / SECOND_NS,
+            stretch=1.0 if ORIGINAL_TIMEOUTS_NS.keys() & self.model_fields_set else _STRETCH,
         )
 
     def warnings(self) -> tuple[str, ...]:

@@ -12,11 +12,12 @@ from raft.node import RaftNode
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.clock import clock_functions
 from server.cluster.feature_level import FeatureLevel
-from server.cluster.step_down import TRANSFER_TIMEOUT_S, StepDown
+from server.cluster.step_down import PREFERRED_TIMEOUT_S, TRANSFER_TIMEOUT_S, StepDown
 from server.errors import NatsUnavailableError
 from server.extensions.port import BuildExtensions
 from server.nats.lobby import Lobby
 from server.node import banner
+from server.node.handover import Handover
 from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
@@ -100,6 +101,7 @@ class RaftRole:
         self._space = SpaceGuard(data, self.raft, router, loop, reloader)
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
+        self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
         self._apply_limits()
 
     @property
@@ -133,12 +135,19 @@ class RaftRole:
         """Finish the client requests in progress, transfer leadership and close the Raft node."""
         self._space.stop()
         await self.step_down.stop()
-        await self._end_leadership()
+        if self._handover is not None:
+            self._handover.stop()
+        successor = self.step_down.successor()
+        is_holding = await self._end_leadership(successor)
         if self._cluster is not None:
             await self._cluster.stop()
         if not self._shutdown.is_fatal:
             if self._cluster is not None:
+                if is_holding:
+                    await self.raft.transfer(PREFERRED_TIMEOUT_S, node_id=successor)
                 await self.raft.transfer(TRANSFER_TIMEOUT_S)
+            if self._handover is not None:
+                await self._handover.wait()
             await self.raft.close()
 
     def durable(self, index: int) -> None:
@@ -189,6 +198,7 @@ class RaftRole:
     async def _promote(self, term: int) -> None:
         store, ft_group = self._data.store, self._ft_group
         wall_ns, monotonic_ns = clock_functions()
+        held = None if self._handover is None else self._handover.take(term)
         try:
             self._space.leading()
             self._router.leadership = leadership = Leadership(
@@ -204,6 +214,7 @@ class RaftRole:
                     extensions=self._extensions,
                     feature_level=self.level,
                     lobby=self._lobby,
+                    held=held,
                     missed=None if self._exchange is None else self._exchange.missed,
                     is_clustered=self._cluster is not None,
                     lease=self.raft if ft_group is None else FtLease(self.raft, ft_group),
@@ -215,6 +226,8 @@ class RaftRole:
                 )
             )
             await leadership.begin()
+            if self._handover is not None and held is not None:
+                leadership.when_answered(self._handover.answered)
             if self._watch is not None:
                 self._watch.on_leadership_gained()
             if self._lobby is not None:
@@ -267,23 +280,42 @@ class RaftRole:
             self._is_damage_logged = True
             logger.error("unreadable messages are blocking their subscribers: %s", advice)
 
-    async def _end_leadership(self) -> None:
-        """End the leadership, first finishing the client requests in progress if entries can still be committed."""
+    async def _end_leadership(self, successor: str) -> bool:
+        """End the leadership, first finishing the client requests in progress if entries can still be committed.
+
+        Return whether the node `successor` holds the later requests, and will serve them if it is elected next.
+        """
         if self._promotion is not None:
             self._promotion.cancel()
             await asyncio.wait([self._promotion])
         leadership, store = self._router.leadership, self._data.store
         if leadership is None or self._shutdown.is_fatal:
-            return
+            return False
         if (store.is_commit_point and store.write_error) or not self.raft.is_confirmed:
             leadership.end()  # nothing can be committed
-            return
+            return False
+        handover = self._handover
+        if not (successor and leadership.is_serving and handover):
+            await self._stop_cleanly(leadership)
+            return False
+        term, served = self.raft.term, self._router.parser.record()
+        is_holding = await handover.announce(successor, [*leadership.listener.subscriptions.values()])
+        if is_holding:
+            await leadership.until_no_request_waits()
+        return await self._stop_cleanly(leadership) and is_holding and await handover.complete(successor, term, served)
+
+    async def _stop_cleanly(self, leadership: Leadership) -> bool:
+        if leadership.shell.is_ended:
+            return False
+        clustered_s = STOP_CLUSTERED_MAX_S + 4 * self.raft.round_trip_s  # it commits up to four entries in turn
         try:
-            async with asyncio.timeout(STOP_MAX_S if self._cluster is None else STOP_CLUSTERED_MAX_S):
+            async with asyncio.timeout(STOP_MAX_S if self._cluster is None else clustered_s):
                 await leadership.stop()
         except (TimeoutError, NatsUnavailableError) as error:
             logger.warning("leadership did not stop cleanly: %r", error)
             leadership.end()
+            return False
+        return True
 
 
 def _log_diverged() -> None:

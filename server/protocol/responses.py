@@ -1,6 +1,6 @@
 """The error texts that clients receive. Clients compare or display them, so they must match B120 byte for byte."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from store.entries.message import varint
@@ -83,16 +83,19 @@ def refused_pub_acks(frames: Sequence[bytes], text: str, max_payload: int) -> li
     bytes is omitted, because NATS would close the connection.
     """
     error = b"\x12" + varint(len(text.encode())) + text.encode()
-    data = b"".join(frames)
-    refused: list[bytes] = []
-    start = 0
+    return [
+        b"%b%d\r\n%b%b\r\n" % (head, len(payload) + len(error), payload, error)
+        for head, payload in split_pub_acks(frames)
+        if len(payload) + len(error) <= max_payload
+    ]
+
+
+def split_pub_acks(frames: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the `PUB <subject> ` and the payload of each NATS frame in the concatenation of `frames`."""
+    data, start = b"".join(frames), 0
     while start < len(data):
         line_end = data.index(b"\r\n", start)
         size_at = data.rindex(b" ", start, line_end) + 1
-        body = line_end + 2
-        end = body + int(data[size_at:line_end])
-        size = end - body + len(error)
-        if size <= max_payload:
-            refused += (data[start:size_at], b"%d\r\n" % size, data[body:end], error, b"\r\n")
+        end = line_end + 2 + int(data[size_at:line_end])
+        yield data[start:size_at], data[line_end + 2 : end]
         start = end + 2
-    return refused

@@ -7,7 +7,7 @@ import pytest
 
 from server.monitoring.node_status import UNREADABLE
 from server.protocol import stan_pb2 as pb
-from tests.conformance.cluster_steps import leader_of, make_lead
+from tests.conformance.cluster_steps import all_follow, leader_of, make_lead
 from tests.conformance.steps import Clients, publish_numbered
 from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
@@ -31,6 +31,7 @@ async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None
             await publish_numbered(client, "kept", 3)
             assert (await client.publish("kept", PAYLOAD)).error == ""
             await publish_numbered(client, "kept", 3, first=5)
+            await all_follow(nodes, client.nats)
             damaged = (await asyncio.to_thread(nodes.followers))[0]
             assert await asyncio.to_thread(damaged.stop) == SIGTERM_STATUS
             assert damage(damaged.directory) >= 1

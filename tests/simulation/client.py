@@ -184,7 +184,7 @@ class Client(Link):
         self.world.note(f"{self.name}: {text}")
         if self.is_judged:
             self.world.disturb(self._confirmed_at, self.world.time.now)
-            if self.world.profile.weather == "calm":
+            if self.world.profile.is_flawless:
                 self.world.time.fail(ViolationError("R19", f"without any fault, {self.name} got: {text}"))
 
     async def request(self, subject: str, request: Message, response: type[Message]) -> Any:
@@ -260,9 +260,7 @@ class Client(Link):
         self.open[guid] = self.world.time.now
         message = pb.PubMsg(clientID=self.name, guid=guid, subject=channel, data=data, connID=self._heartbeats.encode())
         self.send(f"{SUBJECTS.publish_prefix}.{channel}", self._pub_acks, message.SerializeToString())
-        self.world.time.later(
-            PUBACK_MAX_S if self.world.profile.weather == "calm" else self.request_s, self._give_up, guid
-        )
+        self.world.time.later(PUBACK_MAX_S if self.world.profile.is_flawless else self.request_s, self._give_up, guid)
         return guid
 
     def _pub_ack(self, _reply: str, payload: bytes) -> None:

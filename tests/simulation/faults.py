@@ -160,6 +160,16 @@ class Faults:
         if leader is not None:
             leader.give_way()
 
+    def planned_change(self) -> None:
+        """Transfer leadership or restart the leader, as a careful operator does: only while all nodes are well."""
+        if self._group.is_whole() and (leader := self._group.leader()).serves_clients:
+            self._world.counts["planned changes"] += 1
+            if self._random.random() < 0.5:
+                leader.give_way()
+            else:
+                leader.stop()
+                self._restart_later(leader.host, 1.0, 2.0)
+
     def pause(self) -> None:
         """Pause a process, as SIGSTOP does."""
         process = self._any()

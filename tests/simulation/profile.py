@@ -40,8 +40,8 @@ HARMLESS: Final = ("starve", "slow_disk")
 
 HARMLESS_S: Final = 0.3
 
-WEATHERS: Final = ("rough", "harmless", "calm")
-"""The kinds of run: with any faults, with only the `HARMLESS` ones, and without faults."""
+WEATHERS: Final = ("rough", "harmless", "calm", "planned")
+"""The kinds of run: with any faults, with only the `HARMLESS` ones, without faults, and with planned leader changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +109,11 @@ class Profile:
     hb_timeout_s: int = 10
     """A short timeout makes busy single-threaded clients fail their probes (B450)."""
 
+    @property
+    def is_flawless(self) -> bool:
+        """Whether every request must succeed, and clients must notice nothing (B467)."""
+        return self.weather in ("calm", "planned")
+
     def limits(self) -> dict[str, ChannelLimits]:
         """Return the limits of every channel."""
         return dict.fromkeys((*LISTS["eu"], *LISTS["us"]), ChannelLimits()) | {
@@ -127,7 +132,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
     random = Random(f"profile {seed}")
     choice, delivery = random.choice, Random(f"delivery {seed}")
     drawn_counts = random.choices(((1,), (3,), (5,), (1, 1), (3, 1), (1, 3), (3, 3)), (3, 10, 1, 3, 1, 1, 1))[0]
-    drawn_weather = random.choices(WEATHERS, (17, 1, 2))[0]
+    drawn_weather = random.choices(WEATHERS, (17, 1, 2, 0))[0] if seed % 10 != 9 else "planned"
     node_counts, weather = node_counts or drawn_counts, weather or drawn_weather
     longest_s = choice((0.0005, 0.005, 0.02, 0.08 if weather == "rough" else 0.02))
     profile = Profile(
@@ -172,6 +177,8 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
             profile = replace(profile, channels=("jobs",), has_global_dead_letters=True)
     if weather == "calm":
         return profile
+    if weather == "planned":
+        return replace(profile, faults=("planned_change",), fault_interval_s=0.5)
     if weather == "harmless":
         return replace(profile, faults=HARMLESS, fault_interval_s=0.3)
     is_harsh = random.random() < 0.35

@@ -10,7 +10,7 @@ import traceback
 from collections import Counter
 from collections.abc import Sequence
 
-from . import revert_scenarios, reverts  # noqa: F401  the first registers its defects
+from . import distance_scenarios, handover_scenarios, revert_scenarios, reverts  # noqa: F401  they register defects
 from .bridge import defects  # noqa: F401  it registers its defects
 from .bridge import seeds as bridge
 from .defects import DEFECTS, planted

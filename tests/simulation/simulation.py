@@ -122,7 +122,8 @@ class Simulation:
         """Record a disturbance unless the same leader still serves clients and has committed what it had last time."""
         leader = group.leader()
         if leader is None or leader is not before or not leader.serves_clients or leader.node.last_applied < last_index:
-            self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
+            if self.profile.weather != "planned":
+                self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
         elif (channel := leader.store.state.channels.get("limited")) and "limited" not in leader.store.state.arriving:
             self._stored_ranges.append((self.time.now_ns, range(channel.first_seq, channel.last_seq + 1)))
         self.time.later(LOOK_S, self._watch_calm, group, leader, 0 if leader is None else leader.log[-1][1])
@@ -176,7 +177,7 @@ class Simulation:
         for group in self.groups:
             group.faults.begin()
         self.wait(profile.busy_s)
-        if profile.weather != "rough" and self.counts["elections"] != elections:
+        if profile.weather in ("calm", "harmless") and self.counts["elections"] != elections:
             raise ViolationError("F16", "there was an election although no node failed")
         self.note("-- heal")
         self.users.is_over = True
@@ -284,6 +285,7 @@ class Simulation:
         conditions = Conditions(
             calm=Calm.except_for(self._disturbed, before_ns=SLACK_NS, after_ns=SLACK_NS),
             holds_back=True,
+            resets_counts=self.profile.weather == "planned",
             slack_ns=SLACK_NS,
             stored={"limited": self._stored_ranges} if self._is_unpaced() else {},
         )

@@ -8,6 +8,8 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     client_scenarios,
     dead_letter_scenarios,
     delivery_scenarios,
+    distance_scenarios,
+    handover_scenarios,
     late_copy_scenarios,
     partition_scenarios,
     readiness_scenarios,
@@ -47,7 +49,7 @@ def run_until_it_fails(scenario: str) -> None:
 def test_scenario_ends_well(name: str) -> None:
     """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797 hold.
 
-    So do O648, O649 and O656.
+    So do B467, O648, O649, O656 and O889.
     """
     try:
         SCENARIOS[name](SEED)

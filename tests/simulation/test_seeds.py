@@ -51,6 +51,12 @@ def test_channels_in_use_move() -> None:
 
 
 @pytest.mark.slow
+def test_planned_leader_changes_fail_no_request() -> None:
+    """B467, F2: every request succeeds, and no message is redelivered early or after its ack."""
+    assert (totals(range(6), "3", "planned") + totals(range(2), "3,3", "planned"))["planned changes"]
+
+
+@pytest.mark.slow
 def test_slow_processors_and_disks_change_no_leader() -> None:
     """F16: stalls of up to 300 ms, one after the other, on any node, cost no leader its role."""
     assert totals(range(2), "3", "harmless")["faults"]

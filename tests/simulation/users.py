@@ -58,7 +58,7 @@ class Users:
             run(self._damage(Link(world, "vandal")))
         if "limited" in self._profile.channels:
             run(self._purge(Link(world, "janitor")))
-        for number in range(random.randint(1, 2) * (len(world.groups) > 1)):
+        for number in range(random.randint(1, 2) * (len(world.groups) > 1 and self._profile.weather != "planned")):
             run(self._move(Link(world, f"mover{number}")))
 
     def _client(self, name: str, *, is_judged: bool = True) -> Client:

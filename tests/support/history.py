@@ -244,6 +244,8 @@ class Conditions:
     calm: Calm = field(default_factory=Calm)
     holds_back: bool = False
     """Whether a fault can delay messages, so that those of an old leader arrive after those of a new one."""
+    resets_counts: bool = False
+    """Whether the leader may change in calm periods, which resets the redelivery counts."""
     slack_ns: int = SLACK_NS
     """An ack counts as received if it was calm for this long before and after it. It is replicated, and messages that
     were in flight have arrived, within twice this time."""
@@ -374,6 +376,7 @@ class _Reference:
         self._recording = recording
         self._calm = conditions.calm
         self._holds_back = conditions.holds_back
+        self._resets_counts = conditions.resets_counts
         self._slack_ns = conditions.slack_ns
         self._stored = conditions.stored.get(recording.channel, ())
         self._opened_ns: dict[str, int] = {}
@@ -562,7 +565,7 @@ class _Reference:
         last = self._last.get(event.sequence)
         if last is None or not event.redelivered or not self._calm.covers(last.at_ns - self._slack_ns, event.at_ns):
             return
-        if event.count <= last.count:
+        if event.count <= last.count and not self._resets_counts:
             yield "R16", f"sequence {event.sequence}: count {event.count} after {last.count}"
         if event.sequence in self._nak_ns and self._nak_ns[event.sequence] >= last.at_ns - self._slack_ns:
             return

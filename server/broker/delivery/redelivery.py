@@ -32,7 +32,7 @@ class Start(Enum):
     RECOVERED = auto()
     """This node has become the leader. They are due one ack wait after they were published (B363)."""
     MOVED = auto()
-    """The channel has moved to this cluster group. They are due in one ack wait."""
+    """The channel has moved here, or the previous leader has handed over (B467). They are due in one ack wait."""
 
 
 class Redelivery:

@@ -61,7 +61,7 @@ class DeliveryRouter:
         if not is_busy:  # a queue group that is already queued gets no additional step
             self.context.scheduler.serve_now(dispatcher)  # the first messages leave with the response (B80)
 
-    def recover(self) -> Iterator[None]:
+    def recover(self, start: Start = Start.RECOVERED) -> Iterator[None]:
         """Rebuild the dispatchers of all online subscriptions on a new leader, one subscription per step.
 
         Delivery starts with `resume_all`, and pending messages go first (B363). Frozen channels are skipped (O476).
@@ -74,7 +74,7 @@ class DeliveryRouter:
             channel = self.context.channels.get(state.channels_by_id[record.channel_id].name)
             if channel is None:
                 continue
-            self._add(record, channel, Start.RECOVERED)
+            self._add(record, channel, start)
             yield
 
     def attach_channel(

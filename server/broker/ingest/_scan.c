@@ -46,6 +46,7 @@ typedef struct {
 typedef struct {
     PyObject *channels, *windows, *ignored, *reply_head; /* borrowed from the arguments */
     PyObject *batch_channels, *now, *acked;              /* owned */
+    PyObject *served;                                    /* owned; NULL if it is empty */
     unsigned char timestamp_field[1 + VARINT_BYTES_MAX]; /* holds `route.timestamp` */
     Py_ssize_t max_size, max_channels, count, payload_bytes, frame_bytes;
     Route route;
@@ -57,8 +58,8 @@ typedef struct {
 
 /* Attribute names, interned once. */
 static struct {
-    PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *settled_guids, *size, *timestamp_ns;
-    PyObject *ack_all, *ahead, *counts, *floor, *next_seq;
+    PyObject *acks, *channel, *channels, *encoded_name, *messages, *seq, *served, *settled_guids, *size;
+    PyObject *timestamp_ns, *ack_all, *ahead, *counts, *floor, *next_seq;
 } names;
 
 /* ---- reading and writing bytes */
@@ -399,6 +400,8 @@ static Outcome add_publish(Scan *scan, Span payload, Py_ssize_t frame_size)
         route->publisher = publisher;
     }
     int is_settled = route->settled_guids ? contains(route->settled_guids, guid) : 0;
+    if (!is_settled && scan->served)
+        is_settled = contains(scan->served, guid);
     if (is_settled)
         return is_settled < 0 ? FAILED : HANDED_BACK;
     if (!route->timestamp.size && choose_timestamp(scan) == FAILED)
@@ -523,6 +526,10 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     Span input = span_of(data), skipped;
     if (!take(&input, pos, &skipped))
         return PyErr_Format(PyExc_ValueError, "position %zd is outside the %zd bytes of data", pos, input.size);
+    if (!(state.served = PyObject_GetAttr(batch, names.served)))
+        return NULL;
+    if (PyAnySet_Check(state.served) && PySet_GET_SIZE(state.served) == 0)
+        Py_CLEAR(state.served);
     if ((state.batch_channels = attribute(batch, names.channels, &PyList_Type)) &&
         (state.now = attribute(batch, names.timestamp_ns, &PyLong_Type)) && (state.acked = PyDict_New()) &&
         scan_frames(&state, &input) != FAILED && leave_route(&state.route) != FAILED &&
@@ -532,6 +539,7 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     release_route(&state.route);
     Py_XDECREF(state.batch_channels);
     Py_XDECREF(state.now);
+    Py_XDECREF(state.served);
     Py_XDECREF(state.acked);
     Py_XDECREF(state.ack_head);
     PyMem_Free(state.pub_acks);
@@ -549,7 +557,7 @@ PyMODINIT_FUNC PyInit__scan(void)
 {
     if (!INTERN(acks) || !INTERN(channel) || !INTERN(channels) || !INTERN(encoded_name) || !INTERN(messages) ||
         !INTERN(seq) || !INTERN(settled_guids) || !INTERN(size) || !INTERN(timestamp_ns) || !INTERN(ack_all) ||
-        !INTERN(ahead) || !INTERN(counts) || !INTERN(floor) || !INTERN(next_seq))
+        !INTERN(ahead) || !INTERN(counts) || !INTERN(floor) || !INTERN(next_seq) || !INTERN(served))
         return NULL;
     return PyModule_Create(&definition);
 }

@@ -5,7 +5,8 @@ frame at which `scan` stops takes the *general path* in this module, which uses 
 decisions, and caches them for `scan`. Messages that are neither publishes nor acks go to a `RequestHandler`.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from hashlib import blake2b
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -107,6 +108,9 @@ class IngestParser(LineParser):
         # The work budget of one `feed` call and its unspent part. Input beyond the budget waits for the next call.
         self.work_budget: int = WORK_BUDGET
         self.work_left: int = 0
+        self._diverted: dict[int, Callable[[Message], None]] = {}
+        """The functions that hold the messages of these NATS subscriptions until this node is the leader (B467)."""
+        self._recorded: list[bytes] | None = None
 
     def observe(self, observer: Observer, *, is_traced: bool = False) -> None:
         """Set the observer of publishes and acks. `is_traced` disables the fast path, so that it sees all of them."""
@@ -137,6 +141,7 @@ class IngestParser(LineParser):
         self.observe(Observer())
         self._clear_routes()
         self.batch.take()
+        self.batch.served, self._recorded = frozenset(), None
         self.replies = []
         self.touched = {}
 
@@ -144,12 +149,44 @@ class IngestParser(LineParser):
         """Count `work` more units against the budget of the current socket read. A negative number is a refund."""
         self.work_left -= work
 
+    def divert(self, sids: Iterable[int], hold: Callable[[Message], None]) -> None:
+        """Pass the messages of these NATS subscriptions to `hold` instead of the request handler, until `restore`."""
+        self._diverted.update(dict.fromkeys(sids, hold))
+
+    def restore(self, hold: Callable[[Message], None]) -> None:
+        self._diverted = {sid: other for sid, other in self._diverted.items() if other != hold}
+
+    def record(self) -> list[bytes]:
+        """Return a list that receives the ID of each further request of this leadership. A publish's is its guid."""
+        if self._recorded is None:
+            self._recorded = []
+        return self._recorded
+
+    def skip(self, served: set[bytes]) -> None:
+        """Drop the requests with these IDs, which the previous leader has recorded. Copies may arrive at any time."""
+        self.batch.served = served
+
+    def is_new(self, message: Message) -> bool:
+        """Record a request other than a publish or an ack, and return False if the previous leader has served it."""
+        served = self.batch.served
+        if not served and self._recorded is None:
+            return True
+        request_id = blake2b(b" ".join((message.subject, message.reply, message.payload)), digest_size=16).digest()
+        if self._recorded is not None:
+            self._recorded.append(request_id)
+        if isinstance(served, set) and request_id in served:
+            served.remove(request_id)  # all pings of a client are equal
+            return False
+        return True
+
     def prepend_publishes(self, publishes: Iterable[tuple[bytes, bytes, bytes]]) -> None:
-        """Make the next `feed` call parse these (subject, payload, reply subject) tuples ahead of all other input."""
+        """Call `prepend` for these (subject, payload, reply subject) tuples."""
         sid = min(self._publish_sids, default=0)  # any publish subscription will do
-        frames = (
-            b"MSG %b %d %b %d\r\n%b\r\n" % (subject, sid, reply, len(data), data) for subject, data, reply in publishes
-        )
+        self.prepend(Message(sid, subject, reply, b"", data) for subject, data, reply in publishes)
+
+    def prepend(self, messages: Iterable[Message]) -> None:
+        """Make the next `feed` call parse `messages` ahead of all other input."""
+        frames = map(_encode, messages)
         # The unparsed input begins at the start of a frame, so complete frames can precede it.
         self._rest = b"".join((*frames, self._rest, *self._chunks))
         self._chunks, self._missing_bytes = [], 0
@@ -206,6 +243,8 @@ class IngestParser(LineParser):
                     self.work_left -= len(batch.channels) - channels_before
                     self.received_count += count
                     self.received_bytes += size
+                if count and self._recorded is not None:  # these PubAcks have only a guid, whose length takes one byte
+                    self._recorded += [payload[2:] for _, payload in responses.split_pub_acks(batch.acks[-1:])]
                 apply_acks(acked)
                 if self.touched:
                     for window, seqs in acked.items():
@@ -240,8 +279,10 @@ class IngestParser(LineParser):
             return end
         body = start + line.header_bytes  # STAN ignores the NATS headers of publishes and acks
         if line.kind == KIND_OTHER:
-            self.work_left -= REQUEST_WORK
-            self._request_handler.handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
+            hold = self._diverted.get(line.sid)
+            self.work_left -= REQUEST_WORK if hold is None else 1
+            message = Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop])
+            (hold or self._request_handler.handle)(message)
         elif line.kind == KIND_PUBLISH:
             self.general_publish(line, data[body:stop])
         elif line.kind == KIND_ACK:
@@ -259,6 +300,10 @@ class IngestParser(LineParser):
             is_decoded = True
             self._observer.published(message)
         guid, invalidations = message.guid, self._invalidations
+        if guid and guid.encode() in self.batch.served:
+            return
+        if self._recorded is not None:
+            self._recorded.append(guid.encode())
         try:
             channel = self._publish_check.admit(message, line, payload)
         except RequestError as error:
@@ -300,3 +345,9 @@ class IngestParser(LineParser):
         if ack.subject == window.channel.name:
             window.ack(ack.sequence)
             self.touched.setdefault(window, []).append(ack.sequence)
+
+
+def _encode(message: Message) -> bytes:
+    """Return the frame in which NATS would deliver `message`, without its headers."""
+    words = filter(None, (b"MSG", message.subject, b"%d" % message.sid, message.reply, b"%d" % len(message.payload)))
+    return b"%b\r\n%b\r\n" % (b" ".join(words), message.payload)

@@ -72,7 +72,7 @@ def scan(
             if size > max_size or (fields := _publish_fields(data, start, stop, before_data)) is None:
                 break
             publisher, guid, body = fields
-            if publisher not in publishers or guid in channel.settled_guids:
+            if publisher not in publishers or guid in channel.settled_guids or guid in batch.served:
                 break
             if not channel.messages:
                 batch.channels.append(channel)

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from server.broker.ingest.parser import Observer
+from server.protocol.responses import split_pub_acks
 from server.protocol.stan_pb2 import PubAck, PubMsg
 from server.runtime.logs.output import TRACE
 from store.machine.state import Subscription
@@ -54,12 +55,8 @@ class Trace(Observer):
 
     def acknowledged(self, frames: list[bytes]) -> None:
         """Log outgoing PubAcks. `frames` holds fragments that concatenate to complete NATS frames."""
-        data = b"".join(frames)
-        while data:
-            line, _, data = data.partition(b"\r\n")
-            size = int(line.rpartition(b" ")[2])
-            guid = PubAck.FromString(data[:size]).guid
-            data = data[size + 2 :]
+        for _, payload in split_pub_acks(frames):
+            guid = PubAck.FromString(payload).guid
             message = self._waiting.pop(guid, None)
             if message is not None:
                 logger.log(

@@ -133,6 +133,11 @@ class Clients:
                     lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
                 )
 
+    @property
+    def has_waiting_requests(self) -> bool:
+        """Whether a connect waits for the probe of a client with the same ID, or another request for its connect."""
+        return bool(self._probing) or (self.early_requests is not None and self.early_requests.is_holding)
+
     def _was_closed(self, request: ConnectRequest) -> bool:
         return self._is_grouped and self.is_closed(_digest(request), request.clientID)
 

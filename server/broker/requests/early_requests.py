@@ -110,6 +110,10 @@ class EarlyRequests:
                 del self._numbers[held.key]
             held.retry()
 
+    @property
+    def is_holding(self) -> bool:
+        return bool(self._held)
+
     def is_wanted(self, key: Key) -> bool:
         """Return whether requests with this client ID or connection ID are waiting, or have timed out."""
         return key in self._numbers or key in self._refused

@@ -52,6 +52,8 @@ class NodeFacts:
     """False if the node was removed from its cluster, or has not finished joining it."""
     is_diverged: bool = False
     """Whether the node's history differs from the quorum's."""
+    excessive_round_trip_s: float = 0.0
+    """The time in which a quorum responds to the node, if it is the leader and that is too long for its lease."""
     snapshot_space: SnapshotSpace | None = None
     """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
 

@@ -155,7 +155,14 @@ def _no_leader(facts: Facts) -> Problem:
     if facts.is_standby:
         text = "no active server is known, so clients are not served"
         return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")
+    longer = "set longer Raft timeouts on all nodes: see `stan-admin manual cluster timeouts`"
+    if round_trip_s := max(node.excessive_round_trip_s for node in (facts.own, *facts.peers.values())):
+        text = f"a round trip between the nodes takes {round_trip_s:.2f} s, which is too long for the leader's lease"
+        return Problem("no_quorum", ERROR, CLUSTER, text, f"Reduce the latency, or {longer}")
     text = "no leader is known, so clients are not served"
+    if facts.peers and not facts.unreachable:
+        advice = f"If this persists although all nodes run, check the latency between them, and {longer}"
+        return Problem("no_quorum", ERROR, CLUSTER, text, advice)
     if facts.unreachable:
         text += f'; node "{facts.own.id}" cannot reach ' + ", ".join(f'"{node_id}"' for node_id in facts.unreachable)
     advice = "Start the nodes that are down, and check their NATS routes: a quorum needs over half, a new cluster all"

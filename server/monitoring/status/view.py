@@ -101,6 +101,7 @@ class StatusView:
             max_fds=max_fds,
             is_member=status.is_member,
             is_diverged=status.is_diverged,
+            excessive_round_trip_s=0.0 if internals.raft is None else round(internals.raft.excessive_round_trip_s, 3),
             snapshot_space=self._source.snapshot_space() if has_peers else None,
         )
         survey = self._current_survey(internals, status)

@@ -42,6 +42,7 @@ from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
 from server.node.leader.commit_gate import CommitGate
 from server.node.leader.flow_control import FlowControl
+from server.node.leader.held_requests import HeldRequests
 from server.node.leader.proposer import AppliedEntries, Proposer
 from server.node.leader.shell import FtLease, LeaderShell
 from server.protocol.subjects import Subjects
@@ -77,6 +78,8 @@ class NodeServices:
     """With partitioning, recent connect requests, from which this leader registers the clients that it missed."""
     lobby: Lobby | None = None
     """The temporary NATS connection that holds the client requests that arrived while the server was starting."""
+    held: HeldRequests | None = None
+    """The client requests that arrived while the previous leader was handing over to this node."""
     limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
     """Ensures that each channel limit warning is logged once per process, across leaderships (O215)."""
     is_clustered: bool = False

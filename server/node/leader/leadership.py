@@ -12,15 +12,18 @@ While the leader lease has lapsed, the leadership is *suspended*, and neither se
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import chain
 from typing import Final
 
+from server.broker.delivery.redelivery import Start
 from server.broker.ingest import trace
 from server.broker.ingest.trace import Trace
 from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
 from server.node.leader.components import Components, NodeServices
+from server.node.leader.held_requests import HeldRequests
 from server.node.leader.listener import Listener, serve_connects
 from server.node.leader.promotion import refuse_second_server, write_preamble
 from server.node.leader.proposer import MESSAGE_MAX_BYTES
@@ -37,6 +40,9 @@ MISSED_WAIT_S: Final = 0.25
 A separate NATS connection records all connect requests. The delay starts when the leader subscribes or reconnects, and
 gives requests that are still in transit time to arrive on that connection.
 """
+
+QUIET_POLL_S: Final = 0.01
+QUIET_POLLS_MAX: Final = 100
 
 
 class Leadership:
@@ -56,7 +62,7 @@ class Leadership:
             follow_ups=services.follow_ups,
         )
         self.shell.at_end(self._stop_serving)
-        self.listener = Listener(self.shell, QueueGroupCheck(services.monotonic_ns))
+        self.listener = Listener(self.shell, QueueGroupCheck(services.monotonic_ns), services.parser, services.held)
         self.components = Components(services, self.shell, self.listener)
         self.shell.at_end(self._discard_state)
         self.is_serving = False
@@ -110,13 +116,7 @@ class Leadership:
         for extension in components.extensions:
             await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(extension.recover() for extension in components.extensions))
-        held = [] if services.lobby is None else await services.lobby.take_publishes()
-        self.listener.open_publishes(components)
-        services.parser.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
-        await self.shell.run_in_slices(components.delivery.recover())  # slow, so publishes are accepted first
-        for extension in components.extensions:  # only now, or a request could remove a channel during its recovery
-            extension.listen()
-        self.listener.open(components)
+        await (self._open() if services.held is None else self._open_held(services.held))
         self._is_delivering = True
         if services.lobby is not None:
             serve_connects(services.lobby, self.listener, components.clients.connect)
@@ -129,6 +129,30 @@ class Leadership:
         self._connect_missed_soon()
         components.watchdog.start()
 
+    async def _open(self) -> None:
+        services, components = self._services, self.components
+        early = [] if services.lobby is None else await services.lobby.take_publishes()
+        self.listener.open_publishes(components)
+        services.parser.prepend_publishes(early)  # parsed with the next read, at the latest with the PONG of `begin`
+        await self.shell.run_in_slices(components.delivery.recover())  # slow, so publishes are accepted first
+        self._open_requests()
+
+    async def _open_held(self, held: HeldRequests) -> None:
+        """Open all subjects at once after a handover, so that the held requests are served in their order (B467)."""
+        components = self.components
+        await self.shell.run_in_slices(components.delivery.recover(Start.MOVED))
+        await self._until_listening()  # `release` should see all the copies that NATS has
+        self.listener.open_publishes(components)
+        self._open_requests()
+        held.release(tuple(f"{served.publish_prefix}.".encode() for served in components.served))
+
+    def _open_requests(self) -> None:
+        for (
+            extension
+        ) in self.components.extensions:  # only now, or a request could remove a channel during its recovery
+            extension.listen()
+        self.listener.open(self.components)
+
     async def _until_listening(self) -> None:
         """Wait until NATS has confirmed all of this node's subscriptions, retrying after each reconnect."""
         while True:
@@ -139,6 +163,23 @@ class Leadership:
                 await self._connected.wait()
             else:
                 return
+
+    async def until_no_request_waits(self) -> None:
+        """Wait briefly for a moment at which no request waits for a probe or a connect, which `stop` would refuse."""
+        for _ in range(QUIET_POLLS_MAX):
+            if self.shell.is_ended or not self.components.clients.has_waiting_requests:
+                return
+            await asyncio.sleep(QUIET_POLL_S)
+
+    def when_answered(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the requests that have been read so far are answered."""
+
+        async def wait() -> None:
+            await self.components.proposer.drain()
+            self.shell.output.flush()
+            callback()
+
+        self.shell.start(wait, "waiting for the held requests", retry_s=None)
 
     def end(self) -> None:
         """End the leadership immediately and permanently. Further calls do nothing.

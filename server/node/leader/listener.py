@@ -13,11 +13,13 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from server.broker.ingest.parser import IngestParser
 from server.broker.requests.messages import MessageRequests
 from server.errors import SubjectError
 from server.nats.lobby import Lobby, Request
 from server.nats.reader import Message
 from server.node.leader.components import Components
+from server.node.leader.held_requests import HeldRequests, Subscription
 from server.node.leader.queue_group_check import QueueGroupCheck
 from server.node.leader.shell import LeaderShell
 from server.protocol.stan_pb2 import ConnectRequest
@@ -35,8 +37,11 @@ class Listener:
 
     shell: LeaderShell
     queue_group_check: QueueGroupCheck
+    parser: IngestParser
+    held: HeldRequests | None = None
+    """The subscriptions that this node made before it was elected, with their requests."""
     connect_sid: int = 0
-    _sids: dict[int, None] = field(default_factory=dict)
+    subscriptions: dict[int, Subscription] = field(default_factory=dict)
     _handlers: dict[int, Callable[[Message], None]] = field(default_factory=dict)
     _checked: dict[int, bool] = field(default_factory=dict)
     """Maps each NATS subscription ID that the queue group check watches to whether it uses a queue group (O767)."""
@@ -111,25 +116,28 @@ class Listener:
         No handler is registered, which suits publishes and acks: the parser handles those. `only_new` asks NATS to omit
         messages that were sent before the subscription. An invalid subject is logged, and the result is then -1.
         """
+        sid = None if self.held is None else self.held.adopt((subject, only_new))
         try:
-            sid = self.shell.connection.subscribe(subject, only_new=only_new)
+            sid = sid or self.shell.connection.subscribe(subject, only_new=only_new)
         except SubjectError as error:
             logger.error("Cannot subscribe: %s", error)  # noqa: TRY400  a traceback adds nothing
             return -1
-        self._sids[sid] = None
+        self.subscriptions[sid] = subject, only_new
         return sid
 
     def unsubscribe(self, sid: int) -> None:
         self._handlers.pop(sid, None)
-        if sid in self._sids:  # otherwise `stop` has already unsubscribed
-            del self._sids[sid]
+        if sid in self.subscriptions:  # otherwise `stop` has already unsubscribed
+            del self.subscriptions[sid]
             self.shell.connection.unsubscribe(sid)
 
     def stop(self) -> None:
         """Cancel all NATS subscriptions. Messages that are already in transit are still handled."""
-        for sid in self._sids:
+        for sid in self.subscriptions:
             self.shell.connection.unsubscribe(sid)
-        self._sids.clear()
+        self.subscriptions.clear()
+        if self.held is not None:
+            self.held.close()
 
     def handle(self, message: Message) -> None:
         """Pass a client request to its handler, as soon as the lease is valid.
@@ -138,7 +146,7 @@ class Listener:
         """
         if message.sid in self._checked:
             self.queue_group_check.received(message.reply, is_queued=self._checked[message.sid])
-        if message.sid in self._handlers:
+        if message.sid in self._handlers and self.parser.is_new(message):
             self.shell.run_or_hold(partial(self._serve, message))
 
     def _serve(self, message: Message) -> None:

@@ -168,7 +168,7 @@ def test_log_path_is_below_the_working_directory_by_default() -> None:
 
 def test_timing_is_the_engines_by_default() -> None:
     """O425: fail-over is faster here, and the defaults of options and engine are the same."""
-    assert ClusterOptions().timing() == Timing()
+    assert ClusterOptions().timing() == Timing(stretch=2.0)
 
 
 def test_timeouts_reach_the_engine() -> None:

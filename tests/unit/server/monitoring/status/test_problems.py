@@ -93,6 +93,7 @@ def test_each_problem_has_its_place(changes, kind, place):
         (Facts(own=B, is_standby=True), "unchecked", "a standby cannot check"),
         (Facts(own=B, has_leader=False, unreachable=["a", "c"]), "no_quorum", 'node "b" cannot reach "a", "c"'),
         (Facts(own=replace(B, unready=NO_LEADER), has_leader=False), "no_quorum", NO_LEADER),
+        (Facts(own=B, has_leader=False, peers={"a": replace(A, excessive_round_trip_s=1.2)}), "no_quorum", "1.20 s"),
         (Facts(own=B, has_leader=False, awaits_takeover=True), "no_quorum", "has replaced the original"),
         (Facts(own=B, has_leader=False, is_standby=True), "no_quorum", "no active server"),
     ],

@@ -1,0 +1,183 @@
+"""Hands the clients' requests over to a successor, so that a planned leader change fails none of them (B467).
+
+1. `announce`: the leader starts to record the requests that it serves, and sends the successor its NATS subscriptions.
+   The successor makes the same ones, and holds what they receive. Both nodes now receive each new request.
+2. The leader unsubscribes, and serves everything that it has received.
+3. `complete`: it sends the IDs of the recorded requests, and then transfers the Raft leadership.
+4. The successor keeps the subscriptions, and serves the requests that the leader has not (`HeldRequests`).
+
+The successor receives only publishes and subscription requests that were sent after step 1 (B457), so the leader's
+record covers those that both nodes have, whatever the delays. The successor serves the held requests only if it has the
+whole record, and is elected for the very next term, so that no third leader can have served one. Otherwise it discards
+them, and they time out as in an unplanned change. A node of release 0.6.0 does not reply, which has the same result.
+"""
+
+import asyncio
+import json
+import logging
+import struct
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import Final
+
+from raft.node import RaftNode
+from server.cluster.connection import RaftConnection
+from server.cluster.subjects import signed, verified
+from server.nats.lines import frame, pub_head_or_log
+from server.node.leader.held_requests import HeldRequests, Subscription
+from server.node.routing import ClientRouter
+
+logger = logging.getLogger(__name__)
+
+REPLY_TIMEOUT_S: Final = 2.0
+
+ANNOUNCE_TIMEOUT_S: Final = 0.5
+"""The wait for the first reply, in addition to two round trips. It is short because all nodes may be stopping."""
+
+OVERLAP_S: Final = 0.05
+"""How long the leader stays subscribed after the successor's reply, in addition to that round trip. Meanwhile the
+requests arrive that clients sent before their NATS server knew of the successor. A later one times out."""
+
+HOLD_MAX_S: Final = 10.0
+"""The time after which a successor that has not been elected discards the requests."""
+
+_PART: Final = struct.Struct("<QBII")
+"""The head of each NATS message: the leader's term, the step, and the number and count of the JSON body's parts."""
+
+_SIGNATURE_BYTES: Final = 32
+
+
+class _Step(IntEnum):
+    ANNOUNCE = 1
+    COMPLETE = 2
+    WAIT = 3
+
+
+class Handover:
+    """Both sides of the handover for one node. `router` owns its NATS connection for client traffic."""
+
+    def __init__(self, link: RaftConnection, raft: RaftNode, router: ClientRouter, secret: bytes) -> None:
+        self._link = link
+        self._raft = raft
+        self._router = router
+        self._secret = secret
+        self._loop = asyncio.get_running_loop()
+        self._subject = link.subjects.handover(raft.member.node_id)
+        self._parts: dict[bytes, bytes] = {}
+        """The parts that have arrived for the current term, by head."""
+        self._term = 0
+        """The term of the last leader that has announced a handover to this node."""
+        self._held: HeldRequests | None = None
+        self._expiry: asyncio.TimerHandle | None = None
+        self._waiting: list[bytes] | None = None
+        """The reply subjects of a former leader that is waiting, or None once the held requests have been answered."""
+        self._completed: tuple[str, int] | None = None
+        """The successor to which this node last handed over, and the term that it then ended."""
+        self._is_stopped = False
+        link.listen(self._subject, self._receive)
+
+    # ---- the leader
+
+    async def announce(self, successor: str, subscriptions: Sequence[Subscription]) -> bool:
+        """Return whether `successor` now holds the requests on `subscriptions`. The leader must be recording."""
+        began_s, timeout_s = self._loop.time(), ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
+        is_holding = await self._send(successor, self._raft.term, _Step.ANNOUNCE, subscriptions, timeout_s)
+        if is_holding:
+            await asyncio.sleep(OVERLAP_S + self._loop.time() - began_s)
+        return is_holding
+
+    async def complete(self, successor: str, term: int, served: Sequence[bytes]) -> bool:
+        """Send the IDs of the requests that the ended leadership of `term` has served. Return whether they arrived."""
+        is_complete = await self._send(successor, term, _Step.COMPLETE, [one.decode("latin-1") for one in served])
+        self._completed = (successor, term) if is_complete else None
+        return is_complete
+
+    async def wait(self) -> None:
+        """Wait until the last successor has answered the held requests, whose clients may be connected to this node."""
+        if self._completed is not None and self._raft.term == self._completed[1] + 1:
+            await self._send(*self._completed, _Step.WAIT, ())
+
+    async def _send(
+        self, node_id: str, term: int, step: _Step, items: Sequence[object], timeout_s: float = REPLY_TIMEOUT_S
+    ) -> bool:
+        subject, body = self._link.subjects.handover(node_id), json.dumps(items).encode()
+        size = self._link.max_bytes - _PART.size - _SIGNATURE_BYTES
+        starts = range(0, len(body), size)
+        *earlier, last = (
+            signed(self._secret, subject.encode(), _PART.pack(term, step, number, len(starts)) + body[at : at + size])
+            for number, at in enumerate(starts)
+        )
+        for part in earlier:
+            self._link.publish(subject, part)
+        return bool(await self._link.request(subject, last, timeout_s))
+
+    # ---- the successor
+
+    def take(self, term: int) -> HeldRequests | None:
+        """Return the requests that this node may serve as the leader of `term`, if any. Call `answered` afterwards."""
+        held = self._held
+        if held is None or held.served is None or term != self._term + 1:
+            self._discard()
+            return None
+        self._forget()
+        return held
+
+    def answered(self) -> None:
+        """Report that the requests from `take` have been answered, or never will be."""
+        waiting, self._waiting = self._waiting or (), None
+        for reply in waiting:
+            self._reply(reply, is_accepted=True)
+
+    def stop(self) -> None:
+        """Accept no further handover, because this node is shutting down."""
+        self._is_stopped = True
+        self._discard()
+
+    def _receive(self, payload: bytes, reply: bytes) -> None:
+        part = verified(self._secret, self._subject.encode(), payload)
+        if len(part) < _PART.size:
+            return
+        term, step, _, count = _PART.unpack_from(part)
+        if step == _Step.WAIT and term == self._term and self._waiting is not None:
+            self._waiting.append(reply)
+        elif step == _Step.WAIT or term != self._raft.term or self._is_stopped:
+            self._reply(reply, is_accepted=False)
+        else:
+            self._parts[part[: _PART.size]] = part[_PART.size :]
+            if reply:  # the last part
+                parts, self._parts = self._parts, {}
+                body = [parts.get(_PART.pack(term, step, number, count)) for number in range(min(count, len(parts)))]
+                is_whole = len(body) == count and None not in body
+                self._reply(reply, is_accepted=is_whole and self._accept(term, step, b"".join(filter(None, body))))
+
+    def _accept(self, term: int, step: int, body: bytes) -> bool:
+        try:
+            items = json.loads(body)
+            if step == _Step.ANNOUNCE and term != self._term:
+                subscriptions = [(str(subject), bool(only_new)) for subject, only_new in items]
+                self._discard()
+                self._term, self._waiting = term, []
+                self._held = HeldRequests(self._router.connection, self._router.parser, subscriptions)
+                self._expiry = self._loop.call_later(HOLD_MAX_S, self._discard)
+            elif step == _Step.COMPLETE and term == self._term and self._held is not None:
+                self._held.served = {one.encode("latin-1") for one in items}
+        except (ValueError, TypeError, AttributeError) as error:
+            logger.warning("ignoring an invalid handover message: %s", error)
+            return False
+        return term == self._term and self._held is not None
+
+    def _reply(self, reply: bytes, *, is_accepted: bool) -> None:
+        """Reply on the connection for clients, so that the reply follows its subscriptions and responses."""
+        if head := pub_head_or_log(reply):
+            self._router.connection.write((frame(head, b"+" if is_accepted else b""),))
+
+    def _discard(self) -> None:
+        if self._held is not None:
+            self._held.close()
+        self._forget()
+        self.answered()
+
+    def _forget(self) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._held = self._expiry = None

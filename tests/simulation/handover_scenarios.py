@@ -1,0 +1,132 @@
+"""Scripted planned leader changes (B467). The final checks find a publish that is stored twice or out of order."""
+
+from server.broker.ingest.parser import IngestParser
+from server.node.handover import Handover
+from server.node.leader import held_requests
+
+from .client import Client
+from .defects import DEFECTS, Defect
+from .scenarios import Scenario, scenario
+from .violation import ViolationError
+
+
+def _announced(world: Scenario) -> tuple[Client, str, str]:
+    """Begin a handover, and return a client, the leader and the successor as soon as both nodes receive requests."""
+    world.network.places |= dict.fromkeys(world.hosts, 0.0)
+    leader = world.begin().host.node_id
+    client, successor = Client(world, "me"), world.others(leader)[0]
+    world.do(client.connect())
+    client.publish("a")
+    world.wait(0.5)
+    world.process(leader).give_way(successor)
+    world.until(lambda: world.process(successor)._role._handover._held, "the successor holds nothing")
+    world.wait(0.005)
+    return client, leader, successor
+
+
+def _publish_for(world: Scenario, client: Client, seconds: float) -> None:
+    for _ in range(round(seconds / 0.002)):
+        client.publish("a")
+        world.wait(0.002)
+
+
+@scenario()
+def publishes_through_a_handover(world: Scenario) -> None:
+    """Each publish gets its PubAck, because the weather is calm."""
+    client, _, successor = _announced(world)
+    _publish_for(world, client, 0.2)
+    if world.serving().host.node_id != successor:
+        raise ViolationError("B467", f"{successor} has not taken over")
+
+
+@scenario()
+def shutdown_during_a_handover(world: Scenario) -> None:
+    client, leader, _ = _announced(world)
+    world.time.later(0.055, world.process(leader).stop)
+    _publish_for(world, client, 0.2)
+    world.start(world.hosts[leader])
+
+
+@scenario()
+def reused_client_id_during_a_handover(world: Scenario) -> None:
+    """The connect waits half a second for the dead client with the same ID, and then succeeds."""
+    client, _, _ = _announced(world)
+    client.is_judged = client.is_connected = False
+    client.disconnect()
+    world.do(Client(world, "me").connect())
+
+
+@scenario(weather="rough")
+def successor_that_dies(world: Scenario) -> None:
+    """The leader does not wait long for it."""
+    leader = world.begin()
+    successor = world.process(leader._role.step_down.successor())
+    leader.stop()
+    world.until(lambda: (held := successor._role._handover._held) and held.served is not None, "no record arrived")
+    world.wait(0.0005)
+    successor.kill()
+    world.until(lambda: leader.loop.is_dead, "the leader did not stop", 4)
+    world.start(leader.host)
+    world.start(successor.host)
+
+
+@scenario(weather="rough")
+def late_copy_at_the_successor(world: Scenario) -> None:
+    """The successor's copy of a publish arrives long after it has taken over."""
+    client, _, successor = _announced(world)
+    world.network.slow(client.server, successor, 1.0)
+    client.publish("a")
+    world.wait(2)
+
+
+@scenario(weather="rough")
+def publish_that_only_the_successor_receives(world: Scenario) -> None:
+    """The leader misses a publish, and serves the next one."""
+    client, leader, _ = _announced(world)
+    heal = world.network.cut([(client.server, leader)])
+    client.publish("a")
+    heal()
+    client.publish("a")
+    world.wait(3)
+
+
+@scenario(weather="rough")
+def third_leader_before_the_successor(world: Scenario) -> None:
+    """The successor is cut off from the other nodes, but still receives the publishes that another leader serves."""
+    client, leader, successor = _announced(world)
+    world.until(lambda: world.process(successor)._role._handover._held.served is not None, "no record arrived")
+    heal = world.part(successor, world.others(successor))
+    world.disturb(world.time.now, world.time.now + 6)
+    world.until(lambda: world.leader() and world.leader().serves_clients, f"{leader} was not replaced")
+    _publish_for(world, client, 0.02)
+    heal()
+    world.wait(1)
+    world.serving()._role._handover = None  # as in release 0.6.0
+    world.hand_over(successor)
+    world.wait(1)
+
+
+def _take_in_any_term(self, _term):
+    return _TAKE(self, self._term + 1)
+
+
+_TAKE = Handover.take
+
+DEFECTS["forgotten_record"] = Defect(
+    "a successor stops skipping served requests once it has released the held ones",
+    lambda: [(IngestParser, "skip", lambda *_: None)],
+    "late_copy_at_the_successor",
+    ("R18",),
+)
+DEFECTS["overtaken_publish"] = Defect(
+    "a successor stores a publish that precedes a served one",
+    lambda: [(held_requests, "_after_served", lambda messages, *_: [message for message, *_ in messages])],
+    "publish_that_only_the_successor_receives",
+    ("R5",),
+)
+DEFECTS["handover_in_any_term"] = Defect(
+    "a successor serves the held requests although another leader came between",
+    lambda: [(Handover, "take", _take_in_any_term)],
+    "third_leader_before_the_successor",
+    ("R18",),
+)
