@@ -5,6 +5,7 @@ import json
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from server.protocol.responses import OUTCOME_UNKNOWN
 from tests.support.history import Acked, Outcome, Recording, Requested
 
 from .client import SUBJECTS, Subscription
@@ -73,7 +74,8 @@ class Worker(Subscription):
         payload = json.dumps(fields | {"channel": self._recording.channel, "inbox": self._inbox})
         world.note(f"{self._recording.name} sends {payload}")
         reply = await self._client.ask(SUBJECTS.ping, payload.encode())
-        outcome = Outcome.UNKNOWN if reply is None else Outcome.OK if "ok" in json.loads(reply) else Outcome.ERROR
+        is_unknown = reply is None or OUTCOME_UNKNOWN.encode() in reply
+        outcome = Outcome.UNKNOWN if is_unknown else Outcome.OK if "ok" in json.loads(reply) else Outcome.ERROR
         world.counts[f"{fields['action']} {outcome}"] += 1
         return outcome
 

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.schedule import RANGE_MAX
+from server.protocol.responses import NOT_LEADER, OUTCOME_UNKNOWN
 from store.entries.operations import SetDelays
 from store.machine.state import Refusal, Result
 
@@ -110,7 +111,8 @@ class Promises:
     def _applied(self, reply: Callable[[str], None] | None, result: Result) -> None:
         self._proposed.popleft()
         if reply:
-            reply(result.text if isinstance(result, Refusal) else "")
+            error = result.text if isinstance(result, Refusal) else ""
+            reply(OUTCOME_UNKNOWN if error == NOT_LEADER else error)  # this leader has already acted on the request
         if not isinstance(result, Refusal):
             self.flush()
 

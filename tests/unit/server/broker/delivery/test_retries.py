@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 
 from server.config.model import StoreLimits
+from server.protocol.responses import OUTCOME_UNKNOWN
 from server.protocol.subjects import Subjects
 from tests.support.leader_harness import CLUSTER_ID, leading
 from tests.support.tiers import slow
@@ -224,6 +225,19 @@ def test_confirmed_delay_of_the_last_attempt_survives_a_crash(group):
         leader.restart()
         leader.loop.move(1.5)
         assert (leader.seqs("in"), given_up(leader)) == ([], [1])
+
+
+def test_nak_whose_entry_is_never_proposed_has_an_unknown_outcome(leader):
+    """B402: the leader has acted on it, so the error must not say that it had no effect."""
+    me = leader.client()
+    me.subscribe("foo", "in")
+    me.publish("foo")
+    leader.log.is_applying_at_once = False
+    me.publish("foo")
+    request = {"action": "nak", "client": "me", "channel": "foo", "sequence": 1, "delay": 60}
+    leader.feed(leader.message(Subjects(CLUSTER_ID).ping, json.dumps(request).encode(), "reply"))
+    leader.lose()
+    assert [json.loads(frame.payload) for frame in leader.take("reply")] == [{"error": OUTCOME_UNKNOWN}]
 
 
 def test_restarted_ack_waits_are_judged_in_order_after_a_full_buffer():
