@@ -5,7 +5,7 @@ A leader steps down when it cannot read a message (B238) or write to its databas
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -58,12 +58,12 @@ class StepDown:
         node: RaftNode,
         loop: asyncio.AbstractEventLoop,
         *,
-        end_leadership: Callable[[str], Awaitable[bool]],
+        end_leadership: Callable[[Sequence[str]], Awaitable[str]],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """`end_leadership` is awaited before each transfer, to finish client requests and stop serving.
 
-        It receives the ID of the intended successor, and returns whether that node is holding the later requests.
+        It receives the IDs of the possible successors, and returns the one that is holding the later requests, or "".
         """
         self._node = node
         self._loop = loop
@@ -124,10 +124,10 @@ class StepDown:
             if peer.is_up and peer.node_id in statistics.members and peer.node_id not in full
         }
 
-    def successor(self) -> str:
-        """Return the ID of the member that is best placed to take over, or "" if there is none."""
+    def candidates(self) -> list[str]:
+        """Return the IDs of the members that could take over, with the most up-to-date one first."""
         lags = self._successors()
-        return min(lags, key=lags.__getitem__, default="")
+        return sorted(lags, key=lags.__getitem__)
 
     def _full_ids(self) -> set[str]:
         """Return the IDs of the other members that report a full disk (O609)."""
@@ -159,12 +159,11 @@ class StepDown:
     async def _run(self, node_id: str = "", done: MembershipCallback = lambda _error: None) -> None:
         term = self._node.term
         try:
-            successor = node_id or self.successor()
-            is_holding = await self._end_leadership(successor)
+            successor = await self._end_leadership([node_id] if node_id else self.candidates())
             if self._node.term != term:  # leadership was already lost, and a later one must not be ended
                 done(LEADERSHIP_LOST)
                 return
-            if is_holding and not node_id:
+            if successor and not node_id:
                 await self._node.transfer(PREFERRED_TIMEOUT_S, node_id=successor)
             await self._node.transfer(TRANSFER_TIMEOUT_S, keep_running=True, node_id=node_id)
             done(None)

@@ -78,13 +78,15 @@ class Handover:
 
     # ---- the leader
 
-    async def announce(self, successor: str, subscriptions: Sequence[Subscription]) -> bool:
-        """Return whether `successor` now holds the requests on `subscriptions`. The leader must be recording."""
-        began_s, timeout_s = self._loop.time(), ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
-        is_holding = await self._send(successor, self._raft.term, _Step.ANNOUNCE, subscriptions, timeout_s)
-        if is_holding:
-            await asyncio.sleep(OVERLAP_S + self._loop.time() - began_s)
-        return is_holding
+    async def announce(self, candidates: Sequence[str], subscriptions: Sequence[Subscription]) -> str:
+        """Return the first node that agrees to hold the requests on `subscriptions`, or "". Start recording first."""
+        term, timeout_s = self._raft.term, ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
+        for node_id in candidates:
+            began_s = self._loop.time()
+            if await self._send(node_id, term, _Step.ANNOUNCE, subscriptions, timeout_s):
+                await asyncio.sleep(OVERLAP_S + self._loop.time() - began_s)
+                return node_id
+        return ""
 
     async def complete(self, successor: str, term: int, served: Sequence[bytes]) -> bool:
         """Send the IDs of the requests that the ended leadership of `term` has served. Return whether they arrived."""

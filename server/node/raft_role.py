@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import secrets
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raft.journal.sizing import trailing_bounds_for
@@ -137,13 +138,12 @@ class RaftRole:
         await self.step_down.stop()
         if self._handover is not None:
             self._handover.stop()
-        successor = self.step_down.successor()
-        is_holding = await self._end_leadership(successor)
+        successor = await self._end_leadership(self.step_down.candidates())
         if self._cluster is not None:
             await self._cluster.stop()
         if not self._shutdown.is_fatal:
             if self._cluster is not None:
-                if is_holding:
+                if successor:
                     await self.raft.transfer(PREFERRED_TIMEOUT_S, node_id=successor)
                 await self.raft.transfer(TRANSFER_TIMEOUT_S)
             if self._handover is not None:
@@ -280,29 +280,29 @@ class RaftRole:
             self._is_damage_logged = True
             logger.error("unreadable messages are blocking their subscribers: %s", advice)
 
-    async def _end_leadership(self, successor: str) -> bool:
+    async def _end_leadership(self, candidates: Sequence[str]) -> str:
         """End the leadership, first finishing the client requests in progress if entries can still be committed.
 
-        Return whether the node `successor` holds the later requests, and will serve them if it is elected next.
+        Return the one of `candidates` that holds the later requests and will serve them if it is elected next, or "".
         """
         if self._promotion is not None:
             self._promotion.cancel()
             await asyncio.wait([self._promotion])
-        leadership, store = self._router.leadership, self._data.store
+        leadership, store, handover = self._router.leadership, self._data.store, self._handover
         if leadership is None or self._shutdown.is_fatal:
-            return False
+            return ""
         if (store.is_commit_point and store.write_error) or not self.raft.is_confirmed:
             leadership.end()  # nothing can be committed
-            return False
-        handover = self._handover
-        if not (successor and leadership.is_serving and handover):
+            return ""
+        if not (candidates and leadership.is_serving and handover):
             await self._stop_cleanly(leadership)
-            return False
+            return ""
         term, served = self.raft.term, self._router.parser.record()
-        is_holding = await handover.announce(successor, [*leadership.listener.subscriptions.values()])
-        if is_holding:
+        successor = await handover.announce(candidates, [*leadership.listener.subscriptions.values()])
+        if successor:
             await leadership.until_no_request_waits()
-        return await self._stop_cleanly(leadership) and is_holding and await handover.complete(successor, term, served)
+        is_clean = await self._stop_cleanly(leadership)
+        return successor if is_clean and successor and await handover.complete(successor, term, served) else ""
 
     async def _stop_cleanly(self, leadership: Leadership) -> bool:
         if leadership.shell.is_ended:

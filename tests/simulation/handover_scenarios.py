@@ -40,6 +40,19 @@ def publishes_through_a_handover(world: Scenario) -> None:
 
 
 @scenario()
+def handover_past_an_older_node(world: Scenario) -> None:
+    """The best placed follower does not listen for a handover, like a node of release 0.6.0."""
+    leader, client = world.begin(), Client(world, "me")
+    older = world.process(leader._role.step_down.candidates()[0])._role._handover
+    older._link.unsubscribe(
+        next(sid for sid, one in older._link.connection._subscriptions.items() if one == older._subject)
+    )
+    world.do(client.connect())
+    leader.give_way()
+    _publish_for(world, client, 0.3)
+
+
+@scenario()
 def shutdown_during_a_handover(world: Scenario) -> None:
     client, leader, _ = _announced(world)
     world.time.later(0.055, world.process(leader).stop)
@@ -60,7 +73,7 @@ def reused_client_id_during_a_handover(world: Scenario) -> None:
 def successor_that_dies(world: Scenario) -> None:
     """The leader does not wait long for it."""
     leader = world.begin()
-    successor = world.process(leader._role.step_down.successor())
+    successor = world.process(leader._role.step_down.candidates()[0])
     leader.stop()
     world.until(lambda: (held := successor._role._handover._held) and held.served is not None, "no record arrived")
     world.wait(0.0005)

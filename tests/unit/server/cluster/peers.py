@@ -112,7 +112,7 @@ class Peer:
             snapshots=cluster.snapshots,
             timing=options.timing(),
         )
-        step_down = StepDown(self._raft, loop, end_leadership=lambda _successor: one_turn(), on_fatal=self._failed)
+        step_down = StepDown(self._raft, loop, end_leadership=lambda _candidates: one_turn(), on_fatal=self._failed)
         self._raft.start()
         cluster.start(self._raft, step_down)
         return self

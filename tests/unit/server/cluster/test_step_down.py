@@ -31,7 +31,7 @@ class Scene:
             leader.node, nodes.loop, end_leadership=self.end_leadership, on_fatal=self.failures.append
         )
 
-    async def end_leadership(self, _successor):
+    async def end_leadership(self, _candidates):
         self.ended.append(self.leader.node.term)
         await self.can_end.wait()
         if self.error is not None:
