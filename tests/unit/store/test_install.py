@@ -214,6 +214,7 @@ def test_what_was_not_written_is_dropped(tmp_path):
 def test_one_installation_after_another(kind, tmp_path):
     """Installing snapshots of random states, with random entries in between, leaks no resources."""
     place = place_for(kind, tmp_path / "follower")  # may start the database server
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = held()
     random = Random(5)
     log = RandomLog(random, message_max_bytes=300)
@@ -243,6 +244,7 @@ def test_prepared_copy_that_is_not_installed(tmp_path):
     with opened(tmp_path / "follower", **FOLLOWER) as (store, _):
         store.apply([log_entry(1, SETUP)])
         expected = digest(store)
+        gc.collect()  # the garbage of earlier tests may have descriptors
         before = held()
         store.prepare(target).discard()
         assert (digest(store), held(), target.exists()) == (expected, before, False)

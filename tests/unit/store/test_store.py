@@ -1,5 +1,6 @@
 """The store: applying entries, asynchronous writes, reads that span memory and disk, failures, and closing."""
 
+import gc
 import threading
 import time
 from contextlib import closing
@@ -506,6 +507,7 @@ def test_memory_store_leaves_nothing(tmp_path, monkeypatch):
 
 def test_threads_and_files_end_with_the_store(tmp_path):
     """Opening and closing again and again holds on to nothing."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = threading.active_count(), len(list(Path("/proc/self/fd").iterdir()))
     for directory in (tmp_path, None, tmp_path):
         with opened(directory) as (store, _):

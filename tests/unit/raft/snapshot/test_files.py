@@ -1,5 +1,6 @@
 """Covers raft/snapshot/files.py: snapshots in files. Also checks that the fakes of other tests behave like them."""
 
+import gc
 import os
 import resource
 import shutil
@@ -123,6 +124,7 @@ def test_what_an_earlier_process_left_is_removed(tmp_path):
 
 def test_each_snapshot_has_a_directory_and_id_of_its_own(tmp_path, files):
     """So that an old one can be read while the next is made; closing removes it."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     one, other = created(files), created(files)
     assert one.snapshot_id != other.snapshot_id
@@ -170,6 +172,7 @@ def fail(directory):
 @pytest.mark.parametrize("copy", [fail, lambda directory: (1, 1)])
 def test_failed_copy_leaves_nothing(tmp_path, files, copy):
     """The error is reported, whether the state machine failed or the file is missing."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     assert isinstance(created(files, copy), OSError)
     assert list((tmp_path / "snapshots/outgoing").iterdir()) == []
@@ -188,6 +191,7 @@ def test_shortened_file_is_an_error(files):
 
 def test_received_copy_is_private_and_handed_over(tmp_path, files):
     """0600 below 0700; the directory is the caller's afterwards, and no descriptor is left."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     one, other = files.open_sink(1), files.open_sink(1)
     assert not os.get_inheritable(one._descriptor)

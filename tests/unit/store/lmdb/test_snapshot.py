@@ -1,5 +1,6 @@
 """Covers store/lmdb/snapshot.py: the contents of a snapshot, the validation of a received one, and file cleanup."""
 
+import gc
 import os
 import resource
 import stat
@@ -135,6 +136,7 @@ def test_copy_leaves_free_pages_out(machine, environment, directory):
 @pytest.mark.parametrize("size", [0, 5000, 100_000])
 def test_full_disk_leaves_no_copy(environment, directory, limited, size):
     """The error names both files; the next copy succeeds."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     limited(size)
     with pytest.raises(StoreError, match=r"copying .*leader/data\.mdb to .*copy/data\.mdb failed: .*File too large"):
@@ -174,6 +176,7 @@ def test_prepared_copy_is_this_nodes(machine, copy):
 
 def test_discarded_copy_leaves_nothing(copy):
     """Neither files nor descriptors, however often."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     prepared = prepare_copy(copy, FOLLOWER, is_synced=True)
     assert descriptors() > before
@@ -184,6 +187,7 @@ def test_discarded_copy_leaves_nothing(copy):
 
 def refused(copy, error, text):
     """`prepare_copy` raises, and nothing is left."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     with pytest.raises(error, match=text):
         prepare_copy(copy, FOLLOWER, is_synced=True)
@@ -346,6 +350,7 @@ def test_installed_copy_without_a_place_loses_its_name(copy):
 
 def test_copy_that_cannot_be_installed_is_an_error(copy, tmp_path):
     """The store is as it was, nothing stays open, and the copy is not used twice."""
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     prepared = prepare_copy(copy, FOLLOWER, is_synced=True)
     with pytest.raises(WriteError, match=r"nowhere/data\.mdb failed"):
