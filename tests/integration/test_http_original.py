@@ -78,7 +78,7 @@ VARIANTS = {
         *(headers(1, size) for size in (4096, 8191, 12_000, 65_536, 1_000_000, HEAD_MAX)),
         *(headers(100, 10_000), headers(110, 10_000), "x" * 20_000 + ": y\r\n"),
         *("X:\r\n", "X: é\udcff\r\n", "X: a\tb \r\n", "X: a\r\n\tb\r\n c\r\n", "X: a\r\n \r\n", "x_y.z!: 1\r\n"),
-        *("X : y\r\n", "X\r\n", "é: y\r\n", "X: \x00\r\n", "X: \x7f\r\n", "X: a\rb\r\n"),
+        *("X : y\r\n", "X\r\n", ": y\r\n", "é: y\r\n", "X: \x00\r\n", "X: \x7f\r\n", "X: a\rb\r\n"),
         *("Accept-Encoding: gzip\r\n", "Range: bytes=0-1\r\n", "If-None-Match: *\r\n", "Authorization: Basic eDp5\r\n"),
         *("Expect: 100-continue\r\n", "Origin: http://h\r\nAccess-Control-Request-Method: GET\r\n"),
     ],
@@ -114,7 +114,6 @@ OVER_LIMIT = {
     "method": ["CONNECT"],
     "query": ["?a=" + "x" * 9000, "?a=" + "x" * 20_000, "?" + "a&" * 100],
     "host": [f"Host: {'h' * 20_000}\r\n"],
-    "headers": [": y\r\n"],
 }
 """This server may reject these (O305, O312)."""
 
