@@ -4,7 +4,7 @@
 #     docker build --target drop-in -t nats-streaming-server:drop-in .    # for deployments of the original's image
 #
 # BASE_IMAGE must provide `python3`, version 3.11 or newer, with the `venv` module.
-ARG BASE_IMAGE=docker.io/library/python:3.13-slim-bookworm
+ARG BASE_IMAGE=docker.io/library/python:3.13-slim-trixie
 # BUILD_IMAGE is only needed for an offline build: the same Python as in BASE_IMAGE, with a C compiler, the headers
 # and, for drop-in, BusyBox and netcat-traditional.
 ARG BUILD_IMAGE=${BASE_IMAGE}
