@@ -26,7 +26,8 @@ from stan_common.tls import client_context
 from .evaluate import evaluate
 from .flag_table import FLAGS
 from .flags import FlagError, parse
-from .signal_command import PROC, program_of, read_pid, running_servers
+from .processes import PROC, program_of, read_pid
+from .signal_command import running_servers
 
 ALIVE: Final = 0
 NOT_ALIVE: Final = 1

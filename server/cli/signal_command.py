@@ -23,6 +23,7 @@ from .flag_table import FLAGS
 from .flags import FlagError
 from .flags import parse as parse_line
 from .printing import EXIT_DONE, PROGRAM, fail
+from .processes import MODULE, PROC, Process, is_our_program, program_of, read_pid, read_proc
 
 SIGNALS: dict[str, signal.Signals] = {}
 if sys.platform != "win32":
@@ -36,20 +37,7 @@ if sys.platform != "win32":
     }
 """The signals that `--signal` accepts, by name (O229). Empty on Windows."""
 
-MODULE: Final = "-m server"
-"""The Python arguments by which a server that runs from a checkout is recognised in the process list."""
-
-PID_FILE_MAX_BYTES: Final = 64
-"""Maximum number of bytes to read from a PID file. Any valid PID is shorter."""
-
-PID_MAX: Final = (1 << 31) - 1
-
-PROC: Final = Path("/proc")
-
 _PS: Final = ("ps", "-A", "-ww", "-o", "pid=", "-o", "ppid=", "-o", "args=")
-_INTERPRETERS: Final = ("python", "pypy")
-_VALUED_OPTIONS: Final = ("c", "m", "W", "X", "--check-hash-based-pycs")
-"""The options of the Python interpreter that take a value."""
 _NON_SERVING_TARGETS: Final = frozenset((HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET))
 _NON_SERVING_NAMES: Final = frozenset(
     name for flag in FLAGS if flag.target in _NON_SERVING_TARGETS for name in flag.names
@@ -62,15 +50,6 @@ class Request:
 
     number: signal.Signals
     target: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class Process:
-    """An entry of the process list: its PID, its parent's PID and its command line."""
-
-    pid: int
-    parent: int
-    argv: tuple[str, ...]
 
 
 def run(argument: str, *, proc: Path = PROC) -> int:
@@ -112,38 +91,15 @@ def parse(argument: str) -> Request:
     return Request(number, targets[0] if targets else None)
 
 
-def read_pid(target: str) -> int:
-    """Return the PID in `target`, which is either a number or the path of a PID file. Raises OptionError (O230).
-
-    An empty target is rejected instead of selecting the only server, because it typically comes from a script that
-    found no PID. Zero and negative numbers are rejected because kill(2) interprets them as process groups or as all
-    processes.
-    """
-    shown = target
-    if not re.fullmatch(r"[+-]?[0-9]+", target):
-        try:
-            with open(target, "rb") as file:  # noqa: PTH123  a Path would make "" the working directory
-                shown = file.read(PID_FILE_MAX_BYTES).decode(errors="replace").strip()
-        except (OSError, ValueError):
-            pass  # not a readable file either, so report the argument itself
-        else:
-            shown = shown or f"file {target} is empty"
-    found = re.fullmatch(r"0*([0-9]{1,10})", shown)
-    if found and 0 < int(found[1]) <= PID_MAX:
-        return int(found[1])
-    raise _option_error(f"invalid pid: {shown if shown.isprintable() else quote(shown)}")
-
-
 def is_server_command(argv: Sequence[str]) -> bool:
     """Return whether `argv` starts this server, as opposed to another program or a command such as help (O232)."""
     program, arguments = program_of(argv)
-    is_module = program == MODULE
-    if not is_module and os.path.basename(program) != PROGRAM:  # noqa: PTH119  a Path drops a slash at the end
+    if not is_our_program(program):
         return False
     try:
         line = parse_line(arguments, FLAGS)
     except FlagError:
-        return not is_module  # an unrelated module named `server` has different options
+        return program != MODULE  # an unrelated module named `server` has different options
     return not line.words and _NON_SERVING_NAMES.isdisjoint(line.given)
 
 
@@ -170,24 +126,6 @@ def running_servers(proc: Path = PROC) -> list[int]:
     return servers_among(process for process in processes if process.pid != os.getpid())
 
 
-def read_proc(proc: Path) -> list[Process]:
-    """Return the processes listed in the procfs at `proc`, skipping any that exit during the scan."""
-    processes = []
-    for name in os.listdir(proc):  # noqa: PTH208  names are wanted
-        if not name.isdecimal():
-            continue
-        try:
-            command_line = (proc / name / "cmdline").read_bytes()
-            status = (proc / name / "stat").read_bytes()
-        except OSError:
-            continue
-        # "<pid> (<name>) <state> <parent> ...": the name may contain spaces and parentheses.
-        parent = int(status.rpartition(b")")[2].split()[1])
-        argv = tuple(os.fsdecode(command_line).removesuffix("\0").split("\0"))
-        processes.append(Process(int(name), parent, argv))
-    return processes
-
-
 def parse_ps(text: str) -> list[Process]:
     """Parse `ps` output with the columns PID, parent PID and command line.
 
@@ -195,42 +133,6 @@ def parse_ps(text: str) -> list[Process]:
     """
     found = (re.fullmatch(r"\s*([0-9]+)\s+([0-9]+)\s+(.*)", line) for line in text.splitlines())
     return [Process(int(line[1]), int(line[2]), tuple(line[3].split())) for line in found if line]
-
-
-def program_of(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Split a command line into the program and its arguments.
-
-    For a Python interpreter, the program is the script or `-m <module>`, or an empty string if there is neither.
-    """
-    if not argv:
-        return "", ()
-    if not os.path.basename(argv[0]).lower().startswith(_INTERPRETERS):  # noqa: PTH119  may be empty
-        return argv[0], argv[1:]
-    words = iter(enumerate(argv[1:], 2))
-    for position, word in words:
-        if not word.startswith("-"):
-            return word, argv[position:]
-        option, value = _interpreter_option(word)
-        if option in _VALUED_OPTIONS and not value:
-            position, value = next(words, (position, ""))
-        if option == "m":
-            return f"-m {value}", argv[position:]
-        if option in ("c", "-"):  # the program is the value, or comes from stdin
-            break
-    return "", ()
-
-
-def _interpreter_option(word: str) -> tuple[str, str]:
-    """Extract `-c`, `-m`, `-W` or `-X` from the Python interpreter argument `word`, as a letter and any attached value.
-
-    A long option or `-` is returned unchanged, and any other option gives two empty strings.
-
-    One-letter options may be combined, and the last may have its value attached: `-Im server`, `-umserver`.
-    """
-    if word == "-" or word.startswith("--"):
-        return word, ""
-    found = re.fullmatch(r"-[^cmWX]*([cmWX])(.*)", word, re.DOTALL)
-    return (found[1], found[2]) if found else ("", "")
 
 
 def _is_foreign_module(proc: Path, process: Process) -> bool:

@@ -10,18 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from server.cli.signal_command import (
-    PID_MAX,
-    Process,
-    Request,
-    is_server_command,
-    parse,
-    parse_ps,
-    read_pid,
-    run,
-    running_servers,
-    servers_among,
-)
+from server.cli.processes import PID_MAX, Process, read_pid
+from server.cli.signal_command import Request, is_server_command, parse, parse_ps, run, running_servers, servers_among
 from server.errors import OptionError
 from tests.support.tiers import slow
 
