@@ -9,10 +9,11 @@ from server.config.nats_jetstream import NatsJetStream, default_server_name
 from server.config.nats_urls import PORT_RANDOM, QueueGroupMode
 from server.nats.address import Login
 from server.nats.dial import Security, build_security
-from server.nats.embedded.command import PORT_OFF, ChildConfig
+from server.nats.embedded.command import PORT_OFF, ChildConfig, connectable_host
 from server.nats.lobby import Lobby
 from server.nats.tls import own_server
 from server.node.stream_storage import StreamStorage
+from server.runtime.check_target import CheckTarget
 from server.runtime.logs.output import LogOptions
 
 _ROUTE_SETTINGS: Final = frozenset(("cluster", "gateway", "leaf", "leafnodes"))
@@ -136,6 +137,18 @@ def jetstream_security(options: Options) -> Security:
         nkey_seed_file="",
         own_server=None if options.nats_urls or jetstream.url else own_server(options.nats_settings),
     )
+
+
+def check_target_for(options: Options) -> CheckTarget | None:
+    """Return the address for the health check of a server with these options, or None if there is none."""
+    for scheme, port in (("http", options.http_port), ("https", options.https_port)):
+        if port not in (0, PORT_RANDOM):
+            return CheckTarget(scheme, connectable_host(options.http_host or options.host), port)
+    if options.nats_urls or options.port == PORT_RANDOM:
+        return None
+    server = own_server(options.nats_settings)
+    scheme = "tls" if server is not None and server.awaits_tls else "nats"
+    return CheckTarget(scheme, connectable_host(options.host), options.port)
 
 
 def log_options(options: Options) -> LogOptions:

@@ -15,7 +15,7 @@ from server.nats.address import parse
 from server.nats.embedded import binary
 from server.nats.embedded.command import join
 from server.node import banner, stream_storage
-from server.node.component_options import child_config, lobby
+from server.node.component_options import check_target_for, child_config, lobby
 from server.node.listeners import HOLD_MAX_S, Listeners
 from server.node.nats_access import NatsAccess
 from server.node.reloader import ConfigReader, Reloader
@@ -62,6 +62,7 @@ class EarlyStart:
         """
         options = self.reloader.options
         signals.install(self._loop, self.shutdown.request, output.reopen, self.reloader.request)
+        self._publish_check_target(options)
         self.stops.callback(self.notifications.close)
         self.notifications.starting()
         self.stops.push_async_exit(self.slow_stops)
@@ -88,6 +89,15 @@ class EarlyStart:
         if head_start is None:
             await listeners.opened(HOLD_MAX_S)  # JetStream may recover for minutes before the port opens
         listeners.report()
+
+    def _publish_check_target(self, options: Options) -> None:
+        file = self.reloader.target_file
+        self.stops.callback(file.close)
+        try:
+            file.create(check_target_for(options))
+        except OSError as error:
+            file.close()
+            logger.info("The container health check is unavailable: %s", error)
 
     async def _prepare_streams(self, options: Options) -> bool:
         """Prepare the embedded JetStream's files. Return False if a shutdown is requested before that is done."""

@@ -16,9 +16,10 @@ from server.config.model import Evaluation, Options
 from server.errors import ConfigError, OptionError
 from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, tls_context
 from server.nats.embedded.supervisor import Supervisor
-from server.node.component_options import child_config, log_options, security
+from server.node.component_options import check_target_for, child_config, log_options, security
 from server.node.nats_access import NatsAccess
 from server.node.stream_storage import StreamStorage, check_reload
+from server.runtime.check_target import TargetFile
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
 
@@ -105,6 +106,8 @@ class Reloader:
     stream_storage: StreamStorage = field(default_factory=StreamStorage)
     """The directory and the key with which the embedded JetStream was started."""
     monitoring: MonitoringPort | None = None
+    target_file: TargetFile = field(default_factory=TargetFile)
+    """The address for the health check. A reload can change whether the NATS port begins with TLS."""
     _task: asyncio.Task[None] | None = None
     _is_queued: bool = False
 
@@ -163,6 +166,7 @@ class Reloader:
         self.nats.apply_reload(changes.options, identity)
         if self.role is not None:
             self.role.apply_reload(changes)
+        self.target_file.update(check_target_for(changes.options))
         changed = [
             name
             for name, is_changed in (

@@ -17,7 +17,7 @@ def test_image_label_has_the_version_of_the_server() -> None:
 def test_docker_health_check_runs_an_existing_module_and_outlasts_its_timeout() -> None:
     assert f'"{alive_command.__name__}"]' in DOCKERFILE
     (timeout_s,) = re.findall(r"--timeout=(\d+)s", DOCKERFILE)
-    assert int(timeout_s) > alive_command.TIMEOUT_S
+    assert int(timeout_s) > alive_command.START_WAIT_S + alive_command.TIMEOUT_S
 
 
 def test_the_final_image_has_bytecode_for_the_standard_library() -> None:
