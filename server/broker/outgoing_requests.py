@@ -33,12 +33,15 @@ class OutgoingRequests:
     def subject(self) -> str:
         return f"{self.inbox_prefix}.*"
 
-    def send(self, subject: str, payload: bytes, timeout_s: float, on_reply: OnReply) -> None:
-        """Send a request. `on_reply` is called once, unless the leadership ends first."""
+    def send(self, subject: str, payload: bytes, timeout_s: float, on_reply: OnReply, *, is_own: bool = False) -> None:
+        """Send a request. `on_reply` is called once, unless the leadership ends first.
+
+        See `OutputBuffer.send` for `is_own`.
+        """
         self._count += 1
         reply = f"{self.inbox_prefix}.{self._count}".encode()
         self._pending[reply] = (on_reply, self.shell.set_timeout(timeout_s, partial(self._expired, reply)))
-        self.shell.output.send(subject, payload, reply)
+        self.shell.output.send(subject, payload, reply, is_own=is_own)
 
     def handle(self, message: Message) -> None:
         """Handle a message on the inbox. A "no responders" status from NATS counts as a missing reply (B51)."""

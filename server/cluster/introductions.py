@@ -36,6 +36,7 @@ POLL_INTERVAL_S: Final = 1.0
 ERROR_INTERVAL_NS: Final = 10_000_000_000
 
 ORIGINAL_IS_RUNNING: Final = "the original server is running. Stop it, or all nodes of this cluster"
+CANNOT_FIND_ORIGINAL: Final = "until you allow that, it cannot detect an original server that runs with its cluster ID"
 
 logger = logging.getLogger(__name__)
 
@@ -108,6 +109,7 @@ class Introductions:
         self._timer: RepeatingTimer | None = None
         self._inbox, self._first_ping_inbox, self._ping_inbox = new_inbox(), new_inbox(), new_inbox()
         self._errors = RateLimit(ERROR_INTERVAL_NS)
+        link.connection.optional_subjects.add(ping_subject, CANNOT_FIND_ORIGINAL)
         link.listen(link.subjects.takeover, self._on_poll)
         link.listen(self._inbox, self._on_answer)
         link.listen(self._first_ping_inbox, self._on_earlier_original)
@@ -133,7 +135,7 @@ class Introductions:
         self._ping(self._ping_inbox)
 
     def _ping(self, inbox: str) -> None:
-        if self._ping_subject:
+        if self._ping_subject and self._ping_subject not in self._link.connection.optional_subjects.denied:
             self._link.publish(self._ping_subject, ORIGINAL_PING, inbox)
 
     def _me(self) -> Introduction | None:

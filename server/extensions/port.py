@@ -199,13 +199,13 @@ class BrokerPort:
         """Wait until NATS has processed all earlier subscriptions. Raises NatsUnavailableError."""
         await self._connection.barrier()
 
-    def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
-        """Send a NATS message. Does nothing if `subject` is empty."""
-        self.shell.output.send(subject, payload, reply)
+    def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"", *, is_own: bool = False) -> None:
+        """Send a NATS message. Does nothing if `subject` is empty, or is reserved and `is_own` is not set (O249)."""
+        self.shell.output.send(subject, payload, reply, is_own=is_own)
 
     async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
-        """Send a NATS request, and return the reply, or None if there is none in time."""
-        return await self.shell.wait(partial(self._requests.send, subject, payload, timeout_s))
+        """Send a request to another server, and return the reply, or None if there is none in time."""
+        return await self.shell.wait(partial(self._requests.send, subject, payload, timeout_s, is_own=True))
 
 
 BuildExtensions = Callable[[BrokerPort], Sequence[Extension]]

@@ -28,6 +28,7 @@ from . import control
 from .address import Address, candidates, discovered, parse
 from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .lines import frame, pub_head, sub_line
+from .optional_subjects import OptionalSubjects
 from .queue_groups import QueueGroups
 from .wire import Receiver, Wire
 
@@ -131,6 +132,7 @@ class NatsConnection:
 
         The key "" is used if the error does not say which subscription was refused.
         """
+        self.optional_subjects = OptionalSubjects()
         self._retried: set[str] = set()
         """The denied subjects that were just retried. Any that NATS does not deny again by the next PONG is allowed."""
         self._permissions_changed = asyncio.Event()
@@ -491,6 +493,8 @@ class NatsConnection:
                     fault.subject,
                 )
             return
+        if fault.denies_publish and self.optional_subjects.note_denial(fault.subject):
+            return
         suppressed = self._admit(fault)
         if suppressed is not None:
             logger.error(
@@ -526,6 +530,7 @@ class NatsConnection:
         Return a future for the next PONG, or None if nothing is refused. A subject is permitted if no new error for it
         precedes that PONG.
         """
+        self.optional_subjects.denied.clear()
         if not self._refused:
             return None
         self._retried = set(self._refused)

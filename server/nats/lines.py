@@ -14,6 +14,8 @@ from server.clock import monotonic_ns
 from server.errors import SubjectError
 from stan_common.rate_limit import RateLimit
 
+from . import reserved
+
 ARGUMENTS_MAX_BYTES: Final = 4096
 """NATS's default `max_control_line`: the maximum length of a line without its verb."""
 
@@ -62,6 +64,11 @@ def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:
         if _log_limit.admit("", monotonic_ns()) is not None:
             logger.error("A message was not sent: %s", error)  # noqa: TRY400  a traceback adds nothing
         return b""
+
+
+def inbox_head(inbox: str | bytes, reply: str | bytes = b"") -> bytes:
+    """Like `pub_head_or_log`, for a subject that a client has supplied. The result is also b"" if that is reserved."""
+    return b"" if reserved.refuses(inbox) else pub_head_or_log(inbox, reply)
 
 
 def frame(head: bytes, payload: bytes) -> bytes:

@@ -9,6 +9,7 @@ import secrets
 from collections.abc import Callable, Sequence
 from itertools import zip_longest
 
+from . import reserved
 from .connection import NatsConnection
 from .dial import Security
 from .lines import frame, pub_head, pub_head_or_log
@@ -76,11 +77,15 @@ class Link:
         await self.connection.close()
 
     def listen(self, subject: str, handler: OnMessage) -> int:
-        """Subscribe to `subject` and call `handler` for each message. Return the subscription ID."""
+        """Subscribe to `subject` and call `handler` for each message. Return the subscription ID.
+
+        A message whose reply subject is reserved is dropped (O249).
+        """
 
         def dispatch(received: Received) -> None:
             for payload, reply in zip_longest(received.payloads, received.replies, fillvalue=b""):
-                handler(payload, reply)
+                if not reserved.refuses(reply):
+                    handler(payload, reply)
 
         return self.listen_to_reads(subject, dispatch)
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from store.compiled import IS_COMPILED
 
+from . import reserved
 from .lines import pub_head_or_log
 
 if IS_COMPILED:
@@ -27,8 +28,13 @@ class OutputBuffer:
         self._flush_soon = flush_soon
         self.parts: list[bytes] = []
 
-    def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
-        """Queue a message. Do nothing if `subject` is invalid, or empty as for a request without a reply (B18)."""
+    def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"", *, is_own: bool = False) -> None:
+        """Queue a message. Do nothing if `subject` is invalid, or empty as for a request without a reply (B18).
+
+        A reserved subject requires `is_own`, which states that the server chose it (O249).
+        """
+        if not is_own and reserved.refuses(subject):
+            return
         if head := pub_head_or_log(subject, reply):
             self.parts += (b"%b%d\r\n" % (head, len(payload)), payload, b"\r\n")
             self._flush_soon()

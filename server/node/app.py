@@ -17,6 +17,7 @@ from server.cluster.step_down import database_watch
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import NatsUnavailableError
+from server.nats import reserved
 from server.nats.connection import RECONNECT_WAIT_S, NatsConnection
 from server.node import banner
 from server.node.component_options import jetstream_security, queue_groups
@@ -92,6 +93,7 @@ class Server:
     async def _start_components(self, options: Options, nats: NatsAccess) -> None:
         check_relative_paths(options)
         check_shared_storage(options)
+        reserved.reserve_discovery(Subjects(options.cluster_id, options.discover_prefix).connect)
         self._source.router = router = ClientRouter(
             nats.dialling(),
             cluster_id=options.cluster_id,

@@ -22,6 +22,15 @@ CHANNELS: Final = ("foo", "foo", "foo", "bar", "foo.bar", "FOO", "other", "more"
 INBOXES: Final = ("in.me", "in.me", "in.you", "in.old", "in.group", "in.new", "in.newer")
 """The inboxes of existing subscriptions, followed by new ones."""
 
+RESERVED: Final = (
+    "_STAN.raft.test-cluster.node.transfer",
+    "_STAN.pub.test-cluster.foo",
+    "_STAN.data.test-cluster.change.channel.delete",
+    "$JS.API.STREAM.DELETE.foo",
+    "$SYS.REQ.SERVER.PING",
+)
+"""Subjects to which the server must not send for a client (O249)."""
+
 DURABLES: Final = ("", "", "", "d", "d", "offline", "x:y", "x" * 255, "x" * 256)
 GROUPS: Final = ("", "", "", "", "g", "g", "offline", "x:y", "x" * 255, "x" * 256)
 
@@ -46,7 +55,7 @@ texts = st.one_of(st.sampled_from(BAD_NAMES), st.text(max_size=20))
 blobs = st.one_of(st.just(b""), st.binary(max_size=30), st.just(b"x" * 5000))
 client_ids = st.sampled_from(CLIENT_IDS)
 channels = st.sampled_from(CHANNELS)
-inboxes = st.sampled_from(INBOXES)
+inboxes = st.sampled_from(INBOXES * 3 + RESERVED)
 connection_ids = st.sampled_from(CONNECTION_IDS)
 int64s = st.one_of(st.sampled_from(INT64), st.integers(-(2**63), 2**63 - 1))
 uint64s = st.one_of(st.sampled_from(UINT64), st.integers(0, 2**64 - 1))
@@ -54,7 +63,7 @@ uint64s = st.one_of(st.sampled_from(UINT64), st.integers(0, 2**64 - 1))
 connects = st.builds(
     pb.ConnectRequest,
     clientID=client_ids,
-    heartbeatInbox=st.sampled_from(["hb.new", "hb.newer", "hb.me"]),
+    heartbeatInbox=st.sampled_from(("hb.new", "hb.newer", "hb.me") * 6 + RESERVED),
     protocol=st.integers(0, 2),
     connID=connection_ids,
     pingInterval=st.integers(0, 10),

@@ -47,8 +47,8 @@ ANSWERS: Final[dict[str, type[Message]]] = {
 ENDS: Final = ("unsubscribe", "close subscription")
 
 HEADERS: Final = (b"", b"", b"", b"NATS/1.0\r\n\r\n", b"NATS/1.0\r\nA: b\r\nA: \r\n\r\n", b"NATS/1.0 503\r\n\r\n")
-REPLIES: Final = ("", ".", ".", ".", ".é", "." + "x" * 1000)
-"""The suffix of the reply subject, if the request has one."""
+REPLIES: Final = ("", ".", ".", ".", ".é", "." + "x" * 1000) * 5 + payloads.RESERVED
+"""The suffix of the reply subject, if the request has one, or a complete reserved subject."""
 
 REPEATS: Final = (1, 1, 1, 2, 5)
 PAUSES_S: Final = (0.0, 0.0, 0.0, 0.02, 1.2, 4.0)
@@ -159,11 +159,14 @@ class _Run:
         subject = self._subject(case)
         if subject is None:
             return
-        allowed = self._verdict(case, subject)
+        is_refused = case.reply in payloads.RESERVED
+        allowed = verdict.SILENCE if is_refused else self._verdict(case, subject)
         before, records, entries = self._snapshot(), self._leader_records(), len(self.leader.log.applied)
         self.ending = self._ending(case) if case.kind in ENDS and allowed == verdict.SUCCESS else 0
         pending = self._pending(subject) if case.kind == "ack" else []
         reply = f"reply.{self.count}{case.reply[1:] and case.reply}" if case.reply else ""
+        if is_refused:
+            reply = case.reply
         self.leader.feed(self.world.message(subject, case.payload, reply, case.headers) * case.repeats)
         frames = self.world.take()
         after = self._snapshot()

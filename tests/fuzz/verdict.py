@@ -178,10 +178,16 @@ def is_channel(name: str) -> bool:
     return "" not in name.split(".") and len(name.encode()) <= NAME_MAX_BYTES
 
 
+def is_reserved(subject: str) -> bool:
+    """O249."""
+    servers = "discover|pub|sub|unsub|subclose|close|raft|data|ft|part"
+    return re.match(rf"(_STAN\.({servers})|\$(SYS|JS|JSC|NRG|KV|O|OBJ|MQTT))\.", subject) is not None
+
+
 def inbox_faults(subject: str) -> set[bool]:
     """Return {False} for a publishable subject, {True} for an invalid one (B41, B85), and both if unspecified."""
     tokens = subject.split(".")
-    if "" in tokens or "*" in tokens or ">" in tokens:
+    if "" in tokens or "*" in tokens or ">" in tokens or is_reserved(subject):
         return {True}
     if any(one.isspace() or one < " " or one == "\x7f" for one in subject):
         return {True}

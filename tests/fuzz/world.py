@@ -17,6 +17,7 @@ from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
 from store.store import Callbacks, EncodedEntry, open_store
+from tests.fuzz.verdict import is_reserved
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry
 from tests.support.moved_loop import NS
 from tests.support.store_digest import digest
@@ -105,9 +106,10 @@ class World:
     # ---- checks that always hold
 
     def take(self) -> list[Frame]:
-        """Return the server's output since the last call, and check that it is legal NATS protocol."""
+        """Return the server's output since the last call, and check that it is legal and avoids reserved subjects."""
         frames = self.leader.take()
         for frame in frames:
+            assert not is_reserved(frame.subject), frame
             for subject in filter(None, (frame.subject, frame.reply)):
                 assert not any(one.isspace() for one in subject), frame
                 assert "" not in subject.split("."), frame

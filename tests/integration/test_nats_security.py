@@ -341,7 +341,7 @@ SUBJECTS = """
     _STAN.discover.{0} _STAN.discover.{0}.pings _STAN.pub.{0}.> _STAN.sub.{0} _STAN.unsub.{0} _STAN.subclose.{0}
     _STAN.close.{0} _STAN.ack.{0}.> _STAN.ft.{0}.group _STAN.part.{0} _STAN.raft.{0}.> _STAN.snap.{0}.> _INBOX.>
 """
-"""What an administrator must permit for cluster id {0}, and nothing else (O247)."""
+"""The subjects that the original needs for cluster ID {0} (O247)."""
 
 CLIENT_ACKS = "_STAN.acks.>"
 """The subjects on which client libraries receive PubAcks (B15). Clients choose them, so SUBJECTS omits them."""
@@ -378,7 +378,7 @@ async def use_everything(url: str, cluster_id: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_standalone_server_needs_only_the_documented_nats_permissions() -> None:
+async def test_standalone_server_works_with_the_originals_nats_permissions() -> None:
     """O247."""
     with (
         NatsProcess(configuration=permitting("one")) as nats,
@@ -397,7 +397,7 @@ async def test_standalone_server_needs_only_the_documented_nats_permissions() ->
 
 
 @pytest.mark.asyncio
-async def test_cluster_needs_only_the_documented_nats_permissions() -> None:
+async def test_cluster_works_with_the_originals_nats_permissions() -> None:
     """O247: a leader change and a snapshot transfer to an empty node cause no permission violation."""
     with (
         NatsProcess(configuration=permitting("three")) as nats,

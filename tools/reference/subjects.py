@@ -8,6 +8,7 @@ from typing import Final
 from server.cluster.ft.group import group_subject
 from server.cluster.partitioning.lists import PREFIX
 from server.cluster.subjects import RaftSubjects, moves_subject, owners_subject
+from server.nats.reserved import PREFIXES
 from server.protocol.data_api import subject as data_subject
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
@@ -67,7 +68,7 @@ _PARTITIONS: Final = f"""\
 
 With `partitioning: true`, a server does not subscribe to all published messages. Instead, it subscribes to
 `_STAN.pub.{CLUSTER_ID}.` followed by each entry of its channel list. Servers exchange their channel lists on
-`{PREFIX}.{CLUSTER_ID}`, so add this subject to both permission lists below. During a channel move, the leaders of the
+`{PREFIX}.{CLUSTER_ID}`. During a channel move, the leaders of the
 cluster groups communicate on `{moves_subject(CLUSTER_ID, GROUP)}` and below, where `{GROUP}` is a cluster group.
 They exchange the owners of moved channels on `{owners_subject(CLUSTER_ID, "*")}`.
 """
@@ -90,23 +91,33 @@ _CLIENT_SIDE: Final = f"""\
 | `{CLIENT_ACKS}` | PubAcks to clients |
 
 If a client uses a custom inbox prefix, allow the server to publish to that prefix.
+
+These subjects are reserved, as are the connect and ping subjects under a custom `discover_prefix`:
+{", ".join(code(prefix.decode() + ">") for prefix in PREFIXES)}.
+The server refuses a connect or subscribe request with a reserved inbox, and ignores a request or publish with a
+reserved reply subject. It logs a warning, at most every 10 seconds.
 """
 
 _PERMISSIONS: Final = f"""\
 ## Permissions that are enough
 
 If your NATS server enforces permissions, grant the following to this server's user (`--user`, `credentials`, …).
-Replace `{CLUSTER_ID}` with your cluster ID. A standalone server does not need the `_STAN.raft` subjects.
-With `--ft_group`, add the FT group's subject to both lists.
+Replace `{CLUSTER_ID}` with your cluster ID. You can omit `_STAN.raft`, `_STAN.ft` and `_STAN.part` if you do not use
+clustering, fault tolerance or partitioning, respectively.
 The user of a [leaf node](../operate/secure.md#leaf-nodes) must also allow queue groups.
 """
 
+JETSTREAM: Final = ("$JS.API.>", "$JS.ACK.>")
+
 _APPLICATIONS: Final = f"""\
+For [JetStream mirrors and sources](../operate/jetstream/README.md), also allow the server to publish to
+{" and ".join(map(code, JETSTREAM))}, and to the mirrors' subjects. With a JetStream domain, add `$JS.DOMAIN.API.>`.
+
 **Applications** need `publish` permission for the client subjects above and for `{INBOXES}`, and `subscribe` permission
 for `{INBOXES}` and `{CLIENT_ACKS}`. Deny them access to `_STAN.raft` and `_STAN.data`, because anyone who can publish
 there can [disrupt the cluster](../operate/cluster.md#secure-the-cluster) and delete stored data.
 
-A user that has the additional permissions required by the original (`_STAN.ack`, `_STAN.part`, `_STAN.snap` and `raft`)
+A user that has the additional permissions required by the original (`_STAN.ack`, `_STAN.snap` and `raft`)
 can keep them.
 """
 
@@ -159,10 +170,11 @@ def permissions(cluster_id: str) -> str:
     """Return a NATS `authorization` block that grants the user `stan` only the permissions that the server needs."""
     clients = client_subjects(cluster_id)
     nodes = f"{node_subjects(cluster_id, '').pop('node')}>"
-    listens = [*clients.values(), nodes, data_subject(cluster_id, ">"), INBOXES]
+    servers = [nodes, group_subject(cluster_id, ">"), f"{PREFIX}.{cluster_id}"]
+    listens = [*clients.values(), *servers, data_subject(cluster_id, ">"), INBOXES]
     # At startup the server sends a connect request to detect another server with its cluster ID. If one replies, it
-    # closes that connection again.
-    sends = [clients["connect"], clients["close"], nodes, INBOXES, CLIENT_ACKS]
+    # closes that connection again. A cluster's leader sends pings to detect the original.
+    sends = [clients["connect"], clients["ping"], clients["close"], *servers, INBOXES, CLIENT_ACKS]
     lists = (("publish", sends), ("subscribe", listens))
     lines = [f"      {verb}: [{', '.join(map(json.dumps, subjects))}]" for verb, subjects in lists]
     return "\n".join(

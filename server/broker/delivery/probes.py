@@ -20,7 +20,7 @@ from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Recei
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Shell
-from server.nats.lines import pub_head, pub_head_or_log
+from server.nats.lines import inbox_head, pub_head
 from server.protocol.tokens import new_token
 from server.runtime.time_slices import run_slice
 from store.machine.state import Client, Subscription
@@ -118,8 +118,8 @@ class Probes:
         if not subscriber.frame_head or needs_receipts != (subscriber.receipts is not None):
             inbox = subscriber.record.inbox
             reply = self._reply(RECEIPT, subscriber.record.subscription_id) if needs_receipts else b""
-            # An imported inbox has not been validated. If it is invalid, the subscriber is treated as unreachable.
-            subscriber.frame_head = pub_head_or_log(inbox, reply) or pub_head(f"_INBOX.{new_token()}", reply)
+            # A stored inbox may be invalid or reserved. The subscriber is then treated as unreachable.
+            subscriber.frame_head = inbox_head(inbox, reply) or pub_head(f"_INBOX.{new_token()}", reply)
             subscriber.receipts = Receipts(subscriber.contact.answers) if needs_receipts else None
 
     def note_reconnected(self) -> None:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from server.broker.ingest.ack_windows import NO_WINDOW, AckWindow
 from server.broker.ingest.open_batch import LiveChannel
-from server.nats.lines import pub_head_or_log
+from server.nats.lines import inbox_head
 from server.nats.reader import split_message_line
 from store.entries.message import varint
 
@@ -71,7 +71,7 @@ class _ReplyHeads(dict[bytes, bytes]):
     def __missing__(self, reply: bytes) -> bytes:
         if len(self) >= REPLY_HEADS_MAX:
             self.clear()
-        head = self[reply] = pub_head_or_log(reply)
+        head = self[reply] = inbox_head(reply)
         return head
 
 

@@ -24,7 +24,8 @@ from server.broker.ingest.control_lines import (
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
 from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Record, Served, guid_of, publish_id
 from server.errors import ProtocolError, RequestError
-from server.nats.lines import frame, pub_head_or_log
+from server.nats import reserved
+from server.nats.lines import frame, inbox_head
 from server.nats.reader import LINE_MAX_BYTES, Message, parse_size
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
@@ -332,6 +333,8 @@ class IngestParser(LineParser):
     def general_publish(self, line: Line, payload: bytes) -> None:
         """Process a publish on the general path. If it is accepted, its client and channel may use the fast path."""
         self.work_left -= REQUEST_WORK
+        if reserved.refuses(line.reply):
+            return
         message, is_decoded = _decode_publish(payload)
         if is_decoded:
             self._observer.published(message)
@@ -352,7 +355,7 @@ class IngestParser(LineParser):
         self.count_publish(payload)
         head, body = channel.fields(message.reply, message.data)
         self.batch.publish(channel, head, body, len(payload))
-        if reply_head := pub_head_or_log(line.reply):
+        if reply_head := inbox_head(line.reply):
             self.batch.acks.append(frame(reply_head, PubAck(guid=guid).SerializeToString()))
         if invalidations == self._invalidations:  # `admit` can change the state, for example by creating the channel
             self._remember_accepted(line, channel, message.clientID, message.connID)
@@ -368,7 +371,7 @@ class IngestParser(LineParser):
         No reply is sent if the guid makes it larger than `max_payload`, because NATS would close the connection.
         """
         payload = PubAck(guid=guid, error=text).SerializeToString()
-        if len(payload) <= self.max_payload and (head := pub_head_or_log(reply)):
+        if len(payload) <= self.max_payload and (head := inbox_head(reply)):
             self.replies.append(frame(head, payload))
 
     def general_ack(self, window: AckWindow, payload: bytes) -> None:

@@ -21,6 +21,7 @@ from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.marks import Marks, doubtful, unproven
 from server.broker.shell import Shell
 from server.config.model import Options
+from server.nats import reserved
 from server.nats.reader import Message
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import (
@@ -113,7 +114,7 @@ class Clients:
             self._refuse_connect(reply, responses.INVALID_CONNECT, ConnectRequest())
             return
         client_id = request.clientID
-        if not request.heartbeatInbox or not names.is_inbox(request.heartbeatInbox):
+        if not names.is_inbox(request.heartbeatInbox) or reserved.refuses(request.heartbeatInbox):
             self._refuse_connect(reply, responses.INVALID_CONNECT, request)
         elif not names.is_client_id(client_id):
             self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)

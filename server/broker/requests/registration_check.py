@@ -121,7 +121,9 @@ class RegistrationCheck:
                 subject += ".0"
             elif state.reopened_ns:
                 subject += f".{max(self._shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
-            self.clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found)
+            self.clients.requests.send(
+                subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found, is_own=True
+            )
 
     def _found(self, answer: bytes | None) -> None:
         with suppress(DecodeError):

@@ -19,6 +19,7 @@ from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.errors import RequestError
+from server.nats import reserved
 from server.nats.reader import Message
 from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
@@ -417,7 +418,7 @@ def _validated(payload: bytes, state: State) -> SubscriptionRequest:
         raise RequestError(responses.INVALID_START_POSITION, field="startPosition", value=request.startPosition)
     if not (names.is_channel(request.subject) or request.subject in state.channels):
         raise RequestError(responses.INVALID_SUBJECT, field="subject", value=request.subject)
-    if not names.is_inbox(request.inbox):
+    if not names.is_inbox(request.inbox) or reserved.refuses(request.inbox):
         raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
     if not ((names.fits(request.durableName) and names.fits(request.qGroup)) or _exists(request, state)):
         raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="durableName", value=request.durableName)

@@ -145,7 +145,8 @@ class _Creation:
         replies: list[bytes] = []
         while len(replies) < count and (reply := await _next(self._arrived)):
             self._delivered += 1
-            if int(numbers_of(reply)[1]) != self._delivered:
+            # Anyone can publish to the inbox, but NATS lets no client use this prefix in a reply subject (O249).
+            if not reply.startswith(b"$JS.ACK.") or int(numbers_of(reply)[1]) != self._delivered:
                 raise JetStreamError(_DISTURBED)
             replies.append(reply)
         return replies

@@ -18,6 +18,7 @@ from server.config.units import format_duration, quote
 from server.extensions.jetstream import names
 from server.extensions.jetstream.api import STREAM_NOT_FOUND, JetStream, JetStreamError, if_found, stream_info
 from server.extensions.jetstream.replicas import Replicas
+from server.nats import reserved
 from server.protocol.sublist import Sublist
 
 logger = logging.getLogger(__name__)
@@ -124,6 +125,8 @@ async def find_or_create(
     `creating` holds the names of the streams that are being created. A NATS cluster may accept two concurrent requests
     for one name.
     """
+    if destination.subject == destination.channel and reserved.refuses(destination.subject):
+        raise JetStreamError(f'the subject "{destination.subject}" is reserved: set jetstream.prefix')
     candidates, free = destination.candidates(bound), []
     for name in candidates:
         if (info := await info_of(jetstream, name)) is None:

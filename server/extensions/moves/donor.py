@@ -248,4 +248,4 @@ class Donor(Side):
             return  # the shell holds markers but not publishes, so this one may have overtaken its marker
         subject, self._forwarded = moves_subject(self.port.options.cluster_id, self.peer), self._forwarded + 1
         tags = f"{self._session}.{self._forwarded}.{request.kind}.c{connection}"
-        self.port.send(f"{subject}.{tags}.{self.move.channel}", request.payload, request.reply)
+        self.port.send(f"{subject}.{tags}.{self.move.channel}", request.payload, request.reply, is_own=True)

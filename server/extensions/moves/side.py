@@ -116,7 +116,7 @@ class Side:
 
     def send(self, event: Event, **fields: Any) -> None:
         message = pb.Envelope(version=VERSION, move=self.move.message(), event=event, **fields)
-        self.port.send(moves_subject(self.port.options.cluster_id, self.peer), message.SerializeToString())
+        self.port.send(moves_subject(self.port.options.cluster_id, self.peer), message.SerializeToString(), is_own=True)
 
     def error(self, text: str) -> RequestError:
         return RequestError(text, field="channel", value=self.move.channel)

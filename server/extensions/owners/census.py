@@ -168,7 +168,7 @@ class Census:
                     ended.set()
 
             self._waiting[inboxes[key]] = replied
-            port.send(subject, payload, inboxes[key])
+            port.send(subject, payload, inboxes[key], is_own=True)
         timer = port.shell.set_timeout(REPLY_TIMEOUT_S, ended.set)
         try:
             await ended.wait()

@@ -196,7 +196,7 @@ class Owners(Extension):
 
     def _send(self, report: Report) -> None:
         report.group, report.data_id = self.group, self.state.ack_inbox_token
-        self.port.send(owners_subject(self.port.options.cluster_id, EVERYONE), report.SerializeToString())
+        self.port.send(owners_subject(self.port.options.cluster_id, EVERYONE), report.SerializeToString(), is_own=True)
 
     def _answer(self, message: Message) -> None:
         with suppress(DecodeError):

@@ -44,6 +44,7 @@ from server.cluster.partitioning.ownership import Ownership
 from server.cluster.subjects import PREFIX
 from server.config.model import Options, StoreLimits
 from server.extensions.port import BrokerPort, BuildExtensions, StartScrub
+from server.nats import reserved
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
 from server.node.leader.commit_gate import CommitGate
@@ -109,6 +110,8 @@ class Components:
         former = self.state.former_subjects
         self.served: list[Subjects | ClientSubjects] = [self.subjects] if former is None else [self.subjects, former]
         """The sets of subjects for client requests: this server's and, after an import, the original's (B12)."""
+        if former is not None:
+            reserved.reserve_discovery(former.connect)
         self._build_ingest(services)
         self._build_delivery(services)
         self._build_request_handlers(services)

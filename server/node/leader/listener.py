@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from server.broker.ingest.parser import IngestParser
 from server.broker.requests.messages import MessageRequests
 from server.errors import SubjectError
+from server.nats import reserved
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby, Request
 from server.nats.reader import Message
@@ -155,6 +156,8 @@ class Listener:
 
         If the leadership ends first, the request is not answered, because another leader may have received it too.
         """
+        if reserved.refuses(message.reply):
+            return
         if message.sid in self._checked:
             self.queue_group_check.received(message.reply, is_queued=self._checked[message.sid])
         # All pings of a client are equal, so a new one could be mistaken for a copy. A second reply is harmless.

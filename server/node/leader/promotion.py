@@ -96,7 +96,9 @@ async def refuse_second_server(
     if lobby is not None and lobby.is_open:
         answer = await lobby.request(connect_subject, request.SerializeToString(), timeout_s)
     else:
-        answer = await shell.wait(partial(requests.send, connect_subject, request.SerializeToString(), timeout_s))
+        answer = await shell.wait(
+            partial(requests.send, connect_subject, request.SerializeToString(), timeout_s, is_own=True)
+        )
     if answer is None:
         logger.debug("Did not detect another server instance")
         return
@@ -105,6 +107,7 @@ async def refuse_second_server(
     except DecodeError:
         return
     if names.is_inbox(response.closeRequests):  # publishing to an invalid subject would break the connection
-        shell.output.send(response.closeRequests, CloseRequest(clientID=cluster_id).SerializeToString())
+        close = CloseRequest(clientID=cluster_id).SerializeToString()
+        shell.output.send(response.closeRequests, close, is_own=response.closeRequests.startswith("_STAN.close."))
         shell.output.flush()
     raise AnotherServerError(cluster_id=cluster_id)

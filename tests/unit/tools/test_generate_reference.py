@@ -277,6 +277,8 @@ def test_sample_nats_permissions_parse_and_list_the_subjects_that_the_server_sub
         "_STAN.subclose.orders",
         "_STAN.close.orders",
         "_STAN.raft.orders.>",
+        "_STAN.ft.orders.>",
+        "_STAN.part.orders",
         "_STAN.data.orders.>",
         "_INBOX.>",
     ]
