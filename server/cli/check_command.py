@@ -5,8 +5,10 @@ import subprocess
 import sys
 
 from server.config.model import Evaluation, Options
+from server.config.units import quote
 from server.errors import ChildError, ConfigError
 from server.node.component_options import jetstream_security, security
+from server.runtime.interpreters import interpreter_error
 
 from . import effective_config
 from .nats_check import nats_config_error
@@ -37,10 +39,14 @@ def run(evaluation: Evaluation, *, as_json: bool) -> int:
 
 
 def _check_own_files(options: Options) -> None:
-    """Print a warning if certificate or credentials files cannot be loaded.
+    """Print a warning if certificate or credentials files cannot be loaded, or the archive script cannot run.
 
     This is not an error, because configurations are often tested on machines that do not have the secrets.
     """
+    script = options.file.slice_archive_script
+    reason = interpreter_error(script) if script and options.store == "FILE" else ""
+    if reason:
+        print(f"{PROGRAM}: warning: archive script {quote(script)} cannot run: {reason}", file=sys.stderr)
     try:
         security(options)
         if options.jetstream.is_used:

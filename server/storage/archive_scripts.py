@@ -20,6 +20,7 @@ from time import monotonic
 from typing import Final
 
 from server.config.units import quote
+from server.runtime.interpreters import interpreter_error
 from store.archive.files import ArchivedSlice
 
 logger = logging.getLogger(__name__)
@@ -56,6 +57,9 @@ class ArchiveScripts:
         """Whether shutdown has timed out. A script that exits after that is run again at the next start."""
         if shutil.which(script, path=self._environment.get("PATH")) is None:
             logger.warning("archive script %s is not an executable program", quote(script))
+        reason = self._interpreter_error()
+        if reason:
+            logger.error("archive script %s cannot run: %s", quote(script), reason)
         for archived in unfinished:
             logger.info(
                 "archive script is called again for %s, %s: it had not finished when the server last stopped",
@@ -89,6 +93,9 @@ class ArchiveScripts:
                     _send_signal(process, number)
             if self._join_threads(SIGNAL_WAIT_S):
                 return
+
+    def _interpreter_error(self) -> str:
+        return interpreter_error(self._script, self._environment.get("PATH"))
 
     def _join_threads(self, max_s: float) -> bool:
         deadline_s = monotonic() + max_s
@@ -126,7 +133,9 @@ class ArchiveScripts:
             self._processes.discard(process)
         if self._is_aborted:
             return
-        archived.done()
+        # With `#!/usr/bin/env`, a process starts even if the interpreter is missing, but the script has not run.
+        if process.returncode == 0 or not self._interpreter_error():
+            archived.done()
         if process.returncode == 0:
             logger.info(
                 "Output of archive script for %s (%s and %s): %s",

@@ -136,6 +136,28 @@ async def test_missing_script_is_logged_and_run_at_the_next_start(tmp_path: Path
 
 @pytest.mark.slow
 @pytest.mark.asyncio
+@pytest.mark.parametrize("interpreter", ["/missing/sh", "/usr/bin/env missing-sh"])
+async def test_script_without_its_interpreter_is_reported_at_startup_and_loses_no_slice(
+    tmp_path: Path, script: Path, interpreter: str
+) -> None:
+    """O946."""
+    target = tmp_path / "target"
+    environment = {**os.environ, "TARGET": str(target)}
+    working = script.read_text()
+    script.write_text(f"#!{interpreter}\n")
+    with ServerProcess(directory=tmp_path / "data", options=options(script), environment=environment) as server:
+        server.wait_for_log(f'[ERR] STREAM: archive script "{script}" cannot run: its interpreter')
+        await publish(server.url, 1, 35, "foo")
+        server.wait_for_log("Error invoking archive script")
+        server.stop()
+        script.write_text(working)
+        server.start()
+        server.stop()
+    assert archived(target / "foo") == numbered(10)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
 async def test_each_cluster_node_runs_the_archive_script(tmp_path: Path, script: Path) -> None:
     """O552."""
     script.write_text("#!/bin/sh\n")

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from server.errors import ChildError, ChildNotFoundError
+from server.runtime.interpreters import interpreter_error
 
 VARIABLE: Final = "NATS_SERVER_BINARY"
 
@@ -26,12 +27,16 @@ VERSION_TIMEOUT_S: Final = 10.0
 def find(explicit: str | None = None) -> Path:
     """Return the absolute path of nats-server. `explicit` is a path, or a name to look up on PATH.
 
-    Raises ChildNotFoundError, which lists every location that was searched.
+    Raises ChildNotFoundError, which lists every location that was searched, or ChildError if `explicit` is a script
+    whose interpreter is missing.
     """
     if explicit:
         found = shutil.which(explicit)
         if found is None:
             raise ChildNotFoundError([f"{explicit} (as configured)"])
+        reason = interpreter_error(found)
+        if reason:
+            raise ChildError(f"cannot run {found}: {reason}")
         return Path(found).resolve()
     scripts = Path(sysconfig.get_path("scripts"))
     in_scripts = shutil.which(PROGRAM, path=scripts)

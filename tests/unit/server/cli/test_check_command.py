@@ -63,3 +63,14 @@ def test_config_check_uses_no_port_and_creates_no_file(tmp_path: Path) -> None:
         with pytest.raises(BlockingIOError):
             taken.accept()
     assert [path.name for path in tmp_path.iterdir()] == ["stan.conf"]
+
+
+def test_archive_script_without_its_interpreter_causes_only_a_warning(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """O946."""
+    script = tmp_path / "archive"
+    script.write_text("#!/missing/sh\n")
+    script.chmod(0o700)
+    assert check(f'streaming {{ store: file, dir: "{tmp_path}", file {{ slice_script: "{script}" }} }}', tmp_path) == 0
+    assert f'warning: archive script "{script}" cannot run: its interpreter "/missing/sh"' in capfd.readouterr().err
