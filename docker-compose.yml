@@ -4,10 +4,14 @@
 #     docker compose --profile monitoring up -d     adds Prometheus on port 9090 and Grafana on port 3000
 #
 # STREAMING_IMAGE selects the image. Compose builds it from this checkout if it is missing. The image defines the health check.
+# To start other nodes without node-1, run `docker compose build` first.
+#
+# Give clients all three URLs. The nodes advertise their container addresses, which Docker Desktop's host cannot reach.
 
 services:
   node-1:
     image: ${STREAMING_IMAGE:-nats-streaming-server}
+    # Only one service builds the image. If several export the same tag at once, Docker can fail with `already exists`.
     build: .
     command: >-
       -clustered -cluster_node_id node-1 -cluster_peers node-1,node-2,node-3
@@ -24,7 +28,6 @@ services:
 
   node-2:
     image: ${STREAMING_IMAGE:-nats-streaming-server}
-    build: .
     command: >-
       -clustered -cluster_node_id node-2 -cluster_peers node-1,node-2,node-3
       -cluster nats://0.0.0.0:6222 -routes nats://node-1:6222,nats://node-2:6222,nats://node-3:6222
@@ -40,7 +43,6 @@ services:
 
   node-3:
     image: ${STREAMING_IMAGE:-nats-streaming-server}
-    build: .
     command: >-
       -clustered -cluster_node_id node-3 -cluster_peers node-1,node-2,node-3
       -cluster nats://0.0.0.0:6222 -routes nats://node-1:6222,nats://node-2:6222,nats://node-3:6222

@@ -46,7 +46,6 @@ def test_compose_file_gives_each_node_valid_options_its_own_volume_and_routes_to
         assert options.cluster.peers == tuple(f"{group}-{number}" for number in (1, 2, 3))
         assert (options.dir, options.cluster.log_path) == ("/data/store", "/data/log")
         assert service["volumes"] == [f"{name}:/data", ".:/etc/stan:ro"]
-        assert (service["build"], (DOCKER / service["build"]).resolve()) == ("../../..", ROOT)
         cluster = options.nats_settings["cluster"]
         assert isinstance(cluster, dict)
         routes.append((f"nats://{name}:{cluster['listen'].rpartition(':')[2]}", cluster["routes"]))

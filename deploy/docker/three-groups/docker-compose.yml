@@ -2,18 +2,21 @@
 #
 #     docker compose -f deploy/docker/three-groups/docker-compose.yml up -d     clients use localhost:4222, 4223 and 4224
 #
+# Give clients all three URLs. The nodes advertise their container addresses, which Docker Desktop's host cannot reach.
+#
 # To use three machines, run eu-1, us-1 and asia-1 on the first, and so on, with `network_mode: host` instead of `ports`.
-# Each node name must resolve to the machine that runs the node.
+# Each node name must resolve to the machine that runs the node. To start nodes without eu-1, run the `build` command first.
 
 x-node: &node
   image: ${STREAMING_IMAGE:-nats-streaming-server}
-  build: ../../..
   restart: unless-stopped
   stop_grace_period: 30s
 
 services:
   eu-1:
     <<: *node
+    # Only one service builds the image. If several export the same tag at once, Docker can fail with `already exists`.
+    build: ../../..
     command: -c /etc/stan/eu.conf -cluster_node_id eu-1
     ports: ["4222:4222", "127.0.0.1:8222:8222"]
     volumes: ["eu-1:/data", ".:/etc/stan:ro"]

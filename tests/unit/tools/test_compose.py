@@ -103,7 +103,6 @@ def test_containers_restart_and_have_time_for_a_graceful_stop(name: str) -> None
     """Shutdown transfers leadership and closes the store, which may take longer than Docker's default 10 seconds."""
     service = services()[name]
     assert service["image"] == "${STREAMING_IMAGE:-nats-streaming-server}"
-    assert service["build"] == "."
     assert service["restart"] == "unless-stopped"
     assert service["stop_grace_period"] == "30s"
 
