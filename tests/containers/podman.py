@@ -1,4 +1,4 @@
-"""Runs podman commands, and containers of the image under test."""
+"""Runs podman commands, and containers of the image under test. `engine` and `log_of` also work with Docker."""
 
 import os
 import subprocess
@@ -11,6 +11,7 @@ from typing import Final, Self, TypeVar
 
 T = TypeVar("T")
 
+ENGINE: Final = os.environ.get("CONTAINER_ENGINE", "podman")
 IMAGE: Final = os.environ.get("STREAMING_IMAGE", "")
 DROP_IN: Final = "localhost/nats-streaming-server:drop-in"
 TIMEOUT_S: Final = 120.0
@@ -43,9 +44,14 @@ def podman(*words: str) -> str:
     return run("podman", *words).stdout.strip()
 
 
+def engine(*words: str) -> str:
+    """Run a command that podman and Docker have in common, on the engine under test, and return its output."""
+    return run(ENGINE, *words).stdout.strip()
+
+
 def log_of(name: str) -> str:
     """Return everything that a container has printed."""
-    done = run("podman", "logs", name)
+    done = run(ENGINE, "logs", name)
     return done.stdout + done.stderr
 
 

@@ -1,6 +1,7 @@
-"""The cluster of docker-compose.yml loses no acknowledged message when its leader or any other node fails.
+"""The cluster of docker-compose.yml loses no acknowledged message when a node fails or is upgraded.
 
-The file also tests the Prometheus service that scrapes the nodes.
+The file also tests the Prometheus service that scrapes the nodes. It runs on podman and on Docker, with any image
+that STREAMING_IMAGE names, so it must not rely on a shell in the containers.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.containers.podman import POLL_S, ROOT, log_of, podman, retry, run
+from tests.containers.podman import ENGINE, IMAGE, POLL_S, ROOT, engine, log_of, retry, run
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.sessions import FAILURES, Session
 from tests.support.compose_file import read_compose, read_nodes
@@ -28,6 +29,11 @@ DEADLINE_S = 60.0
 """The deadline for an election, or for a node to rejoin the cluster, on a loaded machine."""
 
 PROJECT = "streaming-check"
+TAG = "localhost/nats-streaming-server:compose"
+"""The cluster's own tag for the image under test, because the upgrade moves it to another image."""
+
+PROGRAM = "docker compose" if ENGINE == "docker" else "podman-compose"
+COMPOSE = f"env STREAMING_IMAGE={TAG} {PROGRAM} --project-name {PROJECT}"
 CLUSTER_ID = "test-cluster"
 CHANNELS = ("orders", "payments")
 NODES = tuple(read_nodes(ROOT / "docker-compose.yml"))
@@ -36,18 +42,19 @@ PAGES = {node: f"http://127.0.0.1:{8222 + number}" for number, node in enumerate
 
 
 def compose(*words: str) -> str:
-    """Run one podman-compose command. The image already exists."""
-    return run("podman-compose", "--project-name", PROJECT, *words).stdout
+    """Run one compose command. The image already exists."""
+    return run(*COMPOSE.split(), *words).stdout
 
 
 def container(node: str) -> str:
     """Return the name of a node's container."""
-    return f"{PROJECT}_{node}_1"
+    return f"{PROJECT}-{node}-1" if ENGINE == "docker" else f"{PROJECT}_{node}_1"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster() -> Iterator[None]:
     """Run the compose cluster. Its logs are added to the report of a failure."""
+    engine("tag", IMAGE, TAG)
     try:
         compose("up", "--detach", "--no-build")
         yield
@@ -139,16 +146,16 @@ async def read_at(node: str, history: History, name: str) -> dict[str, list[tupl
 
 FAULTS: dict[str, tuple[Callable[[str], object], Callable[[str], object]]] = {
     "kill": (
-        lambda node: podman("kill", "--signal", "KILL", container(node)),
-        lambda node: podman("start", container(node)),
+        lambda node: engine("kill", "--signal", "KILL", container(node)),
+        lambda node: engine("start", container(node)),
     ),
     "pause": (
-        lambda node: podman("pause", container(node)),
-        lambda node: podman("unpause", container(node)),
+        lambda node: engine("pause", container(node)),
+        lambda node: engine("unpause", container(node)),
     ),
     "disconnect": (
-        lambda node: podman("network", "disconnect", f"{PROJECT}_default", container(node)),
-        lambda node: podman("network", "connect", "--alias", node, f"{PROJECT}_default", container(node)),
+        lambda node: engine("network", "disconnect", f"{PROJECT}_default", container(node)),
+        lambda node: engine("network", "connect", "--alias", node, f"{PROJECT}_default", container(node)),
     ),
 }
 """The ways to take a node down and to bring it back."""
@@ -186,6 +193,38 @@ async def test_docker_compose_cluster_loses_no_acked_message_under_node_faults()
     print(f"{history.count(Outcome.OK)} of {len(history.publishes)} publishes were acknowledged, all are there")
 
 
+def upgrade_commands() -> str:
+    """Return the manual's loop that replaces the nodes, for the engine under test."""
+    manual = (ROOT / "docs/operate/upgrade.md").read_text(encoding="utf-8")
+    (commands,) = [block for block in re.findall(r"(?s)```sh\n(.*?)```", manual) if "docker compose up" in block]
+    return commands.replace("docker compose", COMPOSE)
+
+
+@pytest.mark.asyncio
+@pytest.mark.timeout(330)
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+async def test_rolling_upgrade_of_the_manual_keeps_the_quorum_and_loses_no_acked_message(tmp_path: Path) -> None:
+    """The loop is run one node at a time, so that the test can check the cluster after each step."""
+    (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nLABEL release=next\n")
+    engine("build", "--pull=false", "--tag", TAG, str(tmp_path))
+    history = History()
+    await leader()
+    async with publishing(history):
+        await acked_again(history)
+        for number, node in enumerate(NODES, 1):
+            others = [container(one) for one in NODES if one != node]
+            started = engine("inspect", "--format", "{{.State.StartedAt}}", *others)
+            await asyncio.to_thread(run, "sh", "-c", upgrade_commands().replace("in 1 2 3", f"in {number}"))
+            assert is_ready(node)
+            assert engine("inspect", "--format", "{{.Config.Labels.release}}", container(node)) == "next"
+            assert engine("inspect", "--format", "{{.State.StartedAt}}", *others) == started
+            await acked_again(history)
+    for number, node in enumerate(NODES):
+        assert check(history, await read_at(node, history, f"reader-{number}")) == []
+    print(f"{history.count(Outcome.OK)} of {len(history.publishes)} publishes were acknowledged, all are there")
+
+
 PROMETHEUS = "http://127.0.0.1:9090/api/v1"
 PROMETHEUS_IMAGE = """
 ARG BASE_IMAGE
@@ -208,13 +247,13 @@ def prometheus(tmp_path: Path) -> None:
     if program is None:
         pytest.skip("Prometheus is not installed")
     shutil.copy(program, tmp_path)
-    (tmp_path / "Containerfile").write_text(PROMETHEUS_IMAGE)
+    (tmp_path / "Dockerfile").write_text(PROMETHEUS_IMAGE)
     services = read_compose(ROOT / "docker-compose.yml")["services"]
     assert isinstance(services, dict)
     service = services["prometheus"]
     assert isinstance(service, dict)
     base = ("--build-arg", f"BASE_IMAGE={os.environ['BASE_IMAGE']}")
-    podman("build", "--network", "none", "--pull=never", *base, "--tag", str(service["image"]), str(tmp_path))
+    engine("build", "--network", "none", "--pull=false", *base, "--tag", str(service["image"]), str(tmp_path))
     compose("--profile", "monitoring", "up", "--detach", "--no-build", "prometheus")
 
 
