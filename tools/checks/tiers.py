@@ -100,6 +100,7 @@ def remaining_steps() -> list[Step]:
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
+        Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
         Step("deploy", ("tools/checks/deploy",), slots=2, is_optional=True),
         Step("versions", ("tools/checks/versions",), slots=2, is_optional=True),
     ]
