@@ -46,7 +46,13 @@ spec:
             - {name: data, mountPath: /data}
             - {name: backups, mountPath: /backups}
           # The first argument is a file name or a pattern, of which the last match is restored.
-          command: [sh, -ec, 'for file in $0; do :; done; exec stan-admin restore "$file" "$@"']
+          command:
+            - python3
+            - -Ic
+            - |
+              import glob, os, sys
+              file = max(glob.glob(sys.argv[1]), default=sys.argv[1])
+              os.execvp("stan-admin", ["stan-admin", "restore", file, *sys.argv[2:]])
           args:
             - stan.*Z.backup
             - --dir=/data/store

@@ -216,7 +216,7 @@ def test_helm_release_scaled_to_three_nodes_survives_a_lost_volume_and_a_restore
     installation.back_up("under-load")
     installation.check_messages()
 
-    listing = installation.back_up("last").partition("\ntotal ")[2]
+    listing = installation.back_up("last").partition("Backups:\n")[2]
     assert listing.count(".backup") == 1
     restore = ("--set=stan.replicas=3,backup.restore=stan.*Z.backup", "--show-only=templates/restore.yaml")
     installation.check_restore(installation.cluster.helm("template", *place, backups, *restore))

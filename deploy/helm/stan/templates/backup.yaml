@@ -29,15 +29,23 @@ spec:
                     matchLabels:
                       statefulset.kubernetes.io/pod-name: {{ $name }}-0
           {{- include "stan.job" . | nindent 10 }}
-              # stan-admin runs as a child of the shell, because LMDB refuses a reader with the server's process ID, 1.
+              # The script is in Python, because the minimal image has no shell.
+              # stan-admin runs as its child, because LMDB refuses a reader with the server's process ID, 1.
               command:
-                - sh
-                - -ec
+                - python3
+                - -Ic
                 - |
-                  stan-admin backup "{{ $name }}.$(date -u +%Y%m%dT%H%M%SZ).backup" "$@"
-                  ls -r {{ $name }}.*Z.backup | tail -n +{{ .Values.backup.keep | default 7 | add1 }} | xargs rm -f
-                  ls -l
-                - backup
+                  import glob, os, subprocess, sys, time
+                  keep = {{ .Values.backup.keep | default 7 | int }}
+                  file = time.strftime("{{ $name }}.%Y%m%dT%H%M%SZ.backup", time.gmtime())
+                  status = subprocess.call(["stan-admin", "backup", file, *sys.argv[1:]])
+                  if status != 0:
+                      sys.exit(status)
+                  for file in sorted(glob.glob("{{ $name }}.*Z.backup"))[:-keep]:
+                      os.remove(file)
+                  print("Backups:")
+                  for file in sorted(glob.glob("{{ $name }}.*Z.backup")):
+                      print(file, os.path.getsize(file), "bytes")
               args:
                 - --dir={{ .Values.store.file.path }}
                 {{- if include "stan.clustered" . }}

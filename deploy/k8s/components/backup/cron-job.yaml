@@ -44,15 +44,23 @@ spec:
               volumeMounts:
                 - {name: data, mountPath: /data}
                 - {name: backups, mountPath: /backups}
-              # stan-admin runs as a child of the shell, because LMDB refuses a reader with the server's process ID, 1.
+              # The script is in Python, because the minimal image has no shell.
+              # stan-admin runs as its child, because LMDB refuses a reader with the server's process ID, 1.
               command:
-                - sh
-                - -ec
+                - python3
+                - -Ic
                 - |
-                  stan-admin backup "stan.$(date -u +%Y%m%dT%H%M%SZ).backup" "$@"
-                  ls -r stan.*Z.backup | tail -n +8 | xargs rm -f
-                  ls -l
-                - backup
+                  import glob, os, subprocess, sys, time
+                  keep = 7
+                  file = time.strftime("stan.%Y%m%dT%H%M%SZ.backup", time.gmtime())
+                  status = subprocess.call(["stan-admin", "backup", file, *sys.argv[1:]])
+                  if status != 0:
+                      sys.exit(status)
+                  for file in sorted(glob.glob("stan.*Z.backup"))[:-keep]:
+                      os.remove(file)
+                  print("Backups:")
+                  for file in sorted(glob.glob("stan.*Z.backup")):
+                      print(file, os.path.getsize(file), "bytes")
               args:
                 - --dir=/data/store
                 - --monitoring=http://stan-0.stan:8222
