@@ -2,8 +2,9 @@
 #
 #     docker build -t nats-streaming-server .
 #     docker build --target drop-in -t nats-streaming-server:drop-in .    # for deployments of the original's image
+#     docker build --target minimal -t nats-streaming-server:minimal .    # without a shell or a package manager
 #
-# BASE_IMAGE must provide `python3`, version 3.11 or newer, with the `venv` module.
+# BASE_IMAGE must provide `python3`, version 3.11 or newer, with the `venv` module. For minimal, it must have dpkg.
 ARG BASE_IMAGE=docker.io/library/python:3.13-slim-trixie
 # BUILD_IMAGE is only needed for an offline build: the same Python as in BASE_IMAGE, with a C compiler, the headers
 # and, for drop-in, BusyBox and netcat-traditional.
@@ -33,9 +34,18 @@ LABEL org.opencontainers.image.title="nats-streaming-server" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /opt/nats-streaming-server /opt/nats-streaming-server
 # The official Python images have no bytecode for the standard library, so every container would compile it on startup.
+# psycopg has its own OpenSSL, which would not find the system's CAs for sslrootcert=system.
 RUN python3 -m compileall -q -x '/(site-packages|tests?|idlelib|lib2to3|tkinter|turtledemo|pydoc_data)/' \
         "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')" \
+    && mkdir -p /usr/lib/psycopg-openssl \
+    && ln -sf /etc/ssl/certs/ca-certificates.crt /usr/lib/psycopg-openssl/cert.pem \
     && ln -s /opt/nats-streaming-server/bin/nats-streaming-server /nats-streaming-server
+# Debian 13 omits time zone aliases such as US/Eastern, and TZ silently selects UTC if it names a missing zone.
+RUN zones=/usr/share/zoneinfo; [ ! -f "$zones/tzdata.zi" ] || while read -r kind zone alias; do \
+        if [ "$kind" = L ] && [ ! -e "$zones/$alias" ]; then \
+            mkdir -p "$(dirname "$zones/$alias")" && ln -sf "$zones/$zone" "$zones/$alias"; \
+        fi; \
+    done <"$zones/tzdata.zi"
 ENV PATH=/opt/nats-streaming-server/bin:$PATH
 # `--build-arg COMMIT=$(git rev-parse HEAD)` sets the label. The server logs its commit even without this argument.
 ARG COMMIT=""
@@ -58,6 +68,32 @@ EXPOSE 4222 8222
 ENTRYPOINT ["/usr/local/bin/docker-entrypoint.sh"]
 CMD ["-m", "8222"]
 
+FROM installed AS minimal-root
+COPY deploy/docker/minimal_root.py /
+RUN python /minimal_root.py /minimal
+
+# An image from scratch inherits no settings, so this one repeats those of the default image.
+FROM scratch AS minimal
+COPY --from=minimal-root /minimal /
+ARG COMMIT=""
+LABEL org.opencontainers.image.title="nats-streaming-server" \
+      org.opencontainers.image.description="Streaming server for NATS Streaming (STAN) applications" \
+      org.opencontainers.image.version="0.8.0" \
+      org.opencontainers.image.licenses="Apache-2.0" \
+      org.opencontainers.image.revision="${COMMIT}"
+ENV PATH=/opt/nats-streaming-server/bin:/usr/local/bin:/usr/bin:/bin \
+    NATS_STREAMING_SERVER_COMMIT=${COMMIT} \
+    NATS_STREAMING_SERVER_WORKDIR=/data
+USER 1000:1000
+WORKDIR /data
+VOLUME /data
+EXPOSE 4222 6222 8222
+HEALTHCHECK --interval=30s --timeout=10s --start-period=60s --retries=3 \
+    CMD ["/opt/nats-streaming-server/bin/python", "-P", "-m", "server.cli.alive_command"]
+ENTRYPOINT ["/nats-streaming-server"]
+CMD ["-m", "8222"]
+
+# The last stage is the default image.
 FROM installed
 RUN install -d -o 1000 -g 1000 /data
 ENV NATS_STREAMING_SERVER_WORKDIR=/data

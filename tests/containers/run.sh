@@ -1,5 +1,5 @@
 #!/bin/sh
-# The part of tools/checks/containers that runs in namespaces of its own: builds the image, then tests it.
+# The part of tools/checks/containers that runs in namespaces of its own: builds the images, then tests them.
 set -eu
 
 step() { printf '\n== %s (%s)\n' "$1" "$(date +%T)"; }
@@ -25,7 +25,8 @@ build() {
         --build-arg BASE_IMAGE="$BASE_IMAGE" --build-arg BUILD_IMAGE="$build_image" \
         --build-arg PIP_NO_INDEX=1 --build-arg PIP_FIND_LINKS=/wheels "$@" .
 }
-build --tag "$STREAMING_IMAGE"
+build --tag localhost/nats-streaming-server:default
+build --target minimal --tag localhost/nats-streaming-server:minimal
 build --target drop-in --tag localhost/nats-streaming-server:drop-in
 podman image prune --force --filter until=168h >/dev/null # the others are the next build's cache
 if [ -n "$KUBERNETES_PROGRAMS" ]; then
@@ -50,6 +51,6 @@ END
 fi
 step "tests"
 export GOGC=400 # podman and Kubernetes collect garbage less often
-# A test that waits for containers is not stuck: no stacks of its threads. Kubernetes takes as long as all the rest.
-.venv/bin/python -m pytest -q -n 2 --dist loadfile -p no:cacheprovider -o faulthandler_timeout=0 \
+# A test that waits for containers is not stuck: no stacks of its threads.
+.venv/bin/python -m pytest -q -n 2 --dist loadfile --no-loadscope-reorder -p no:cacheprovider -o faulthandler_timeout=0 \
     --durations=0 --durations-min=1 tests/containers "$@"

@@ -1,10 +1,17 @@
 """Runs the image under memory limits, without swap. The load generators verify every reply."""
 
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+
 import pytest
 
 from benchmarks.processes import Generator, LoadProgram, build
-from tests.containers.podman import READY, ROOT, TIMEOUT_S, Container, log_of, podman, run
+from tests.containers.podman import DROP_IN, IMAGE, READY, ROOT, TIMEOUT_S, Container, log_of, podman, run
+from tests.containers.targets import on_all_targets
 
+CHECK_INTERVAL_S = 1.0
 PORT = 4555
 CLIENT = {"port": PORT, "cluster": "test-cluster", "timeout": int(TIMEOUT_S)}
 
@@ -14,10 +21,39 @@ def generators() -> None:
     build()
 
 
-def limited(mib: int, *options: str, flags: str = "") -> Container:
-    limits = ("--memory", f"{mib}m", "--memory-swap", f"{mib}m", "--no-healthcheck", "--network", "host")
+def limited(mib: int, *options: str, flags: str = "", image: str = IMAGE) -> Container:
+    limits = ("--memory", f"{mib}m", "--memory-swap", f"{mib}m", "--network", "host")
     words = f"-a 127.0.0.1 -p {PORT} -m {PORT + 1} -st file -dir store {flags}".split()
-    return Container(*words, options=(*limits, *options))
+    return Container(*words, options=(*limits, *options), image=image)
+
+
+@contextmanager
+def health_checks(server: Container, image: str = IMAGE) -> Iterator[None]:
+    """Run the image's health check, which counts towards the memory limit, before, during and after the block.
+
+    Podman schedules no checks without systemd. The drop-in image defines none, so there the test runs the command.
+    """
+    finished = Event()
+
+    def check() -> None:
+        if image == DROP_IN:
+            podman("exec", server.name, "python", "-P", "-m", "server.cli.alive_command")
+        else:
+            podman("healthcheck", "run", server.name)
+
+    def repeat() -> None:
+        while not finished.wait(CHECK_INTERVAL_S):
+            check()
+
+    check()
+    with ThreadPoolExecutor() as pool:
+        checking = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            finished.set()
+        checking.result()
+    check()
 
 
 def completed(mode: str, **options: object) -> int:
@@ -27,13 +63,16 @@ def completed(mode: str, **options: object) -> int:
     return int(generator.result()["done"])
 
 
-def test_container_limited_to_64_mib_handles_2000_messages_of_1_kb_per_second() -> None:
+@on_all_targets
+def test_container_limited_to_64_mib_handles_2000_messages_of_1_kb_per_second(image: str) -> None:
     """O880, O881."""
-    with limited(64) as server:
+    with limited(64, image=image) as server:
         assert "Memory limit: 64 MiB" in server.wait_log(READY)
         traffic = LoadProgram("traffic", prefix=(), min=1000, max=1000, rate=2000, window=500, **CLIENT)
-        assert '"messages":16000,' in traffic.exchange("16000 0")
+        with health_checks(server, image):
+            assert '"messages":16000,' in traffic.exchange("16000 0")
         traffic.finish()
+        assert log_of(server.name).count("Starting nats-server") == 1
 
 
 def test_container_limited_to_100_mib_stores_300_mb_and_replays_it_after_a_kill() -> None:
@@ -43,19 +82,22 @@ def test_container_limited_to_100_mib_stores_300_mb_and_replays_it_after_a_kill(
     """
     with limited(100) as server:
         server.wait_log(READY)
-        assert completed("pub", count=300_000, size=1000, window=2000) == 300_000
+        with health_checks(server):
+            assert completed("pub", count=300_000, size=1000, window=2000) == 300_000
         podman("kill", server.name)
         podman("wait", server.name)
         podman("start", server.name)
         server.wait_log(READY, times=2)
-        assert completed("sub", count=300_000, start="first") == 300_000
+        with health_checks(server):
+            assert completed("sub", count=300_000, start="first") == 300_000
 
 
 def test_encryption_and_many_channels_within_100_mib() -> None:
     """O881."""
     with limited(100, "--env", "NATS_STREAMING_ENCRYPTION_KEY=key", flags="-encrypt -mc 0") as server:
         server.wait_log(READY)
-        assert completed("pub", count=40_000, size=1000, window=500, channels=2000) == 40_000
+        with health_checks(server):
+            assert completed("pub", count=40_000, size=1000, window=500, channels=2000) == 40_000
 
 
 def test_a_limit_that_cannot_work_is_reported() -> None:

@@ -92,6 +92,7 @@ store:
   backup:
     enabled: false
     # The script runs in the server's container, with the variables of `env`. It must move or delete the files $2 and $3 of channel $1.
+    # The minimal image has no shell, so begin the script with #!/opt/nats-streaming-server/bin/python there.
     backupScript: ""
   volume:
     # An FT group with a file store requires an existing ReadWriteMany claim:

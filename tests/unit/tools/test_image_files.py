@@ -11,12 +11,12 @@ DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
 
 
 def test_image_label_has_the_version_of_the_server() -> None:
-    assert re.findall(r'image\.version="(.*)"', DOCKERFILE) == [VERSION]
+    assert re.findall(r'image\.version="(.*)"', DOCKERFILE) == [VERSION, VERSION]
 
 
 def test_docker_health_check_runs_an_existing_module_and_outlasts_its_timeout() -> None:
     assert f'"{alive_command.__name__}"]' in DOCKERFILE
-    (timeout_s,) = re.findall(r"--timeout=(\d+)s", DOCKERFILE)
+    (timeout_s,) = set(re.findall(r"--timeout=(\d+)s", DOCKERFILE))
     assert int(timeout_s) > alive_command.START_WAIT_S + alive_command.TIMEOUT_S
 
 
