@@ -140,6 +140,8 @@ class Channels:
     is_clustered: bool = False
     is_confirmed: Callable[[], bool] = lambda: True
     """Returns whether this node's configuration is known to be what the operator wants."""
+    before_recording: Callable[[LiveChannel], None] = lambda _live: None
+    """`WorkQueues.adopt_settings`, which needs a channel's recorded settings before the current ones replace them."""
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     _next_id: int = 0
 
@@ -149,7 +151,7 @@ class Channels:
         for channel in tuple(self.state.channels.values()):
             self._inherit(channel)
             live = LiveChannel(channel.name, channel.channel_id, channel.last_seq, channel.last_timestamp_ns)
-            live.kept_from = channel.first_seq
+            live.keep_from(channel.first_seq)
             self._remember(live)
             is_elsewhere = self.state.homes.get(channel.name, self.group) != self.group
             is_salvaged = not self.group and channel.name in self.state.stale  # a backup, restored in order to read it
@@ -247,6 +249,7 @@ class Channels:
         """Propose the channel's work queue settings for the next leader, until the log has the current ones."""
         if self.get(live.name) is not live or isinstance(earlier, Refusal):
             return
+        self.before_recording(live)
         channel, value = self.state.channels_by_id.get(live.channel_id), protection.encode(self._limits[live.name])
         if value != (b"" if channel is None else channel.extension_state.get(protection.SETTINGS_KEY, b"")):
             operation = SetExtensionState(live.channel_id, protection.SETTINGS_KEY, value)
@@ -256,7 +259,7 @@ class Channels:
         """Report the messages that limits have removed as lost if they are dead letters. A durable reports its own."""
         channel = self.state.channels_by_id.get(channel_id)
         if channel is not None and (live := self.get(channel.name)) is not None and live.kept_from < channel.first_seq:
-            count, live.kept_from = channel.first_seq - live.kept_from, channel.first_seq
+            count = live.keep_from(channel.first_seq)
             if self.rules.receives_dead_letters(live.name) and not any(
                 one.durable_name for one in self.state.consumers_of(channel)
             ):
@@ -311,7 +314,7 @@ class Channels:
         """Allow clients to use a frozen channel, and return it."""
         self.frozen.discard(name)
         live, channel = self.by_name[name], self.state.channels[name]
-        live.kept_from = max(live.kept_from, channel.first_seq)
+        live.keep_from(channel.first_seq)
         self._inherit(channel)
         self._adopt(live)
         return live

@@ -4,7 +4,7 @@ import json
 import math
 from dataclasses import replace
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from server.config.channel_limits import EffectiveLimits
 from store.machine.state import Channel
@@ -26,10 +26,14 @@ def encode(limits: EffectiveLimits) -> bytes:
     return json.dumps([getattr(limits, name) for name in _FIELDS], ensure_ascii=False).encode()
 
 
+def recorded_fields(channel: Channel) -> dict[str, Any]:
+    return dict(zip(_FIELDS, json.loads(channel.extension_state.get(SETTINGS_KEY, b"[]")), strict=False))
+
+
 def earlier_settings(channel: Channel, configured: EffectiveLimits, *, is_clustered: bool) -> EffectiveLimits | None:
     """Return what the log says about the settings of a channel that may be a work queue, or else None."""
-    if value := channel.extension_state.get(SETTINGS_KEY):
-        fields = dict(zip(_FIELDS, json.loads(value), strict=False))
+    fields = recorded_fields(channel)
+    if fields:
         return replace(configured, **fields | {"keep_for": tuple(fields["keep_for"])})
     # Release 0.7.0 records nothing, nor does a cluster below feature level 4. `refuse_when_full` then looks unlimited.
     stored, ages = channel.limits, channel.limits.by_leader

@@ -158,15 +158,13 @@ class Unapplied:
         subscriptions = self.state.subscriptions
         return any(subscriptions[subscription_id].is_online for subscription_id in channel.subscription_ids)
 
-    def has_durable(self, channel: Channel) -> bool:
-        """Return whether the channel has a durable or a durable queue group that is not being removed."""
-        return any(
-            self._lasts(one) if isinstance(one, Group) else not self._ending.get(one.ack_inbox)
-            for one in self.state.consumers_of(channel)
-            if one.durable_name
-        )
+    def has_other_members(self, member: AnySubscription) -> bool:
+        """Return whether the subscription is in a queue group with another member that is applied and not leaving."""
+        group = self.state.groups_by_key.get(group_key(member))
+        members = () if group is None else reversed(group.members.values())
+        return any(one.subscription_id != member.subscription_id and not self.is_ending(one) for one in members)
 
-    def _lasts(self, group: Group) -> bool:
+    def lasts(self, group: Group) -> bool:
         """Return whether the queue group is sure to outlast the members that are leaving (B314, B315)."""
         joining = self._by_key.get((group.channel_id, group.durable_name, group.name), ())
         members = chain[AnySubscription](group.members.values(), joining)
@@ -177,7 +175,7 @@ class Unapplied:
         """Yield the unapplied subscriptions that may neither resume a durable nor join a queue group."""
         for operation in self._registering.get(channel_id, {}).values():
             group = self.state.groups_by_key.get(group_key(operation))
-            if operation.subscription_id not in self.state.subscriptions and not (group and self._lasts(group)):
+            if operation.subscription_id not in self.state.subscriptions and not (group and self.lasts(group)):
                 yield operation
 
     def durable(self, key: DurableKey) -> AnySubscription | None:

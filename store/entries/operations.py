@@ -279,7 +279,7 @@ class Subscribe:
     last_sent: int
     """The sequence after which delivery starts. Ignored for an existing durable or queue group (B222)."""
     maybe_sent_to: int = 0
-    """Messages up to this sequence are flagged as redelivered, because a removed durable has received them (B473)."""
+    """Messages up to this sequence are flagged as redelivered, because another durable has received them (B473)."""
 
 
 @dataclass(frozen=True, slots=True)

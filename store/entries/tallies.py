@@ -100,6 +100,10 @@ class Tallies(Pages):
 
     span, typecode, noun = PAGE, "I", "delivery counts"
 
+    def pairs(self) -> tuple[tuple[int, int], ...]:
+        """Return each sequence with its tally."""
+        return tuple((number * PAGE + (item >> 16), item & TALLY_MAX) for number, page in self.items() for item in page)
+
     def at(self, seq: int) -> int:
         """Return the tally of message `seq`, or 0 if it has none."""
         page = self.get(seq // PAGE)
@@ -144,6 +148,10 @@ class Delays(Pages):
     __slots__ = ()
 
     span, typecode, noun = DELAY_PAGE, "Q", "redelivery delays"
+
+    def pairs(self) -> tuple[tuple[int, int], ...]:
+        """Return each sequence with its delay."""
+        return tuple(pair for page in self.values() for pair in zip(page, page[len(page) // 2 :], strict=False))
 
     def at(self, seq: int) -> int:
         """Return the delay of message `seq`, or 0 if it has none."""

@@ -282,7 +282,7 @@ async def test_jobs_wait_for_every_durable_that_keep_for_names(server, client):
 
 @pytest.mark.parametrize(("name", "group"), [("debug", ""), ("d", ""), ("d", "other")])
 @in_virtual_time(*QUEUE, "--keep_for", "d:g")
-async def test_a_durable_that_keep_for_omits_starts_where_it_asks(server, client, name, group):
+async def test_a_durable_that_keep_for_omits_gets_the_waiting_jobs_too(server, client, name, group):
     """B476: neither its acks nor its removal take jobs from the named one."""
     await publish_numbered(client, "jobs", 2)
     observer = await worker(client, group, name, auto_ack=True)
@@ -292,7 +292,7 @@ async def test_a_durable_that_keep_for_omits_starts_where_it_asks(server, client
     assert await stored(server) == range(1, 4)
     jobs = await worker(client, "g", auto_ack=True)
     assert not await stored(server)
-    assert (observer.sequences, jobs.sequences) == ([3], [1, 2, 3])
+    assert (observer.sequences, jobs.sequences) == ([1, 2, 3], [1, 2, 3])
 
 
 @either_kind

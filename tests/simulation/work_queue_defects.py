@@ -8,8 +8,7 @@ from server.broker.delivery import queue_group
 from server.broker.delivery.active_role import ActiveRole
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.delivery.subscriber import Subscriber
-from server.broker.requests import queue_durables
-from server.broker.retention import holds, room
+from server.broker.retention import holds, work_queues
 from server.broker.retention.acked import AckedRemoval
 from server.broker.retention.room import Room
 from store.machine.state import Channel, State
@@ -32,7 +31,7 @@ def _without_holds(is_ignored: Callable[[holds.Hold], bool]) -> list[Replacement
         for hold in _HOLDS(state, channel, *others):
             yield hold._replace(seq=channel.last_seq + 1) if is_ignored(hold) else hold
 
-    return [(holds, "holds", remaining), (room, "holds", remaining)]
+    return [(holds, "holds", remaining), (work_queues, "holds", remaining)]
 
 
 def _ignore_min_age(removal: AckedRemoval, channel: Channel, *_others: object) -> int:
@@ -76,13 +75,13 @@ DEFECTS |= {
     ),
     "unsubscribe_discards": Defect(
         "an unsubscribe deletes a durable that has unfinished jobs",
-        lambda: [(queue_durables, "release", lambda *_: True)],
+        lambda: [(work_queues, "stays", lambda *_: False)],
         "unsubscribe_beside_another_service",
         ("lost job",),
     ),
     "backlog_skipped": Defect(
         "every durable starts at the position that it requests",
-        lambda: [(queue_durables, "start_after", lambda requested, *_: (requested, 0))],
+        lambda: [(work_queues, "start_after", lambda requested, *_: requested)],
         "unsubscribe_beside_another_service",
         ("lost job",),
     ),
@@ -100,13 +99,13 @@ DEFECTS |= {
     ),
     "unfinished_jobs_displaced": Defect(
         "a publish displaces jobs that are still needed",
-        lambda: [(Room, "_first_needed", lambda _room, channel, _live: channel.last_seq + 1)],
+        lambda: [(work_queues.WorkQueues, "first_job", lambda _queues, channel: channel.last_seq + 1)],
         "full_channel_across_a_failover",
         ("lost job",),
     ),
     "viewers_block": Defect(
         "a subscription that is not durable keeps a channel full",
-        lambda: [(room, "holds", lambda *arguments: [holds.oldest_hold(*arguments[:4])])],
+        lambda: [(work_queues, "holds", lambda *arguments: [holds.oldest_hold(*arguments[:4])])],
         "full_channel_across_a_failover",
         ("B475",),
     ),

@@ -5,7 +5,7 @@ from typing import Final, Generic
 
 from server.broker.delivery.scheduler import S
 from server.broker.ingest.batches import Batches
-from store.entries.operations import GroupProgress, Progress
+from store.entries.operations import GroupProgress, Operation, Progress, SetDelays, Unsubscribe
 from store.machine.state import Group, Subscription
 
 UNREPORTED_MAX: Final = 4096
@@ -20,6 +20,17 @@ def acknowledgement(record: Subscription | Group, seqs: list[int]) -> AnyProgres
     if isinstance(record, Group):
         return GroupProgress(record.group_id, last_sent=0, floor=0, acked=tuple(seqs), moved=(), first=0, sent=b"")
     return Progress(record.subscription_id, last_sent=0, floor=0, acked=tuple(zip(seqs, seqs, strict=True)))
+
+
+def succession(former: Subscription, subscription_id: int) -> list[Operation]:
+    """Return the operations that replace an offline durable with a new one, which starts at its ack floor (B477)."""
+    acked = tuple(former.acked.ranges())
+    operations: list[Operation] = [
+        Progress(subscription_id, former.last_sent, former.floor, acked, former.tallies.pairs(), former.lost)
+    ]
+    if former.delays:
+        operations.append(SetDelays(subscription_id, former.delays.pairs()))
+    return [*operations, Unsubscribe(former.subscription_id)]
 
 
 @dataclass(slots=True)

@@ -282,6 +282,12 @@ class DeliveryRouter:
             self._progress.hurry(dispatcher)
         return floor
 
+    def last_sent(self, record: Record) -> int:
+        dispatcher = self.dispatchers.get(record.group_id if isinstance(record, Group) else record.subscription_id)
+        if dispatcher is not None:
+            return dispatcher.window.next_seq - 1
+        return record.holders.last if isinstance(record, Group) else record.last_sent
+
     def take_progress(self, max_count: int) -> list[AnyProgress]:
         """Return the progress of the urgent dispatchers and of `max_count` others, for the next log entry."""
         taken = filter(self._is_current, self._progress.take(max_count))

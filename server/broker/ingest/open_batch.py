@@ -8,6 +8,7 @@ from collections.abc import Set as AbstractSet
 from functools import lru_cache
 from typing import Final
 
+from server.broker.queue_mark import QueueMark
 from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint
 
@@ -43,7 +44,7 @@ class LiveChannel:
     """
 
     __slots__ = (
-        "channel_id", "encoded_name", "fetched_from", "final_position", "has_refused", "kept_from", "measured",
+        "channel_id", "encoded_name", "fetched_from", "has_refused", "kept_from", "mark", "measured",
         "messages", "name", "room", "seq", "settled_guids", "timestamp_ns",
     )  # fmt: skip
 
@@ -67,10 +68,16 @@ class LiveChannel:
         """A sequence, and the running total of the message sizes from there on, which `Room` has read."""
         self.kept_from: int = 1
         """The leader has proposed the removal of the messages below this sequence, or has noticed it."""
-        self.final_position: tuple[int, ...] = ()
-        """The position of the durable that this leader has deleted last, even if that is not applied (B473)."""
+        self.mark: QueueMark | None = None
+        """The mark of a work queue, including the changes that are not applied yet."""
         self.fetched_from: int = 0
         """During a channel move, the sequence that the recipient has last requested. It has all earlier ones."""
+
+    def keep_from(self, seq: int) -> int:
+        """Note that the messages below `seq` are being removed, and return how many of them were not known to be."""
+        count = max(seq - self.kept_from, 0)
+        self.kept_from += count
+        return count
 
     def fields(self, reply: str, data: bytes) -> tuple[bytes, bytes]:
         """Encode the fields of a MsgProto that lie between its sequence and its timestamp, as a head and a body.

@@ -13,11 +13,9 @@ from typing import Final
 
 from server.broker.delivery.progress import acknowledgement
 from server.broker.ingest.batches import Done
-from server.broker.requests import queue_durables
 from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.subscriptions import Subscriptions
-from server.broker.retention.holds import ack_floor, full_name
 from server.errors import RequestError
 from server.protocol import responses
 from server.protocol.data_api import format_value
@@ -129,7 +127,7 @@ class Administration:
     def _discarding(self, channel: Channel, first: int) -> int:
         """Note that an operator is removing the messages below `first`, so that no limit is blamed, and return it."""
         if (live := self._channels.by_name.get(channel.name)) is not None and live.channel_id == channel.channel_id:
-            live.kept_from = max(live.kept_from, first)
+            live.keep_from(first)
         return first
 
     # ---- clients
@@ -233,9 +231,7 @@ class Administration:
 
     def remove_durable(self, durable: Durable, done: Done) -> None:
         """Remove an offline durable permanently, as if its client had unsubscribed (B288)."""
-        channel = self._state.channels_by_id[durable.channel_id]
-        last_sent = durable.holders.last if isinstance(durable, Group) else durable.last_sent
-        queue_durables.note_deletion(channel, full_name(durable), ack_floor(durable), last_sent, self._channels)
+        self._subscriptions.work_queues.removing(durable)
         self._propose(durable, self._removal_operations(durable, new_token()), done)
 
     def reset_durable(
@@ -250,6 +246,7 @@ class Administration:
         client_id = durable.last_member.client_id or new_token() if isinstance(durable, Group) else durable.client_id
         removal = self._removal_operations(durable, client_id)
         recreated = self._resubscribe(durable, client_id, last_sent)
+        self._subscriptions.work_queues.removing(durable, recreated)
         operations = [*removal, recreated, CloseSubscription(recreated.subscription_id)]
         self._propose(
             durable, operations, lambda result: done(result if isinstance(result, Refusal) else last_sent + 1)

@@ -8,11 +8,12 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.delivery.context import DeliveryContext
+from server.broker.delivery.progress import succession
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
 from server.broker.loading import after_load
-from server.broker.requests import queue_durables, subscription_log
+from server.broker.requests import subscription_log
 from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, AbandonedInboxes, ChannelRequest, Partition
 from server.broker.requests.start_position import last_sent_for
 from server.broker.retention.sweeper import Sweeper
@@ -25,8 +26,8 @@ from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
 from server.protocol.tokens import new_token
 from store.entries.message import timestamp_ns
-from store.entries.operations import CloseSubscription, Subscribe, Unsubscribe
-from store.errors import CorruptionError, Load, NotLoadedError
+from store.entries.operations import CloseSubscription, Progress, Subscribe, Unsubscribe
+from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import DurableKey, Refusal, Result, State
 
 logger = logging.getLogger(__name__)
@@ -56,6 +57,7 @@ class Subscriptions:
     ) -> None:
         self.delivery = delivery
         self.sweeper = sweeper
+        self.work_queues = sweeper.room.work_queues
         self.unapplied = unapplied
         self.partition = partition
         self.replace_durable = replace_durable
@@ -67,8 +69,8 @@ class Subscriptions:
         self.output = context.output
         self.wall_ns = context.wall_ns
         self.refusal_log = self.channels.refusal_log
-        self._searching: dict[tuple[str, str], Cancellable] = {}
-        """The timeouts of the requests whose start position an SQL store is searching for, by client ID and inbox."""
+        self._postponed: dict[tuple[str, str], Cancellable] = {}
+        """The timeouts of the requests that wait for an SQL store or for the log, by client ID and inbox."""
 
     @property
     def ack_inbox_prefix(self) -> str:
@@ -86,25 +88,25 @@ class Subscriptions:
         try:
             self._subscribe(message, received_ns)
         except NotLoadedError as missing:
-            self._repeat_after(missing.load, message, received_ns)
+            after_load(self.batches.shell, missing.load, self._postpone(message, received_ns))
         except RequestError as error:
             self._refuse(message, error.wire_text)
 
-    def _repeat_after(self, load: Load, message: Message, received_ns: int) -> None:
-        """Retry a subscribe request after the SQL store's background read, or refuse it after WAIT_MAX_S (B81)."""
+    def _postpone(self, message: Message, received_ns: int) -> Callable[[], None]:
+        """Return a function that retries a subscribe request. Without a call in WAIT_MAX_S, it is refused (B81)."""
         shell, request = self.batches.shell, SubscriptionRequest.FromString(message.payload)
         key = (request.clientID, request.inbox)
 
-        def end(*, is_loaded: bool) -> None:
-            if self._searching.get(key) is timeout:
-                self._searching.pop(key).cancel()
-                if is_loaded:
+        def end(*, is_ready: bool) -> None:
+            if self._postponed.get(key) is timeout:
+                self._postponed.pop(key).cancel()
+                if is_ready:
                     self.subscribe(message, received_ns)
                 else:
                     self._refuse(message, responses.WAITED_TOO_LONG)
 
-        timeout = self._searching[key] = shell.call_later(WAIT_MAX_S, lambda: end(is_loaded=False))
-        after_load(shell, load, lambda: end(is_loaded=True))
+        timeout = self._postponed[key] = shell.call_later(WAIT_MAX_S, lambda: end(is_ready=False))
+        return lambda: end(is_ready=True)
 
     def _refuse(self, message: Message, text: str) -> None:
         self.refusal_log.subscribe(message, text)
@@ -160,14 +162,55 @@ class Subscriptions:
             is_resumed = self.unapplied.is_offline((channel.channel_id, request.durableName, request.qGroup))
         elif request.durableName:
             durable = self._offline_durable((request.clientID, channel.channel_id, request.durableName))
+            if durable is None and self._resume_unsubscribed(request, message, channel, received_ns):
+                return
             is_resumed = durable is not None
         if not is_resumed:
             max_subs = self.channels.limits_of(channel.name).max_subs
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
         is_joining = self.unapplied.will_exist((channel.channel_id, request.durableName, request.qGroup))
-        last_sent = 0 if is_joining or durable is not None else self.resolve_start(request, channel, received_ns)
-        self._register(request, message, channel, durable, last_sent)
+        is_new = durable is None and not is_joining
+        last_sent = self.resolve_start(request, channel, received_ns) if is_new else 0
+        subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
+        maybe_sent_to = 0
+        if is_new and request.durableName and self.channels.limits_of(channel.name).is_work_queue:
+            name = ":".join(filter(None, (request.durableName, request.qGroup)))
+            last_sent, maybe_sent_to = self.work_queues.begin(channel, name, subscription_id, last_sent)
+        operation = self._operation(request, channel, subscription_id, last_sent, maybe_sent_to)
+        self._register(request, message, channel, operation, is_resumed=durable is not None)
+
+    def _resume_unsubscribed(
+        self, request: SubscriptionRequest, message: Message, channel: LiveChannel, received_ns: int
+    ) -> bool:
+        """Resume the durable that a work queue has kept after another client's unsubscribe, if there is one (B477).
+
+        The store identifies a durable by its client ID, so one log entry replaces it with a copy.
+        """
+        former = self.work_queues.unsubscribed(channel, request.durableName)
+        if former is None:
+            return False
+        if isinstance(former, Subscribe) or former.is_online or self.unapplied.is_ending(former):
+            # Its final progress is applied once this empty operation is.
+            retry = self._postpone(message, received_ns)
+            self.batches.add(Progress(former.subscription_id, 0, 0, ()), lambda _: self.batches.shell.call_soon(retry))
+            return True
+        subscription_id = self.unapplied.new_subscription_id()
+        sent_to = max(former.last_sent, former.maybe_sent_to)
+        operation = self._operation(request, channel, subscription_id, former.floor, sent_to)
+        self.work_queues.settle(channel)
+        self._register(request, message, channel, operation, is_resumed=True)
+        if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
+            return True  # it was refused at once
+        self.batches.keep(operation)
+        counts = self.channels.offline_counts
+        counts[subscription_id] = counts.pop(former.subscription_id, {})
+        *copies, removal = succession(former, subscription_id)
+        for copy in copies:
+            self.batches.add(copy)
+        self.unapplied.end(former.ack_inbox, is_removed=True)
+        self.batches.add(removal, lambda _: self.unapplied.ended(former.ack_inbox))
+        return True
 
     def _with_fixed_start(self, message: Message, request: SubscriptionRequest) -> Message:
         """Pin a request's "new only" or "last" start to a sequence, so that it misses nothing while it waits (B126)."""
@@ -195,20 +238,15 @@ class Subscriptions:
             self.batches.keep(durable)
         return durable
 
-    def _register(
+    def _operation(
         self,
         request: SubscriptionRequest,
-        message: Message,
         channel: LiveChannel,
-        durable: AnySubscription | None,
+        subscription_id: int,
         last_sent: int,
-    ) -> None:
-        maybe_sent_to = 0
-        if request.durableName and (limits := self.channels.limits_of(channel.name)).is_work_queue:
-            name = ":".join(filter(None, (request.durableName, request.qGroup)))
-            last_sent, maybe_sent_to = queue_durables.start_after(last_sent, name, channel, limits, self.unapplied)
-        subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
-        operation = Subscribe(
+        maybe_sent_to: int,
+    ) -> Subscribe:
+        return Subscribe(
             subscription_id=subscription_id,
             channel_id=channel.channel_id,
             client_id=request.clientID,
@@ -221,7 +259,16 @@ class Subscriptions:
             last_sent=last_sent,
             maybe_sent_to=maybe_sent_to,
         )
-        is_resumed = durable is not None
+
+    def _register(
+        self,
+        request: SubscriptionRequest,
+        message: Message,
+        channel: LiveChannel,
+        operation: Subscribe,
+        *,
+        is_resumed: bool,
+    ) -> None:
         self.unapplied.register(operation)
 
         def applied(result: Result) -> None:
@@ -231,7 +278,7 @@ class Subscriptions:
                 return
             # The reply precedes the first delivery, and the server is already subscribed to the ack inbox (B80).
             self.output.send(message.reply, SubscriptionResponse(ackInbox=operation.ack_inbox).SerializeToString())
-            record = self.state.subscriptions.get(subscription_id)
+            record = self.state.subscriptions.get(operation.subscription_id)
             if record is None or record.ack_inbox != operation.ack_inbox or not record.is_online:
                 return  # a later operation in the same entry ended the subscription
             subscription_log.started(
@@ -292,22 +339,23 @@ class Subscriptions:
     def _end_request(self, message: Message, kind: str) -> None:
         reply = message.reply
         try:
-            subscription = self._find(message, kind)
+            found = self._find(message, kind)
         except RequestError as error:
             self.refusal_log.ending(message, "unsub" if kind == UNSUBSCRIBE else "sub close", error.wire_text)
             self._answer(reply, error.wire_text)
             return
-        if subscription is None:
+        if found is None:
             return
-        is_removed = kind == UNSUBSCRIBE and queue_durables.release(subscription, self.delivery)
+        subscription, channel = found
+        is_removed = kind == UNSUBSCRIBE and self.work_queues.release(subscription, channel)
         self._end(
             subscription,
             (Unsubscribe if is_removed else CloseSubscription)(subscription.subscription_id),
             lambda result: self._answer(reply, result.text if isinstance(result, Refusal) else ""),
         )
 
-    def _find(self, message: Message, kind: str) -> AnySubscription | None:
-        """Return the subscription that an unsubscribe or close request refers to.
+    def _find(self, message: Message, kind: str) -> tuple[AnySubscription, LiveChannel] | None:
+        """Return the subscription that an unsubscribe or close request refers to, and its channel.
 
         Return None if, with partitioning, another server handles its channel. Raises RequestError if the request is
         malformed, or its channel, subscription or client ID does not match (B101).
@@ -316,7 +364,7 @@ class Subscriptions:
             request = UnsubscribeRequest.FromString(message.payload)
         except DecodeError:
             raise RequestError(responses.INVALID_UNSUBSCRIBE, field="payload", value=message.payload[:64]) from None
-        if (timeout := self._searching.pop((request.clientID, request.inbox), None)) is not None:
+        if (timeout := self._postponed.pop((request.clientID, request.inbox), None)) is not None:
             timeout.cancel()  # the client has given up its subscribe request
         channel_request = ChannelRequest(kind, message.reply, message.payload)
         if self.partition is not None:
@@ -339,7 +387,7 @@ class Subscriptions:
                 raise RequestError(responses.INVALID_SUBSCRIPTION, field="inbox", value=request.inbox)
         if found.client_id != request.clientID:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
-        return found
+        return found, channel
 
     def close_abandoned(self, channel_id: int, abandoned: AbandonedInboxes) -> Iterator[None]:
         """After a channel has moved here, close the subscriptions whose clients timed out while subscribing (O787)."""

@@ -17,10 +17,9 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
 from server.broker.retention.arrivals import Arrivals
-from server.broker.retention.holds import oldest_hold
 from server.broker.retention.room import Room
+from server.broker.retention.work_queues import WorkQueues
 from server.broker.shell import Shell
-from server.broker.unapplied import Unapplied
 from store.entries.operations import Expire, GroupProgress, Progress
 from store.errors import NotLoadedError, StoreError
 from store.machine.state import Channel, Result, State
@@ -42,7 +41,7 @@ class AckedRemoval:
     shell: Shell
     batches: Batches
     channels: Channels
-    unapplied: Unapplied
+    work_queues: WorkQueues
     arrivals: Arrivals
     room: Room
     start_timer: Callable[[], None]
@@ -96,7 +95,7 @@ class AckedRemoval:
                 self.check(channel_id, POLL_NS)
                 return
             # Only one step is decided at a time, because a new subscription may want the remaining messages.
-            live.kept_from = max(live.kept_from, next(removal_steps.first_seq_steps(channel, first_seq)))
+            live.keep_from(next(removal_steps.first_seq_steps(channel, first_seq)))
             self._busy.add(channel_id)
             self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id))
 
@@ -107,10 +106,7 @@ class AckedRemoval:
     def _first_kept(self, channel: Channel, live: LiveChannel, now_ns: int) -> int:
         """Return the sequence below which messages can be removed now. This reads the store if `min_age` is set."""
         limits = self.channels.limits_of(channel.name)
-        first_seq = channel.first_seq
-        if limits.remove_acked:
-            starts = (one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))
-            first_seq = min([oldest_hold(self.state, channel, limits, self.channels).seq, *starts])
+        first_seq = self.work_queues.first_unacked(channel) if limits.remove_acked else channel.first_seq
         if limits.min_age_ns and first_seq > channel.first_seq:
             young = self.store.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
             first_seq = min(first_seq, max(young, self.arrivals.first_younger(channel, limits.min_age_ns)))

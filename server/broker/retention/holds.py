@@ -1,18 +1,14 @@
 """Lists what a work queue keeps its messages for (B470, B471, B476). Pure."""
 
 from collections.abc import Callable, Iterator
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
+from server.broker import protection
 from server.broker.channels import Channels
+from server.broker.queue_mark import QueueMark
 from server.config.channel_limits import EffectiveLimits
 from store.entries.operations import Subscribe
 from store.machine.state import Channel, Group, State, Subscription
-
-POSITION_KEY: Final = "queue.position"
-"""The extension state key that separates history from waiting jobs while the channel has no durable.
-
-The value is the ack floor of the durable deleted last, and the last sequence sent to any deleted one, in decimal.
-"""
 
 Record = Subscription | Group
 
@@ -36,8 +32,22 @@ def full_name(record: Record | Subscribe) -> str:
     return f"{record.durable_name}:{group}" if record.durable_name and group else record.durable_name
 
 
-def final_position(channel: Channel) -> tuple[int, ...]:
-    return tuple(map(int, channel.extension_state.get(POSITION_KEY, b"0 0").split()))
+def recorded_keep_for(channel: Channel, default: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the `keep_for` of the leader that last recorded the channel's settings, or `default` if none has."""
+    return tuple(protection.recorded_fields(channel).get("keep_for", default))
+
+
+def recorded_mark(state: State, channel: Channel) -> QueueMark:
+    has_durable = any(record.durable_name for record in state.consumers_of(channel))
+    return QueueMark.decode(
+        channel.extension_state, trusts_position=not (has_durable or recorded_keep_for(channel, ()))
+    )
+
+
+def mark_of(state: State, channel: Channel, channels: Channels | None) -> QueueMark:
+    """Return the channel's mark, whose sequence is up to date while the queue waits. A follower has no `channels`."""
+    mark = None if channels is None else channels.by_name[channel.name].mark
+    return mark or recorded_mark(state, channel)
 
 
 def holds(
@@ -50,11 +60,11 @@ def holds(
     """Yield the holds that can make the channel refuse a publish. There is at least one."""
     durables = [record for record in state.consumers_of(channel) if record.durable_name]
     yield from (Hold(floor_of(record) + 1, "consumer", record) for record in durables)
-    if limits.keep_for:
-        present = set(map(full_name, durables))
-        yield from (Hold(channel.first_seq, "awaited", name=name) for name in limits.keep_for if name not in present)
-    elif not durables:
-        yield Hold(final_position(channel)[0] + 1, "no_durable")
+    present = set(map(full_name, durables)) if limits.keep_for else ()
+    awaited = [name for name in limits.keep_for if name not in present]
+    if awaited or not durables:
+        first_job = mark_of(state, channel, channels).seq + 1
+        yield from [Hold(first_job, "awaited", name=name) for name in awaited] or [Hold(first_job, "no_durable")]
     if channels is None:  # on a follower, which does not know the progress of mirrors and moves
         return
     if (uncopied := channels.copier.uncopied(channel)).destination:

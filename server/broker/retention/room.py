@@ -8,7 +8,6 @@ the messages are counted again when it runs out.
 import logging
 import sys
 from bisect import bisect_left
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate
@@ -18,8 +17,7 @@ from server.broker.channels import Channels
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import ROOM_MARGIN_BYTES, LiveChannel
 from server.broker.removal_steps import STEP_BYTES, STEP_MESSAGES
-from server.broker.retention.holds import Record, holds
-from server.broker.unapplied import Unapplied
+from server.broker.retention.work_queues import WorkQueues
 from store.entries.operations import NO_LIMITS, Expire
 from store.errors import StoreError
 from store.machine.state import Channel, State
@@ -34,8 +32,6 @@ SPARE_MAX: Final = 1024
 QUIET_S: Final = 1.0
 """The time without a refusal after which a channel is logged as having resumed. A busy one fills up many times."""
 
-SEARCHED_PER_WORK: Final = 20
-
 
 @dataclass(slots=True)
 class Room:
@@ -45,8 +41,7 @@ class Room:
     state: State
     batches: Batches
     channels: Channels
-    unapplied: Unapplied
-    flush_acks: Callable[[Record], int]
+    work_queues: WorkQueues
     _counted: tuple[tuple[int, int, int], int] = ((0, 0, 0), 0)
     """The last count of unapplied bytes, after its channel ID and its range of sequences. Refusals reuse it."""
     _full: dict[LiveChannel, bool] = field(default_factory=dict)
@@ -72,7 +67,7 @@ class Room:
         """Return the first sequence that brings a channel one step closer to limits that were lowered."""
         excess, excess_bytes = self._excess(channel, 0, 0)
         end = self._end_of(channel, live, excess, min(excess_bytes, STEP_BYTES))
-        return min(end, self._first_needed(channel, live)) if end > channel.first_seq else end
+        return min(end, self.work_queues.first_job(channel)) if end > channel.first_seq else end
 
     def _excess(self, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
         # Until a reload is applied, the store enforces the earlier limits, by removing messages.
@@ -93,17 +88,11 @@ class Room:
         except StoreError:  # the store reports it
             return False
         if end > max(live.kept_from, channel.first_seq):
-            if end > channel.last_seq + 1 or end > (needed := self._first_needed(channel, live)):
+            if end > channel.last_seq + 1 or end > (needed := self.work_queues.first_job(channel)):
                 return False
-            live.kept_from = min(end + min(channel.count // SPARE_DIVISOR, SPARE_MAX), needed)
+            live.keep_from(min(end + min(channel.count // SPARE_DIVISOR, SPARE_MAX), needed))
             self.batches.add(Expire(channel.channel_id, live.kept_from))
         return True
-
-    def _first_needed(self, channel: Channel, live: LiveChannel) -> int:
-        self.batches.parser.charge(len(channel.subscription_ids) // SEARCHED_PER_WORK)
-        found = holds(self.state, channel, self.channels.limits_of(live.name), self.channels, self.flush_acks)
-        starts = (one.last_sent + 1 for one in self.unapplied.new_consumers(live.channel_id) if one.durable_name)
-        return min(channel.last_seq + 1, *(hold.seq for hold in found), *starts)
 
     def _end_of(self, channel: Channel, live: LiveChannel, count: int, size: int) -> int:
         """Return the sequence after the oldest `count` messages and `size` bytes. It may be beyond the stored ones."""

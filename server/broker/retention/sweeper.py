@@ -120,7 +120,7 @@ class Sweeper:
             shell=self.shell,
             batches=self.batches,
             channels=self.channels,
-            unapplied=self.unapplied,
+            work_queues=self.room.work_queues,
             arrivals=self.arrivals,
             room=self.room,
             start_timer=self._start_timer,

@@ -37,6 +37,7 @@ from server.broker.retention.holds import Record
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.room import Room
 from server.broker.retention.sweeper import Sweeper
+from server.broker.retention.work_queues import WorkQueues
 from server.broker.unapplied import Unapplied
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.partitioning.missed_connects import MissedConnects
@@ -158,6 +159,9 @@ class Components:
     def _flush_acks(self, record: Record) -> int:
         return self.delivery.flush_acks(record)  # delivery is built later, because it publishes dead letters
 
+    def _last_sent(self, record: Record) -> int:
+        return self.delivery.last_sent(record)
+
     def set_tracing(self, *, is_enabled: bool) -> None:
         context = self.delivery_context
         if is_enabled != (context.trace is not None):
@@ -185,7 +189,9 @@ class Components:
             is_clustered=services.is_clustered,
             is_confirmed=services.are_limits_confirmed,
         )
-        self.room = Room(services.store, state, self.batches, self.channels, self.unapplied, self._flush_acks)
+        work_queues = WorkQueues(state, self.channels, self.unapplied, self._flush_acks, self._last_sent)
+        self.channels.before_recording = work_queues.adopt_settings
+        self.room = Room(services.store, state, self.batches, self.channels, work_queues)
         self.publish_gate = PublishGate(
             state=state,
             parser=self.parser,

@@ -264,7 +264,7 @@ def test_every_absent_durable_is_listed_although_an_online_one_is_slower():
         assert read(watcher.source, DETAILS)["holder"] == 'a durable that has yet to subscribe: "billing:g"'
         me.subscribe("foo", "slow", durable="slow")
         me.ack(me.subscribe("foo", "in", durable="d"), 1)
-        me.end("unsub", "foo", "in")
+        me.end("subclose", "foo", "in")
         awaited, offline = watcher.problems()
         assert awaited.text == "2 messages are held back by a durable that has yet to subscribe"
         assert 'durable "billing:g"' in awaited.place

@@ -1,0 +1,298 @@
+"""Decides which messages of a work queue are jobs, and for whom (B473, B476, B477).
+
+A *service* is a durable's name, whatever its client ID. With `keep_for`, only the listed names are services. A queue
+*waits* while a listed name has no durable, or there is no durable at all. `tests/model/work_queue.py` checks the rules:
+
+1. The mark follows the slowest service. It never goes back, and does not move while the queue waits.
+2. A new durable starts no later than the others of its name or, if there are none and the queue waits, than the mark.
+3. An unsubscribe deletes a durable, unless it is a service's last one and is listed or has unfinished jobs.
+
+The mark is brought up to date before each change of the durables or of `keep_for`, and precedes it in the log.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from server.broker.channels import Channels
+from server.broker.ingest.open_batch import LiveChannel
+from server.broker.queue_mark import QueueMark, digest
+from server.broker.retention.holds import Record, full_name, holds, oldest_hold, recorded_keep_for, recorded_mark
+from server.broker.unapplied import AnySubscription, Unapplied
+from server.config.units import quote
+from store.entries.operations import SetExtensionState, Subscribe
+from store.machine.state import Channel, Group, State, Subscription
+
+logger = logging.getLogger(__name__)
+
+SEARCHED_PER_WORK: Final = 20
+
+
+class Durable(NamedTuple):
+    """A durable subscription or queue group, including the acks and requests that are not applied yet."""
+
+    name: str
+    client_id: str
+    """Empty for a queue group."""
+    floor: int
+    sent_to: int
+    """The last sequence that it may have received."""
+    is_certain: bool
+    """False if its creation may still be refused, or its queue group may be about to be deleted."""
+    latest: AnySubscription | Group
+
+
+def is_service(name: str, keep_for: Sequence[str]) -> bool:
+    return name in keep_for or not keep_for
+
+
+def is_waiting(durables: Sequence[Durable], keep_for: Sequence[str]) -> bool:
+    present = {one.name for one in durables if one.is_certain}
+    return not present or not present.issuperset(keep_for)
+
+
+def advanced(mark: QueueMark, durables: Sequence[Durable]) -> int:
+    """Rule 1: return the sequence that the mark has reached."""
+    if is_waiting(durables, mark.keep_for):
+        return mark.seq
+    return max(mark.seq, min(one.floor for one in durables if is_service(one.name, mark.keep_for)))
+
+
+def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[Durable]) -> int:
+    """Rule 2: return the sequence after which a new durable starts."""
+    floors = [one.floor for one in durables if one.name == name]
+    if floors:
+        return min(requested, *floors)
+    return min(requested, mark.seq) if is_waiting(durables, mark.keep_for) else requested
+
+
+def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_seq: int) -> bool:
+    """Rule 3: return whether a durable that unsubscribes only goes offline."""
+    if not is_service(leaving.name, mark.keep_for):
+        return False
+    if namesakes:  # by rule 2 they get all its jobs, unless an earlier release created them
+        return leaving.floor < min(mark.unchecked_to, *(one.floor for one in namesakes))
+    return leaving.name in mark.keep_for or leaving.floor < last_seq
+
+
+@dataclass(slots=True)
+class WorkQueues:
+    """Applies the rules on the leader, and replicates each queue's `QueueMark`."""
+
+    state: State
+    channels: Channels
+    unapplied: Unapplied
+    flush_acks: Callable[[Record], int]
+    last_sent: Callable[[Record], int]
+
+    # ---- which messages may be removed
+
+    def first_job(self, channel: Channel) -> int:
+        """Return the oldest sequence that a publish must not displace (B475)."""
+        self.channels.parser.charge(len(channel.subscription_ids) // SEARCHED_PER_WORK)
+        found = holds(self.state, channel, self.channels.limits_of(channel.name), self.channels, self.flush_acks)
+        starts = (one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id) if one.durable_name)
+        return min(channel.last_seq + 1, *(hold.seq for hold in found), *starts)
+
+    def first_unacked(self, channel: Channel) -> int:
+        """Return the oldest sequence that `remove_acked` must keep, for which every subscription counts (B470)."""
+        oldest = oldest_hold(self.state, channel, self.channels.limits_of(channel.name), self.channels)
+        return min([oldest.seq, *(one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))])
+
+    # ---- events
+
+    def adopt_settings(self, live: LiveChannel) -> None:
+        """Follow a change of `keep_for`, whether by a reload, a new leader or a channel move."""
+        limits = self.channels.limits_of(live.name)
+        if live.mark is None and not limits.is_work_queue:
+            return
+        mark = self._mark(live)
+        if mark.keep_for != limits.keep_for:
+            durables = self._advance(live)
+            for name in sorted(set(mark.keep_for).difference(limits.keep_for, (one.name for one in durables))):
+                self._log_given_up(live, name, mark.seq, "was removed from keep_for")
+            mark.keep_for = limits.keep_for
+            self._save(live)
+        elif mark.is_unsaved:
+            self._save(live)
+
+    def begin(self, live: LiveChannel, name: str, subscription_id: int, requested: int) -> tuple[int, int]:
+        """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
+        mark = self._mark(live)
+        durables = self._advance(live)
+        sent = [one.sent_to for one in durables if one.name == name]
+        is_awaited = not sent and is_service(name, mark.keep_for) and is_waiting(durables, mark.keep_for)
+        awaited = sorted(set(mark.keep_for).difference(one.name for one in durables))
+        if sent:
+            mark.checked_id = subscription_id
+        elif awaited and name not in mark.keep_for:
+            logger.warning(
+                'Durable %s is not in keep_for of channel "%s", which still waits for %s: is a name misspelled?',
+                quote(name), live.name, ", ".join(map(quote, awaited)),
+            )  # fmt: skip
+        self._save(live)
+        sent.append(mark.last_job_sent(name, to_any_service=is_awaited))
+        return max(start_after(requested, name, mark, durables), self._removed_to(live)), max(sent)
+
+    def unsubscribed(self, live: LiveChannel, name: str) -> AnySubscription | None:
+        """Return the durable subscription with this name that any client may resume, if there is one."""
+        mark = live.mark
+        if mark is None or not mark.unsubscribed or not self.channels.limits_of(live.name).is_work_queue:
+            return None
+        for one in self._durables(live):
+            if one.name == name and not isinstance(one.latest, Group) and mark.is_unsubscribed(one.latest.ack_inbox):
+                return one.latest
+        return None
+
+    def release(self, subscription: AnySubscription, live: LiveChannel) -> bool:
+        """Return whether an unsubscribe deletes the subscription's durable. If not, it must only close it."""
+        if not (subscription.durable_name and self.channels.limits_of(live.name).is_work_queue):
+            return True
+        if self.unapplied.has_other_members(subscription):
+            return False
+        mark = self._mark(live)
+        durables = self._advance(live)
+        leaving = _find(durables, subscription)
+        namesakes = [one for one in durables if one.name == leaving.name and one is not leaving]
+        is_deleted = not stays(leaving, namesakes, mark, live.seq)
+        if is_deleted:
+            _note_deletion(mark, leaving)
+            for one in namesakes:
+                if isinstance(one.latest, Subscribe):
+                    self.channels.batches.keep(one.latest)
+            if not namesakes:
+                self._log_given_up(live, leaving.name, leaving.floor, "has unsubscribed and is not in keep_for")
+        elif not subscription.queue_group:
+            mark.unsubscribed.append(digest(subscription.ack_inbox))
+        self._save(live)
+        return is_deleted
+
+    def settle(self, live: LiveChannel) -> None:
+        """Bring the mark up to date before a durable passes to another client, during which it does not move."""
+        self._advance(live)
+        self._save(live)
+
+    def removing(self, record: Record, successor: Subscribe | None = None) -> None:
+        """Prepare for an operator's removal of a durable, or for its reset, which replaces it with `successor`."""
+        live = self.channels.get(self.state.channels_by_id[record.channel_id].name)
+        if live is None or not self.channels.limits_of(live.name).is_work_queue:
+            return
+        mark = self._mark(live)
+        durables = self._advance(live)
+        if successor is None:
+            _note_deletion(mark, _find(durables, record))
+        elif isinstance(record, Subscription) and mark.is_unsubscribed(record.ack_inbox):
+            mark.unsubscribed.append(digest(successor.ack_inbox))
+        self._save(live)
+
+    # ---- the mark
+
+    def _mark(self, live: LiveChannel) -> QueueMark:
+        if live.mark is None:
+            live.mark = self._load(live)
+        return live.mark
+
+    def _load(self, live: LiveChannel) -> QueueMark:
+        configured = self.channels.limits_of(live.name).keep_for
+        channel = self.state.channels_by_id.get(live.channel_id)
+        if channel is None:
+            return QueueMark(keep_for=configured, proposed=QueueMark().encode())
+        mark = recorded_mark(self.state, channel)
+        mark.keep_for = recorded_keep_for(channel, configured)
+        if mark.seq > channel.last_seq:  # a repair has dropped the newest messages, so their sequences are used again
+            mark.seq = channel.last_seq
+            mark.is_unsaved = True
+        names: set[str] = set()
+        for number in sorted(channel.subscription_ids):
+            record = self.state.subscriptions[number]
+            if record.durable_name and not record.queue_group:
+                if record.durable_name in names and number > mark.checked_id:
+                    mark.unchecked_to = max(mark.unchecked_to, record.floor)
+                    mark.checked_id = number
+                    mark.is_unsaved = True
+                names.add(record.durable_name)
+        return mark
+
+    def _advance(self, live: LiveChannel) -> list[Durable]:
+        """Bring the mark up to date, and return the durables."""
+        mark = self._mark(live)
+        durables = self._durables(live)
+        mark.seq = advanced(mark, durables)
+        if mark.unsubscribed:
+            current = {digest(one.latest.ack_inbox) for one in durables if not isinstance(one.latest, Group)}
+            mark.unsubscribed = [one for one in mark.unsubscribed if one in current]
+        return durables
+
+    def _save(self, live: LiveChannel) -> None:
+        mark = self._mark(live)
+        batches = self.channels.batches
+        changed = {key: value for key, value in mark.encode().items() if value != mark.proposed[key]}
+        mark.is_unsaved = bool(changed) and not batches.feature_level.claim(SetExtensionState.level)
+        if not mark.is_unsaved:
+            mark.proposed |= changed
+            for key, value in changed.items():
+                batches.add(SetExtensionState(live.channel_id, key, value))
+
+    def _durables(self, live: LiveChannel) -> list[Durable]:
+        channel = self.state.channels_by_id.get(live.channel_id)
+        applied = [] if channel is None else self.state.consumers_of(channel)
+        self.channels.parser.charge(len(applied) // 4)
+        removed_to = self._removed_to(live)
+        found: dict[tuple[str, str], Durable] = {}
+        candidates: list[Record | Subscribe] = [*applied, *self.unapplied.new_consumers(live.channel_id)]
+        for one in candidates:
+            latest = self._latest(one)
+            if latest is None:
+                continue
+            if isinstance(one, Subscribe):
+                floor = one.last_sent
+                sent_to = one.maybe_sent_to
+                is_certain = False
+            else:
+                floor = self.flush_acks(one)
+                sent_to = max(self._sent_to(one, live), one.maybe_sent_to)
+                is_certain = not isinstance(one, Group) or self.unapplied.lasts(one)
+            key = _identity(one)
+            found.setdefault(key, Durable(*key, max(floor, removed_to), sent_to, is_certain, latest))
+        return list(found.values())
+
+    def _latest(self, one: Record | Subscribe) -> AnySubscription | Group | None:
+        """Return a durable's record or its unapplied subscribe. Return None if it is not durable or being deleted."""
+        if not one.durable_name:
+            return None
+        if isinstance(one, Group) or one.queue_group:
+            return one
+        latest = self.unapplied.durable((one.client_id, one.channel_id, one.durable_name))
+        return latest if latest is not None and latest.subscription_id == one.subscription_id else None
+
+    def _sent_to(self, record: Record, live: LiveChannel) -> int:
+        if isinstance(record, Subscription) and record.is_online and self.unapplied.is_ending(record):
+            return live.seq  # its final progress is not applied yet
+        return self.last_sent(record)
+
+    def _removed_to(self, live: LiveChannel) -> int:
+        channel = self.state.channels_by_id.get(live.channel_id)
+        return max(live.kept_from, 1 if channel is None else channel.first_seq) - 1
+
+    def _log_given_up(self, live: LiveChannel, name: str, floor: int, reason: str) -> None:
+        count = live.seq - max(floor, self._removed_to(live))
+        if count > 0:
+            logger.warning(
+                'Channel "%s" stops keeping %d job(s) for %s, which %s', live.name, count, quote(name), reason
+            )
+
+
+def _identity(one: Record | Subscribe) -> tuple[str, str]:
+    return full_name(one), "" if isinstance(one, Group) or one.queue_group else one.client_id
+
+
+def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:
+    key = _identity(wanted)
+    return next(one for one in durables if (one.name, one.client_id) == key)
+
+
+def _note_deletion(mark: QueueMark, durable: Durable) -> None:
+    mark.note_sent(durable.name, durable.sent_to)
+    if is_service(durable.name, mark.keep_for):
+        mark.sent_to = max(mark.sent_to, durable.sent_to)

@@ -1,0 +1,202 @@
+"""What the model of work queues leaves out: requests that share an entry, earlier releases, and the log."""
+
+import pytest
+
+from server.broker.delivery.promises import Promise, Reason
+from server.broker.queue_mark import MARK_KEY, POSITION_KEY, QueueMark, digest
+from server.broker.requests.administration import Administration
+from server.broker.retention.work_queues import WorkQueues
+from server.config.model import StoreLimits
+from server.protocol import stan_pb2 as pb
+from store.entries.operations import Progress, SetDelays, SetExtensionState
+from store.machine.extension_state import VALUE_MAX_BYTES
+from tests.support.leader_harness import leading
+
+SERVICE = {"durable": "d", "start": pb.NewOnly}
+
+
+def limits(*keep_for, **more):
+    return StoreLimits(refuse_when_full=True, keep_for=keep_for, **more)
+
+
+def propose(leader, operation):
+    leader.leadership.components.batches.add(operation)
+    leader.loop.run()
+
+
+def restart(leader):
+    leader.crash()
+    leader.restart()
+
+
+def owners(leader):
+    return [one.client_id for one in leader.store.state.subscriptions.values()]
+
+
+@pytest.mark.parametrize("shares_entry", [False, True])
+def test_another_client_resumes_with_the_acks_and_counts_of_an_unsubscribed_durable(shares_entry):
+    """B477: it also takes its place under max_subs."""
+    with leading(limits=limits(max_subs=1)) as leader:
+        old, new = leader.client("old"), leader.client("new")
+        durable = old.subscribe("foo", "in.old", ack_wait_s=1, **SERVICE)
+        old.publish("foo", 4)
+        leader.loop.move(1.1)
+        leader.feed(old.ack_bytes(durable, 1, 3) + old.end_bytes("unsub", "foo", "in.old"), runs=not shares_entry)
+        new.subscribe("foo", "in.new", **SERVICE)
+        assert leader.seqs("in.new") == ["2r2", "4r2"]
+        assert owners(leader) == ["new"]
+
+
+def test_attempts_and_delays_pass_to_the_other_client():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        former = old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo", 3)
+        old.end("unsub", "foo", "in.old")
+        propose(leader, Progress(former.subscription_id, 0, 0, (), tallies=((1, 2), (3, 1)), lost=7))
+        soon, late = [Promise(Reason.NAK, leader.wall_ns() + seconds * 10**9).encode() for seconds in (60, 90)]
+        propose(leader, SetDelays(former.subscription_id, ((2, soon), (3, late))))
+        resumed = leader.client("new").subscribe("foo", "in.new", **SERVICE)
+        assert [resumed.tallies.at(seq) for seq in (1, 2, 3)] == [2, 0, 1]
+        assert [resumed.delays.at(seq) for seq in (1, 2, 3)] == [0, soon, late]
+        assert leader.seqs("in.new") == ["1r1"]
+        assert resumed.lost == 7
+
+
+def test_two_clients_that_resume_at_once_both_get_the_jobs():
+    with leading(limits=limits()) as leader:
+        old, *others = [leader.client(name) for name in ("old", "a", "b")]
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo", 2)
+        old.end("unsub", "foo", "in.old")
+        leader.feed(b"".join(one.subscribe_bytes("foo", one.client_id, **SERVICE) for one in others))
+        assert leader.seqs("a") == leader.seqs("b") == ["1r1", "2r1"]
+        assert owners(leader) == ["a", "b"]
+
+
+def test_a_closed_durable_stays_with_its_client():
+    """B473."""
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo")
+        old.end("unsub", "foo", "in.old")
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.close()
+        leader.client("new").subscribe("foo", "in.new", **SERVICE)
+        assert leader.seqs("in.new") == ["1r1"]
+        assert owners(leader) == ["old", "new"]
+
+
+def test_a_reset_durable_still_resumes_for_any_client():
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        former = old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo", 3)
+        old.end("unsub", "foo", "in.old")
+        parts = leader.leadership.components
+        start = pb.SubscriptionRequest(startPosition=pb.LastReceived)
+        Administration(parts.clients, parts.subscriptions).reset_durable(former, start, lambda _result: None)
+        leader.client("new").subscribe("foo", "in.new", **SERVICE)
+        assert leader.seqs("in.new") == [3]
+        assert owners(leader) == ["new"]
+
+
+def test_a_subscribe_on_which_an_unsubscribe_relies_is_not_dropped_for_waiting():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        old, new = leader.client("old"), leader.client("new")
+        old.subscribe("foo", "in.old", **SERVICE)
+        leader.log.is_applying_at_once = False
+        old.publish("foo")
+        leader.feed(new.subscribe_bytes("foo", "in.new", **SERVICE) + old.end_bytes("unsub", "foo", "in.old"))
+        leader.loop.move(3)
+        while leader.log.proposed:
+            leader.log.apply_next()
+        assert leader.seqs("in.new") == [1]
+        assert owners(leader) == ["new"]
+
+
+def test_jobs_that_a_namesake_skipped_under_an_earlier_release_survive_an_unsubscribe(monkeypatch):
+    """B477."""
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo", 2)
+        with monkeypatch.context() as earlier:
+            earlier.setattr(WorkQueues, "begin", lambda *arguments: (arguments[-1], 0))
+            leader.client("skips").subscribe("foo", "in.skips", **SERVICE)
+        restart(leader)
+        old.end("unsub", "foo", "in.old")
+        leader.client("new").subscribe("foo", "in.new", **SERVICE)
+        assert [job.sequence for job in leader.received("in.new")] == [1, 2]
+
+
+@pytest.mark.parametrize(("keep_for", "expected"), [((), ["3r1", 4]), (("d", "e"), ["1r1", "2r1", "3r1", 4])])
+def test_the_position_of_an_earlier_release_is_the_mark_unless_a_name_was_awaited(keep_for, expected):
+    """B476."""
+    with leading(limits=limits(*keep_for)) as leader:
+        me = leader.client()
+        me.publish("foo", 4)
+        propose(leader, SetExtensionState(leader.channel("foo").channel_id, POSITION_KEY, b"2 3"))
+        restart(leader)
+        me.subscribe("foo", "in", **SERVICE)
+        assert leader.seqs("in") == expected
+
+
+def test_a_mark_beyond_the_end_of_a_repaired_channel_is_lowered():
+    with leading(limits=limits()) as leader:
+        me = leader.client()
+        me.publish("foo")
+        for key, value in QueueMark(seq=9).encode().items():
+            propose(leader, SetExtensionState(leader.channel("foo").channel_id, key, value))
+        restart(leader)
+        me.publish("foo")
+        restart(leader)
+        me.subscribe("foo", "in", **SERVICE)
+        assert leader.seqs("in") == [2]
+
+
+def test_the_mark_is_recorded_once_the_feature_level_allows_it():
+    with leading(limits=limits()) as leader:
+        me = leader.client()
+        durable = me.subscribe("foo", "in", **SERVICE)
+        me.publish("foo")
+        me.ack(durable, 1)
+        feature_level = leader.leadership.components.batches.feature_level
+        feature_level.claim = lambda level: level < SetExtensionState.level
+        me.end("unsub", "foo", "in")
+        assert MARK_KEY not in leader.channel("foo").extension_state
+        feature_level.claim = lambda _level: True
+        leader.loop.move(1.2)
+        assert QueueMark.decode(leader.channel("foo").extension_state, trusts_position=False).seq == 1
+
+
+def test_any_number_of_names_fits_into_the_store_and_stays_flagged():
+    huge = 2**63
+    mark = QueueMark(seq=huge, sent_to=huge, unchecked_to=huge, checked_id=huge)
+    for number in range(1, 200):
+        mark.note_sent(f"name{number}", huge + number)
+        mark.unsubscribed.append(digest(f"inbox{number}"))
+    assert max(map(len, mark.encode().values())) <= VALUE_MAX_BYTES
+    decoded = QueueMark.decode(mark.encode(), trusts_position=False)
+    assert all(
+        decoded.last_job_sent(f"name{number}", to_any_service=False) >= huge + number for number in range(1, 200)
+    )
+
+
+def test_a_misspelled_name_and_the_jobs_that_are_given_up_are_logged(caplog):
+    """B476."""
+    with leading(limits=limits("typo")) as leader:
+        me = leader.client()
+        me.publish("foo", 5)
+        me.ack(me.subscribe("foo", "in", **SERVICE), 1, 2)
+        me.end("unsub", "foo", "in")
+        leader.leadership.adopt_limits(limits("d"))
+        leader.loop.run()
+        assert [record.message for record in caplog.records if record.levelname == "WARNING"] == [
+            'Durable "d" is not in keep_for of channel "foo", which still waits for "typo": is a name misspelled?',
+            'Channel "foo" stops keeping 3 job(s) for "d", which has unsubscribed and is not in keep_for',
+            'Channel "foo" stops keeping 5 job(s) for "typo", which was removed from keep_for',
+        ]
