@@ -8,11 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from server.protocol import responses
 from server.protocol import stan_pb2 as pb
+from tests.conformance.steps import listen
 from tests.integration.test_nats_security import use_everything
 from tests.support.admin_process import stan_admin
 from tests.support.ft_pair import FtPair
 from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import ServerProcess
@@ -158,3 +161,38 @@ async def test_reply_subject_cannot_reach_the_cluster(subject):
             await nats.request(subject, ping)
             assert seen == []
         nodes.wait_leader().wait_for_log(f"Refused to send to '{transfer}'")
+
+
+@contextmanager
+def across_accounts():
+    """Yield the URLs for the server and for a client, whose reply subjects NATS rewrites."""
+    own = 'S { users: [{ user: stan, password: p }], exports: [{ service: "_STAN.>" }] }'
+    other = (
+        'A { users: [{ user: app, password: p }], imports: [{ service: { account: S, subject: "_STAN.discover.>" } }] }'
+    )
+    with NatsProcess(configuration=f"accounts {{ {own}, {other} }}\nno_auth_user: app") as nats:
+        yield nats.url, nats.url
+
+
+@contextmanager
+def across_gateways():
+    ports = {"near": free_port(), "far": free_port()}
+    listed = json.dumps([{"name": name, "url": f"nats://{HOST}:{port}"} for name, port in ports.items()])
+    near, far = (
+        NatsProcess(configuration=f'gateway {{ name: {name}, listen: "{HOST}:{port}", gateways: {listed} }}')
+        for name, port in ports.items()
+    )
+    with near, far:
+        yield near.url, far.url
+
+
+@pytest.mark.parametrize("topology", [across_accounts, across_gateways])
+async def test_replies_reach_a_custom_inbox_prefix_through_accounts_and_gateways(topology):
+    """O249."""
+    with topology() as (near, far), ServerProcess(nats_url=near, cluster_id="C", options=OPTIONS):
+        async with await RawNats.connect(far) as nats, asyncio.timeout(30):
+            replies = listen(nats, "team.inbox")
+            while not any(reply.data for reply in replies):  # until the gateways have exchanged their interest
+                nats.publish(PINGS, pb.Ping(connID=b"unknown").SerializeToString(), reply="team.inbox")
+                await asyncio.sleep(0.05)
+            assert responses.CLIENT_REPLACED in {pb.PingResponse.FromString(reply.data).error for reply in replies}
