@@ -17,6 +17,12 @@ from tests.support.three_nodes import PATIENT, ThreeNodes
 __all__ = ["former"]
 
 
+async def lead(nodes, nats, name):
+    if await all_follow(nodes, nats) is not nodes[name]:
+        await admin(nodes.url, "cluster", "transfer", name, "--yes")
+    assert await all_follow(nodes, nats) is nodes[name]
+
+
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["b5e0044"], indirect=True)
 async def test_work_queue_settings_take_effect_with_followers_of_an_older_release(
@@ -31,13 +37,7 @@ async def test_work_queue_settings_take_effect_with_followers_of_an_older_releas
     with nodes:
         async with Clients(nodes.url) as clients:
             nats = await clients.nats()
-
-            async def lead(name: str) -> None:
-                if await all_follow(nodes, nats) is not nodes[name]:
-                    await admin(nodes.url, "cluster", "transfer", name, "--yes")
-                assert await all_follow(nodes, nats) is nodes[name]
-
-            await lead("a")
+            await lead(nodes, nats, "a")
             client = await clients.connect()
             active, standby = [await join(client, "jobs", durable_name="d") for _ in range(2)]
             await publish_numbered(client, "jobs", 3)
@@ -49,7 +49,7 @@ async def test_work_queue_settings_take_effect_with_followers_of_an_older_releas
             assert (await client.close_subscription(active)).error == ""
             assert [(one.sequence, one.redelivered) for one in await standby.take(2)] == [(2, True), (3, True)]
 
-            await lead("b")  # it ignores the settings, but has the unfinished jobs
+            await lead(nodes, nats, "b")  # it ignores the settings, but has the unfinished jobs
             standby.auto_ack = True
             standby.ack(2)
             standby.ack(3)
@@ -58,7 +58,7 @@ async def test_work_queue_settings_take_effect_with_followers_of_an_older_releas
             assert (await client.close_subscription(standby)).error == ""
             await wait_stored(ours, "jobs", 3, last=4)
 
-            await lead("a")
+            await lead(nodes, nats, "a")
             for node in nodes.nodes.values():
                 await wait_stored(node, "jobs", 0, last=4)
             assert await asyncio.to_thread(levels, ours) == (5, 4)  # recording the settings uses level 4 (B478)
@@ -96,3 +96,64 @@ async def test_jobs_of_a_durable_that_an_older_release_deleted_go_to_the_next(fo
                 await restart(server, "kill", client)
                 worker = await join(client, "jobs", durable_name="d")
                 assert [one.sequence for one in await worker.take(5)] == [2, 4, 5, 6, 7]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("former", ["8c19e3f", "fd849eb"], indirect=True)
+async def test_jobs_survive_leaders_of_both_releases_in_turn(former: Release, tmp_path: Path) -> None:
+    """B476, B477: older nodes apply a durable's change of client, and an older leader continues from the mark."""
+    options = configure(tmp_path / "stan.conf", "jobs { max_msgs: 20, refuse_when_full: true }", PATIENT)
+    nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
+    nodes["b"].fork_host = nodes["c"].fork_host = former.host
+    with nodes:
+        async with Clients(nodes.url) as clients:
+            nats = await clients.nats()
+            first, second, third = [await clients.connect() for _ in range(3)]
+
+            async def work(client, expected, acked):
+                jobs = await client.subscribe("jobs", durable_name="d", auto_ack=False)
+                assert [job.sequence for job in await jobs.take(len(expected))] == expected
+                for seq in acked:
+                    jobs.ack(seq)
+                return jobs
+
+            await lead(nodes, nats, "b")
+            await publish_numbered(first, "jobs", 5)
+            await first.close_subscription(await work(first, [1, 2, 3, 4, 5], [1]))
+            await lead(nodes, nats, "a")
+            await first.unsubscribe(await work(first, [2, 3, 4, 5], [3]))
+            await second.unsubscribe(await work(second, [2, 4, 5], [2]))
+            await lead(nodes, nats, "b")
+            await second.close_subscription(await work(second, [4, 5], [4]))
+            await lead(nodes, nats, "a")
+            await second.unsubscribe(await work(second, [5], [5]))
+            await publish_numbered(first, "jobs", 1)
+            await lead(nodes, nats, "b")
+            await third.unsubscribe(await work(third, [6], [6]))
+            await publish_numbered(first, "jobs", 1)
+            await lead(nodes, nats, "a")
+            await work(first, [7], [7])
+        await end_alike(nodes, tmp_path / "copies")
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("former", ["fd849eb"], indirect=True)
+async def test_an_awaited_service_keeps_its_jobs_through_an_upgrade_and_a_rollback(
+    former: Release, tmp_path: Path
+) -> None:
+    """B476: 0.8.0 records the position of a deleted service even while another one is awaited."""
+    options = configure(tmp_path / "stan.conf", f'jobs {{ {BOUNDED}, keep_for: ["early", "late", "last"] }}')
+    with NatsProcess() as nats:
+        server = ServerProcess(nats_url=nats.url, monitoring=True, options=options)
+        server.fork_host = former.host
+        with server:
+            async with Clients(nats.url) as clients:
+                client = await clients.connect()
+                await publish_numbered(client, "jobs", 3)
+                for name, next_host in (("early", None), ("late", former.host), ("last", None)):
+                    jobs = await client.subscribe("jobs", durable_name=name)
+                    assert [job.sequence for job in await jobs.take(3)] == [1, 2, 3]
+                    await client.unsubscribe(jobs)
+                    await admin(nats.url, "durables", "rm", "jobs", name, "--yes")
+                    server.fork_host = next_host
+                    await restart(server, "kill", client)

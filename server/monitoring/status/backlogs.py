@@ -1,12 +1,14 @@
 """Finds stuck consumers, endangered backlogs, dead letters and work queues that are held back (O850-O852, O895)."""
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from operator import attrgetter
 from typing import Final
 
+from server.broker.queue_mark import QueueMark
 from server.broker.recent_counts import Consumer
-from server.broker.retention.holds import holds
+from server.broker.retention.holds import holds, mark_of
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
 from server.monitoring.consumers import (
@@ -115,12 +117,17 @@ class BacklogSearch:
         self._cost_us += FINDING_US + 2 * STEP_US * (len(channel.subscription_ids) + len(channel.group_ids))
         first, *others = sorted(holds(state, channel, limits, channels), key=attrgetter("seq"))
         has_refused = channels is not None and channels.by_name[channel.name].has_refused
+        names = Counter(one.record.durable_name for one in (first, *others) if isinstance(one.record, Subscription))
+        mark = None
         for hold in (first, *[one for one in others if holder_kind(one) in ABSENT][:SAME_KIND_MAX]):
             oldest, holder = max(hold.seq, channel.first_seq), holder_kind(hold)
             limit = _near_size(channel, limits, count := channel.last_seq + 1 - oldest)
             if count > 0 and (limit or has_refused or holder in ABSENT):
                 name = hold.name and f'durable "{hold.name}"'
                 backlog = Backlog("held_back", channel.name, count, oldest, name, limit=limit, holder=holder)
+                if holder == "offline" and isinstance(hold.record, Subscription):
+                    mark = mark or mark_of(state, channel, channels)
+                    backlog = replace(backlog, absence=_absence(hold.record, mark, names))
                 self._found(backlog if hold.record is None else self._with_consumer(backlog, hold.record))
 
     def _with_consumer(self, backlog: Backlog, record: Record) -> Backlog:
@@ -172,6 +179,12 @@ def _near_size(channel: Channel, limits: Limits | EffectiveLimits, count: int) -
     if 0 < LIMIT_SHARE * limits.max_msgs <= count:
         return "max_msgs"
     return "max_bytes" if 0 < LIMIT_SHARE * limits.max_bytes <= channel.counted_bytes * count / channel.count else ""
+
+
+def _absence(durable: Subscription, mark: QueueMark, names: Counter[str]) -> str:
+    if mark.is_unsubscribed(durable.ack_inbox):
+        return "unsubscribed"
+    return "replaced" if names[durable.durable_name] > 1 and durable.floor >= mark.unchecked_to else "closed"
 
 
 def _removal(record: Record) -> list[str]:

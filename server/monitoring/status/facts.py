@@ -113,6 +113,8 @@ class Backlog:
     """The time at which the holder's oldest message is due again, if it waits for a NAK delay or a backoff."""
     removal: Sequence[str] = ()
     """The name and the option that identify an offline holder to `durables rm`. Empty if they cannot be passed."""
+    absence: str = ""
+    """For an offline holder that is not a queue group, who can take its jobs: a key of `problems.ABSENCES`."""
 
 
 def copy_document(copy: CopyStatus) -> dict[str, object]:

@@ -97,6 +97,15 @@ HOLDERS: Final = {
 }
 """For each thing that can hold a work queue back, its description and the advice."""
 
+ABSENCES: Final = {
+    "unsubscribed": "Start the consumer, with any client ID. If it is abandoned and not in `keep_for`, remove it",
+    "closed": "Only that client ID can resume it. If the ID will not return, subscribe with the same durable name "
+    "and a new ID to get its jobs, and then remove it",
+    "replaced": "Another client has a durable with this name, and gets its jobs. Unless this client ID will return, "
+    "remove it",
+}
+"""The advice for an offline durable subscription, whose application may use a new client ID at each start."""
+
 
 @dataclass(frozen=True)
 class Problem:
@@ -381,6 +390,7 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
 
 def _held_back(backlog: Backlog, connection: Sequence[str]) -> tuple[str, str]:
     holder, advice = HOLDERS[backlog.holder]
+    advice = ABSENCES.get(backlog.absence, advice)
     text = f"{backlog.count} {'message is' if backlog.count == 1 else 'messages are'} held back by {holder}"
     if backlog.limit:
         text += f", and the channel is at or near its {backlog.limit}"

@@ -84,6 +84,28 @@ def test_offline_durable_with_a_backlog_is_listed(durable, group, command):
         assert problem.advice.endswith(command)
 
 
+@pytest.mark.parametrize(
+    ("verb", "is_replaced", "advice"),
+    [
+        ("unsub", False, "Start the consumer, with any client ID."),
+        ("subclose", False, "Only that client ID can resume it."),
+        ("subclose", True, "Another client has a durable with this name"),
+    ],
+)
+def test_advice_allows_for_a_client_id_that_never_returns(verb, is_replaced, advice):
+    """O895."""
+    with leading(limits=QUEUE, hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", durable="d")
+        me.publish("foo")
+        me.end(verb, "foo", "in")
+        if is_replaced:
+            leader.client("next").subscribe("foo", "in.next", durable="d")
+        (problem,) = Watcher(leader, QUEUE).problems()
+        assert problem.advice.startswith(advice)
+        assert problem.advice.endswith("--client=me`")
+
+
 @pytest.mark.parametrize("limits", [{"max_msgs": 10}, {"max_bytes": 100_000}])
 @pytest.mark.parametrize("refuses", [True, False])
 def test_nearly_full_channel_is_listed_with_what_retains_its_messages(limits, refuses):

@@ -1,0 +1,67 @@
+"""A work queue's mark and its unsubscribed durables survive restarts, backups and channel moves (B476, B477)."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from tests.conformance.steps import Clients, publish_numbered, restart
+from tests.integration.test_moving_channels import CLUSTER_ID, move
+from tests.integration.test_work_queues import served, two_groups
+from tests.support.admin_process import in_process
+
+pytestmark = pytest.mark.asyncio
+
+QUEUE = "refuse_when_full: true"
+
+
+async def leave(client):
+    """Leave history and a job in both channels. `idle` has no durable then, and `busy` has an unsubscribed one."""
+    for channel, acked in (("idle", (1, 2, 3)), ("busy", (1, 3))):
+        jobs = await client.subscribe(channel, durable_name="d", auto_ack=False)
+        await publish_numbered(client, channel, 3)
+        await jobs.take(3)
+        for seq in acked:
+            jobs.ack(seq)
+        assert (await client.unsubscribe(jobs)).error == ""
+        await publish_numbered(client, channel, 1)
+
+
+async def check_return(client):
+    for channel, expected in (("idle", [(4, False)]), ("busy", [(2, True), (4, False)])):
+        jobs = await client.subscribe(channel, durable_name="d")
+        assert [(job.sequence, job.redelivered) for job in await jobs.take(len(expected))] == expected
+
+
+@pytest.mark.parametrize("store", ["encrypted", "postgres", "mysql"])
+async def test_a_service_returns_under_a_new_client_id_after_a_kill(store, tmp_path):
+    """B476, B477."""
+    with served(tmp_path, f'"*" {{ {QUEUE} }}', store) as server:
+        async with Clients(server.url) as clients:
+            old = await clients.connect()
+            await leave(old)
+            await restart(server, "kill", old)
+            await check_return(await clients.connect())
+
+
+async def test_a_service_returns_under_a_new_client_id_after_a_restore(tmp_path):
+    """B476, B477."""
+    backup = str(tmp_path / "backup")
+    with served(tmp_path, f'"*" {{ {QUEUE} }}') as server:
+        async with Clients(server.url) as clients:
+            await leave(await clients.connect())
+            server.stop()
+            assert in_process("backup", "--dir", str(server.directory), backup).status == 0
+            shutil.rmtree(server.directory)
+            assert in_process("restore", backup, "--dir", str(server.directory)).status == 0
+            server.start()
+            await check_return(await clients.connect())
+
+
+async def test_a_service_returns_under_a_new_client_id_after_a_channel_move(tmp_path):
+    """B476, B477."""
+    with two_groups(tmp_path, QUEUE) as (one, _):
+        async with Clients(one.url) as clients:
+            await leave(await clients.connect(cluster_id=CLUSTER_ID))
+            await asyncio.to_thread(move, one.url, "idle", "busy", to="two")
+            await check_return(await clients.connect(cluster_id=CLUSTER_ID))
