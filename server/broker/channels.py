@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from server.broker import protection, removal_steps
 from server.broker.ingest.batches import Batches, Creation
@@ -33,6 +33,8 @@ from store.entries.operations import (
 from store.machine.state import Channel, Refusal, Result, State
 
 logger = logging.getLogger(__name__)
+
+RECORD_RETRY_S: Final = 1.0
 
 
 class Uncopied(NamedTuple):
@@ -135,14 +137,17 @@ class Channels:
     The keys are the subscription or queue group ID, and then the sequence. The counts are deleted with their channel.
     """
     inherited: dict[str, EffectiveLimits] = field(default_factory=dict)
-    """The settings that work queues keep from the previous leader, because this node's protect them less (B478)."""
+    """The recorded settings of the work queues for which they keep more than this node's configuration (B478)."""
     awaits_confirmation: bool = False
-    is_clustered: bool = False
+    awaits_reload: bool = False
+    """Whether a reload has superseded `rules`, so that `is_confirmed` does not refer to them."""
     is_confirmed: Callable[[], bool] = lambda: True
     """Returns whether this node's configuration is known to be what the operator wants."""
     before_recording: Callable[[LiveChannel], None] = lambda _live: None
     """`WorkQueues.adopt_settings`, which needs a channel's recorded settings before the current ones replace them."""
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
+    _unrecorded: set[str] = field(default_factory=set)
+    """The names of the channels whose record waits for its feature level. A timer is set while there are any."""
     _next_id: int = 0
 
     def recover(self) -> Iterator[None]:
@@ -160,13 +165,13 @@ class Channels:
             yield
 
     def _inherit(self, channel: Channel) -> None:
-        configured = self.configured_limits(channel.name)
-        if (earlier := protection.earlier_settings(channel, configured, is_clustered=self.is_clustered)) is not None:
+        earlier = protection.earlier_settings(channel)
+        if earlier is not None:
             self.inherited[channel.name] = earlier
 
     def clear_in_steps(self) -> Iterator[None]:
         """Empty the registry in steps after the leadership has ended. Results of proposals may still arrive."""
-        for known in (self.by_name, self.by_folded_name, self._limits):
+        for known in (self.inherited, self.by_name, self.by_folded_name, self._limits):
             yield from clear_in_steps(known)
 
     def corrections(self, found: list[tuple[Channel, Limits]]) -> Iterator[None]:
@@ -187,8 +192,9 @@ class Channels:
 
     def configured_limits(self, name: str) -> EffectiveLimits:
         """Return the limits that a channel with this name has, or would be created with."""
-        if name in self.inherited:
-            return self.inherited[name]
+        return self._limits[name] if name in self.inherited else self._own_limits(name)
+
+    def _own_limits(self, name: str) -> EffectiveLimits:
         return EffectiveLimits(0, 0, 0, 0, 0) if self.is_outbox(name) else applicable_limits(self.rules, name)
 
     def limits_of(self, name: str) -> EffectiveLimits:
@@ -219,6 +225,7 @@ class Channels:
     def configure(self, rules: LimitRules, max_channels: int) -> None:
         """Use reloaded limits from now on. `adopt_limits` applies them to the existing channels."""
         self.rules, self.max_channels = rules, max_channels
+        self.awaits_reload = False
 
     def adopt_limits(self) -> Iterator[None]:
         """Replicate the new limits of the channels that a reload has affected, one channel per step (O507, O508)."""
@@ -250,10 +257,28 @@ class Channels:
         if self.get(live.name) is not live or isinstance(earlier, Refusal):
             return
         self.before_recording(live)
-        channel, value = self.state.channels_by_id.get(live.channel_id), protection.encode(self._limits[live.name])
-        if value != (b"" if channel is None else channel.extension_state.get(protection.SETTINGS_KEY, b"")):
+        channel = self.state.channels_by_id.get(live.channel_id)
+        value = protection.encode(self._limits[live.name], self.inherited.get(live.name))
+        if value == (b"" if channel is None else channel.extension_state.get(protection.SETTINGS_KEY, b"")):
+            return
+        if self.batches.feature_level.claim(SetExtensionState.level):
             operation = SetExtensionState(live.channel_id, protection.SETTINGS_KEY, value)
             self.batches.add(operation, partial(self.record_settings, live))
+            return
+        if not self._unrecorded:
+            self.batches.shell.call_later(RECORD_RETRY_S, self._retry_recording)
+        self._unrecorded.add(live.name)
+
+    def _retry_recording(self) -> None:
+        names = sorted(self._unrecorded)
+        self._unrecorded.clear()
+        self.batches.shell.schedule_in_slices(self._record_each(names))
+
+    def _record_each(self, names: Sequence[str]) -> Iterator[None]:
+        for name in names:
+            if name in self.by_name:
+                self.record_settings(self.by_name[name])
+            yield
 
     def note_removed(self, channel_id: int) -> None:
         """Report the messages that limits have removed as lost if they are dead letters. A durable reports its own."""
@@ -345,16 +370,25 @@ class Channels:
         self._configure(channel)
 
     def _configure(self, channel: LiveChannel) -> None:
-        inherited, limits = self.inherited.pop(channel.name, None), self.configured_limits(channel.name)
-        if inherited is not None and not protection.protects(limits, inherited):
-            # A cluster group cannot list a channel before it has moved there, so it has had no say in its settings.
-            is_unlisted = self.group and inherited.is_work_queue and not self.rules.has_entry_for(channel.name)
-            if is_unlisted or not self.is_confirmed():
-                limits = self.inherited[channel.name] = inherited
-                self.awaits_confirmation |= not is_unlisted
+        limits = self._choose_limits(channel.name)
         self._limits[channel.name] = limits
         channel.room = 0 if limits.refuse_when_full else -1
         channel.has_refused &= limits.refuse_when_full
+
+    def _choose_limits(self, name: str) -> EffectiveLimits:
+        """Return this node's limits, combined with the inherited ones unless those can be dropped now (B478)."""
+        own = self._own_limits(name)
+        if name not in self.inherited:
+            return own
+        combined = protection.combine(own, self.inherited[name])
+        # A cluster group cannot list a channel before it has moved there, so its agreement says nothing about it.
+        if self.group and not self.rules.has_entry_for(name) and not protection.keeps_every_job(own, combined):
+            return combined
+        if combined != own and (self.awaits_reload or not self.is_confirmed()):
+            self.awaits_confirmation = True
+            return combined
+        del self.inherited[name]
+        return own
 
     def _forget(self, name: str) -> None:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):

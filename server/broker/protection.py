@@ -1,4 +1,4 @@
-"""Encodes the settings of a work queue for the next leader, whose configuration may be out of date (B478). Pure."""
+"""Combines a work queue's recorded settings with those of a leader that may be out of date (B478). Pure."""
 
 import json
 import math
@@ -7,51 +7,138 @@ from functools import lru_cache
 from typing import Any, Final
 
 from server.config.channel_limits import EffectiveLimits
+from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.state import Channel
 
 SETTINGS_KEY: Final = "queue.settings"
-"""The extension state key of a JSON array with the `_FIELDS` of a work queue. Later releases may append to it."""
+"""The extension state key of a JSON array with the `_FIELDS` in effect. Later releases may append to it.
 
-_REMOVING: Final = ("max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
+A combination appends `keeps_for_all`, and an array with the values of `_REVERSIBLE` that the next leader starts from.
+Release 0.8.0 ignores both.
+"""
+
+OMITTED_NAMES: Final = "(too many names to record)"
+"""Replaces a `keep_for` that does not fit into the record. The next leader waits for it, and so keeps every job."""
+
 _FIELDS: Final = (
-    *_REMOVING, "remove_acked", "min_age_ns", "refuse_when_full", "single_active", "max_deliveries", "dead_letters",
-    "keep_for",
+    "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns", "remove_acked", "min_age_ns", "refuse_when_full",
+    "single_active", "max_deliveries", "dead_letters", "keep_for",
 )  # fmt: skip
+_REVERSIBLE: Final = ("max_msgs", "max_bytes", "remove_acked", "min_age_ns", "max_deliveries")
 
 
 @lru_cache
-def encode(limits: EffectiveLimits) -> bytes:
+def encode(limits: EffectiveLimits, earlier: EffectiveLimits | None = None) -> bytes:
+    """Return the record of the settings in effect. If they are a combination, `earlier` is its recorded side."""
     if not limits.is_work_queue:
         return b""
-    return json.dumps([getattr(limits, name) for name in _FIELDS], ensure_ascii=False).encode()
+    if earlier is None:
+        return _dump(limits)
+    passed_on = _reverted(limits, earlier)
+    value = _dump(limits, passed_on)
+    if len(value) <= VALUE_MAX_BYTES:
+        return value
+    waiting = _unbounded(replace(limits, keep_for=(OMITTED_NAMES,), keeps_for_all=True))
+    return _dump(waiting, _unbounded(passed_on))
+
+
+def _dump(limits: EffectiveLimits, passed_on: EffectiveLimits | None = None) -> bytes:
+    values = [getattr(limits, name) for name in _FIELDS]
+    if passed_on is not None:
+        values += [limits.keeps_for_all, [getattr(passed_on, name) for name in _REVERSIBLE]]
+    return json.dumps(values, ensure_ascii=False).encode()
 
 
 def recorded_fields(channel: Channel) -> dict[str, Any]:
-    return dict(zip(_FIELDS, json.loads(channel.extension_state.get(SETTINGS_KEY, b"[]")), strict=False))
+    values = json.loads(channel.extension_state.get(SETTINGS_KEY, b"[]"))
+    return dict(zip((*_FIELDS, "keeps_for_all", "passed_on"), values, strict=False))
 
 
-def earlier_settings(channel: Channel, configured: EffectiveLimits, *, is_clustered: bool) -> EffectiveLimits | None:
-    """Return what the log says about the settings of a channel that may be a work queue, or else None."""
+def earlier_settings(channel: Channel) -> EffectiveLimits | None:
+    """Return the settings that a new leader combines with its own, or None if the channel has no record."""
     fields = recorded_fields(channel)
-    if fields:
-        return replace(configured, **fields | {"keep_for": tuple(fields["keep_for"])})
-    # Release 0.7.0 records nothing, nor does a cluster below feature level 4. `refuse_when_full` then looks unlimited.
-    stored, ages = channel.limits, channel.limits.by_leader
-    if not (is_clustered and ages) or stored.max_msgs or stored.max_bytes or ages.max_age_ns or ages.max_inactivity_ns:
+    if not fields:
         return None
-    return replace(configured, max_msgs=0, max_bytes=0, max_age_ns=0, max_inactivity_ns=0)
+    passed_on = fields.pop("passed_on", ())
+    fields.update(zip(_REVERSIBLE, passed_on, strict=False))
+    fields["keep_for"] = tuple(fields["keep_for"])
+    return EffectiveLimits(max_subs=0, **fields)
 
 
-def protects(new: EffectiveLimits, old: EffectiveLimits) -> bool:
-    """Return whether `new` keeps every unfinished job that `old` keeps, and their order."""
-    is_as_large = all((getattr(new, name) or math.inf) >= (getattr(old, name) or math.inf) for name in _REMOVING)
+@lru_cache
+def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
+    """Return settings that keep what either side keeps, and refuse a publish only if one side does.
+
+    The result equals `own` if the work queue `earlier` adds nothing to it.
+    """
+    own_names = own.keep_for if own.is_work_queue else ()
+    names = own_names + tuple(name for name in earlier.keep_for if name not in own_names)
+    removes = own.remove_acked and earlier.remove_acked
+    refuses = own.refuse_when_full or earlier.refuse_when_full
+    combined = replace(
+        own,
+        max_msgs=_larger(own.max_msgs, earlier.max_msgs),
+        max_bytes=_larger(own.max_bytes, earlier.max_bytes),
+        max_age_ns=_larger(own.max_age_ns, earlier.max_age_ns),
+        max_inactivity_ns=_larger(own.max_inactivity_ns, earlier.max_inactivity_ns),
+        max_deliveries=_larger(own.max_deliveries, earlier.max_deliveries),
+        dead_letters=own.dead_letters or earlier.dead_letters,
+        remove_acked=removes,
+        min_age_ns=max(own.min_age_ns, earlier.min_age_ns) if removes else own.min_age_ns,
+        refuse_when_full=refuses,
+        single_active=own.single_active or earlier.single_active,
+        keep_for=names,
+        keeps_for_all=bool(names) and (_serves_all(own) or _serves_all(earlier)),
+        stays_work_queue=not (removes or refuses),
+    )
+    if own.refuse_when_full == earlier.refuse_when_full:
+        return combined
+    # Jobs that only the other side holds must not fill the queue, because neither side refuses publishes for them.
+    refusing = own if own.refuse_when_full else earlier
+    if combined.dead_letters:
+        combined = replace(combined, max_deliveries=refusing.max_deliveries)
+    return _unbounded(combined) if _holds_more(combined, refusing) else combined
+
+
+def keeps_every_job(own: EffectiveLimits, combined: EffectiveLimits) -> bool:
+    """Return whether replacing a combination with its side `own` neither loses nor reorders an unfinished job."""
+    return own.is_work_queue and _reverted(combined, own) == own
+
+
+def _reverted(combined: EffectiveLimits, side: EffectiveLimits) -> EffectiveLimits:
+    """Return a combination with the values of one `side` wherever no unfinished job depends on the difference.
+
+    Without this, one term of an outdated leader would turn off `remove_acked` and backpressure for its successors too.
+    """
+    limits = replace(combined, remove_acked=side.remove_acked, min_age_ns=side.min_age_ns, stays_work_queue=False)
+    if side.dead_letters and _attempts(side) < _attempts(limits):
+        limits = replace(limits, max_deliveries=side.max_deliveries)
+    if side.refuse_when_full and not _holds_more(limits, side):
+        limits = replace(limits, max_msgs=side.max_msgs, max_bytes=side.max_bytes)
+    return limits
+
+
+def _holds_more(combined: EffectiveLimits, side: EffectiveLimits) -> bool:
+    """Return whether a job can be unfinished in a combination, although `side` regards it as finished."""
     return (
-        (new.refuse_when_full or (new.remove_acked >= old.remove_acked and is_as_large and not old.refuse_when_full))
-        and set(new.keep_for) >= set(old.keep_for)
-        and new.single_active >= old.single_active
-        and _dropped_after(new) >= _dropped_after(old)
+        set(combined.keep_for) != set(side.keep_for)
+        or _serves_all(combined) != _serves_all(side)
+        or _attempts(combined) > _attempts(side)
     )
 
 
-def _dropped_after(limits: EffectiveLimits) -> float:
-    return math.inf if limits.dead_letters else limits.max_deliveries or math.inf
+def _serves_all(limits: EffectiveLimits) -> bool:
+    return limits.is_work_queue and (limits.keeps_for_all or not limits.keep_for)
+
+
+def _attempts(limits: EffectiveLimits) -> float:
+    return limits.max_deliveries or math.inf
+
+
+def _larger(first: int, second: int) -> int:
+    """Return the larger of two limits, where 0 means unlimited."""
+    return max(first, second) if first and second else 0
+
+
+def _unbounded(limits: EffectiveLimits) -> EffectiveLimits:
+    return replace(limits, max_msgs=0, max_bytes=0)

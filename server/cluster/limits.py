@@ -6,7 +6,7 @@ as leader.
 
 import json
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from raft.membership import Member
@@ -36,6 +36,19 @@ def digest_of(limits: StoreLimits) -> int:
 def _digest_fields(limits: StoreLimits | ChannelLimits) -> dict[str, object]:
     chosen = limits.model_dump(exclude_defaults=True)
     return {name: value for name, value in limits.model_dump().items() if name in ALWAYS_IN_DIGEST or name in chosen}
+
+
+def are_confirmed(own_digest: int, others: Sequence[int | None], *, was_reloaded: bool) -> bool:
+    """Return whether the leader's limits replace the recorded settings of work queues (B478).
+
+    `others` has the digest of each other member, or None if it is unreachable. After a reload in the leader's own term,
+    the running members suffice. They must be a quorum, because an isolated leader cannot tell which ones are running.
+    """
+    agreeing = others.count(own_digest)
+    unreachable = others.count(None)
+    if agreeing + unreachable < len(others):
+        return False
+    return not unreachable or (was_reloaded and 1 + agreeing > unreachable)
 
 
 def limits_mismatch_warning(

@@ -16,7 +16,7 @@ from server.cluster.bootstrap import Bootstrap, announce_bootstrap
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.introductions import Introductions
-from server.cluster.limits import digest_of, limits_mismatch_warning
+from server.cluster.limits import are_confirmed, digest_of, limits_mismatch_warning
 from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.step_down import StepDown
@@ -109,15 +109,11 @@ class ClusterNode:
         """Announce a digest of `limits` to the other nodes, so that a new leader can warn if their limits differ."""
         self._limits_digest = digest_of(limits)
 
-    def has_same_limits(self) -> bool:
-        """Return whether all members and configured peers are reachable, and have this node's limits.
-
-        The peers count because a restored node is the only member until they have joined.
-        """
+    def are_limits_confirmed(self, *, was_reloaded: bool) -> bool:
         assert self._node is not None
-        infos, members = self._node.peer_infos(), self._node.statistics().members
-        same = {one.node_id for one, info in infos.items() if info.settings_digest == self._limits_digest}
-        return {*members, *self._options.peers} <= same | {self._data.node_id}
+        digests = {member.node_id: info.settings_digest for member, info in self._node.peer_infos().items()}
+        others = [digests.get(one) for one in self._node.statistics().members if one != self._data.node_id]
+        return are_confirmed(self._limits_digest, others, was_reloaded=was_reloaded)
 
     async def connect(self) -> None:
         """Open the Raft connection. Raises NatsUnavailableError, or OptionError if NATS's max_payload is too small."""

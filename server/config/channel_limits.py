@@ -102,10 +102,14 @@ class EffectiveLimits:
     """Whether each queue group delivers to only one of its members."""
     keep_for: tuple[str, ...] = ()
     """The durables for which a work queue keeps all messages, whether or not they exist."""
+    keeps_for_all: bool = False
+    """Whether durables that `keep_for` omits are services too. Only a combination of settings has this (B478)."""
+    stays_work_queue: bool = False
+    """Whether this is a combination of settings that has neither `remove_acked` nor `refuse_when_full` (B478)."""
 
     @property
     def is_work_queue(self) -> bool:
-        return self.remove_acked or self.refuse_when_full
+        return self.remove_acked or self.refuse_when_full or self.stays_work_queue
 
     def dead_letter_channel(self, channel_name: str) -> str:
         """Return the dead-letter channel of `channel_name`, or an empty string if dead letters are dropped."""
@@ -172,6 +176,10 @@ class LimitRules:
         _, limits = self._inherited(self._matching(channel_name))
         is_listed = channel_name in self._entries and is_literal(channel_name)
         return _narrowed(limits, self._entries[channel_name]) if is_listed else limits
+
+    def has_work_queues(self) -> bool:
+        entries = self._entries.values()
+        return self.global_limits.is_work_queue or any(one.remove_acked or one.refuse_when_full for one in entries)
 
     def has_entry_for(self, channel_name: str) -> bool:
         return channel_name in self._entries or bool(self._matching(channel_name))

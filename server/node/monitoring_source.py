@@ -111,7 +111,7 @@ class NodeMonitoringSource:
 
     def limits_of(self, name: str) -> EffectiveLimits:
         if (broker := self._broker) is not None and name in broker.channels.inherited:
-            return broker.channels.inherited[name]
+            return broker.channels.limits_of(name)
         if self._rules is None or self._rules[0] is not self.options():  # a reload replaces the options
             self._rules = self.options(), self.options().limits.rules()
         return applicable_limits(self._rules[1], name)

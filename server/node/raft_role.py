@@ -77,7 +77,8 @@ class RaftRole:
         self._loop = loop = asyncio.get_running_loop()
         self._limit_warnings = LimitWarnings()
         self._watch: StatusWatch | None = None
-        self._is_damage_logged = self._was_reloaded = False
+        self._is_damage_logged = False
+        self._reloaded_in_term: int | None = None
         self._ended_leaderships = 0
         self._lobby: Lobby | None = None
         self._promotion: asyncio.Task[None] | None = None
@@ -166,7 +167,8 @@ class RaftRole:
             self._router.leadership.finish_iteration()  # proposing pauses while too much data is unwritten
 
     def apply_reload(self, plan: ReloadPlan) -> None:
-        leadership, self._was_reloaded = self._router.leadership, True
+        leadership = self._router.leadership
+        self._reloaded_in_term = self.raft.term
         if plan.changes_limits:
             self._apply_limits()
             if leadership is not None:
@@ -176,7 +178,9 @@ class RaftRole:
 
     def _are_limits_confirmed(self) -> bool:
         """Return whether this node's limits cannot be out of date. An FT server does not know those of the others."""
-        return self._cluster.has_same_limits() if self._cluster else self._ft_group is None or self._was_reloaded
+        if self._cluster is not None:
+            return self._cluster.are_limits_confirmed(was_reloaded=self._reloaded_in_term == self.raft.term)
+        return self._ft_group is None or self._reloaded_in_term is not None
 
     def _apply_limits(self) -> None:
         """Pass the configured channel limits to the cluster node and the archiver, which need them on followers too."""

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -390,27 +389,48 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
             await wait_problem(outdated, "settings_inherited", is_listed=False)
 
 
-async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(tmp_path: Path) -> None:
-    """B478: the restored node is the only member at first, but has peers."""
-    path, backup = tmp_path / "stan.conf", tmp_path / "backup"
-    options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT)
-    with ThreeNodes(cluster_id="test-cluster", options=options) as nodes:
-        async with Clients(nodes.url) as clients:
-            node = nodes.wait_leader()
-            await publish_numbered(await clients.connect(), "jobs", 3)
-        for one in nodes.nodes.values():
-            one.stop()
-        assert in_process("backup", "--survivor", "--dir", str(node.directory), str(backup)).status == 0
-        shutil.rmtree(node.directory)
-        shutil.rmtree(node.log_path)
-        place = "--dir", str(node.directory), "--node-id", node.node_id, "--log-path", str(node.log_path)
-        assert in_process("restore", str(backup), "--clustered", *place).status == 0
-        configure(path, "", PATIENT, "max_msgs: 1")
+async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
+    """B478: a plain channel follows the new leader, and a queue follows its reload, whatever `cluster_peers` lists."""
+    path = tmp_path / "stan.conf"
+    options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT, "max_msgs: 0, max_bytes: 0")
+    nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
+    for node in nodes.nodes.values():
         node.monitoring_port = free_port()
-        node.spawn()
-        node.wait_for_log("keeping the earlier settings")
-        await wait_problem(node, "settings_inherited")
-        await wait_stored(node, "jobs", 3, last=3)
+    with nodes:
+        async with Clients(nodes.url) as clients:
+            first = await all_follow(nodes, await clients.nats())
+            second, failed = nodes.followers()
+            client = await clients.connect()
+            for channel in ("jobs", "events"):
+                await publish_numbered(client, channel, 3)
+            failed.kill()
+            configure(path, "", PATIENT, "max_msgs: 1")
+            await reload(second)
+            await admin(nodes.url, "cluster", "transfer", second.node_id, "--yes")
+            await wait_stored(second, "events", 1, last=3)
+            await reload(second)
+            assert (await client.publish("jobs", b"4")).error == FULL
+            await reload(first)
+            await wait_stored(second, "jobs", 1, last=3)
+
+
+async def test_an_ft_server_without_remove_acked_keeps_the_history(tmp_path: Path) -> None:
+    """B478: `other` remains a queue, and shows when the server has looked for acknowledged messages."""
+    path = tmp_path / "stan.conf"
+    options = configure(path, f"jobs {{ {BOUNDED} }}, other {{ {BOUNDED} }}")
+    with NatsProcess() as nats, FtPair(nats.url, tmp_path / "data", cluster_id="test-cluster", options=options) as pair:
+        async with Clients(nats.url) as clients:
+            client = await clients.connect()
+            workers = {name: await client.subscribe(name, durable_name="d") for name in ("jobs", "other")}
+            configure(path, f"other {{ {BOUNDED} }}")
+            await reload(pair.standby)
+            await asyncio.to_thread(pair.take_over, is_killed=False)
+            await wait_problem(pair.active, "settings_inherited")
+            for name, worker in workers.items():
+                await publish_numbered(client, name, 3)
+                await worker.wait_count(3)
+            await wait_stored(pair.active, "other", 0, last=3)
+            await wait_stored(pair.active, "jobs", 3, last=3)
 
 
 async def test_an_outdated_ft_server_keeps_a_queue_until_it_is_reloaded_while_active(tmp_path: Path) -> None:

@@ -153,7 +153,8 @@ class Profile:
     def global_limits(self, *, is_outdated: bool) -> dict[str, object]:
         """Return the work queue settings. They are global, so that a channel keeps them when it moves."""
         if is_outdated and self.outdated == "all":  # only a work queue inherits `single_active`
-            return {"max_age_ns": 10**9, "single_active": self.single_active and self.queues != JUDGED}
+            sizes = {"max_msgs": self.full_msgs, "max_bytes": self.full_bytes} if self.refuses else {}
+            return sizes | {"max_age_ns": 10**9, "single_active": self.single_active and self.queues != JUDGED}
         limits = {"max_msgs": self.full_msgs, "max_bytes": self.full_bytes, "refuse_when_full": True}
         settings = (limits if self.refuses else {}) | {
             "remove_acked": self.remove_acked,

@@ -185,7 +185,7 @@ class Simulation:
         self.settle(lambda: "" if all(group.is_converged() for group in self.groups) else "no cluster was formed")
 
     def elect_outdated(self) -> None:
-        """Give a follower the older configuration for the rest of the run, and transfer leadership to it (B478)."""
+        """Give a follower the older configuration, and transfer leadership to it (B478)."""
         self.form()
         (group,) = self.groups
         follower = next(one for one in group.running() if one is not group.leader())
@@ -195,6 +195,14 @@ class Simulation:
         self.until(lambda: group.leader() is follower, "the outdated node did not take over")
         self.counts["outdated leaders"] += 1
         self.form()
+
+    def update_outdated(self) -> None:
+        """Reload the outdated node with the current configuration, because as leader it may keep finished jobs."""
+        (group,) = self.groups
+        group.outdated = None
+        for process in group.running():
+            process.loop.call_soon(process.reload)
+        self.wait(2.0)
 
     def run(self) -> None:
         """Run the random workload and faults of the profile, and check the result."""
@@ -233,6 +241,9 @@ class Simulation:
             host.is_wanted = False
             self.do(self._probe(prober), f"after the leader {host.node_id} died, no publish succeeded", FAILOVER_S)
             host.is_wanted = True
+        if profile.outdated:
+            self.come_to_rest()
+            self.update_outdated()
         if profile.queues:
             self.come_to_rest()
             self.retention.drain()

@@ -93,7 +93,7 @@ DEFECTS |= {
     ),
     "outdated_settings_used": Defect(
         "a new leader always uses its own settings",
-        lambda: [(protection, "protects", lambda *_: True)],
+        lambda: [(protection, "combine", lambda own, _earlier: own)],
         "late_service_and_an_outdated_leader",
         ("lost job",),
     ),

@@ -95,10 +95,12 @@ def late_service_and_an_outdated_leader(world: Scenario) -> None:
     """Jobs wait for a service that `keep_for` names, even under a leader with only a `max_age` (B476, B478)."""
     world.form()
     _join(world, world.record("a", Kind.DURABLE, "audit"))
+    _publish(world, 2, 2.0)
     world.elect_outdated()
     _publish(world, 2, 3.0)
     _join(world, world.record("a", Kind.GROUP, "mail"))
     world.wait(1.5)
+    world.update_outdated()
     world.retention.drain()
 
 
@@ -109,8 +111,8 @@ def _outdate(world: Scenario, process: Process) -> None:
 
 
 @scenario(full_msgs=10, outdated="all")
-def outdated_leader_before_the_settings_are_recorded(world: Scenario) -> None:
-    """A member that is down keeps the cluster from the feature level that the record needs (B478)."""
+def outdated_leader_while_a_member_is_down(world: Scenario) -> None:
+    """The first queue gets its record although a member has failed before its creation (B478)."""
     world.begin("n1")
     _outdate(world, world.process("n2"))
     world.process("n3").kill()

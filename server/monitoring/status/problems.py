@@ -380,8 +380,11 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
         elif backlog.kind == "held_back" and backlog.holder in HOLDERS:
             text, advice = _held_back(backlog, connection)
         elif backlog.kind == "settings_inherited":
-            text = "it keeps its earlier settings, because the leader's configuration would protect its messages less"
-            advice = "Reload every node with the right settings: `stan-admin manual work-queues change-settings`"
+            text = "it keeps more messages than the leader's configuration asks for, because of its earlier settings"
+            advice = (
+                "Give all running nodes the same limits, with an entry for the channel if it was moved, and reload "
+                "the leader or active FT server: `stan-admin manual work-queues change-settings`"
+            )
         else:  # a later release may report more kinds, which count as omitted
             continue
         problem = _at_channel(channel, backlog.consumer, backlog.kind, WARNING, text, advice)

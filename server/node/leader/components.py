@@ -23,6 +23,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.parser import IngestParser
 from server.broker.ingest.trace import Trace
 from server.broker.outgoing_requests import OutgoingRequests
+from server.broker.protection import SETTINGS_KEY
 from server.broker.publish_gate import Destinations, PublishGate
 from server.broker.recent_counts import RecentCount, RefusedWrite
 from server.broker.refusal_log import RefusalLog
@@ -55,6 +56,7 @@ from server.node.leader.proposer import AppliedEntries, Proposer
 from server.node.leader.shell import FtLease, LeaderShell
 from server.protocol.subjects import Subjects
 from store.constants import FILE_MESSAGE_OVERHEAD
+from store.entries.operations import SetExtensionState
 from store.errors import CorruptionError
 from store.machine.state import ClientSubjects
 from store.store import Store
@@ -107,6 +109,7 @@ class Components:
         self.shell = shell
         self.parser = services.parser
         self.state = services.store.state
+        self._is_clustered = services.is_clustered
         self.subjects = Subjects(services.options.cluster_id, services.options.discover_prefix)
         former = self.state.former_subjects
         self.served: list[Subjects | ClientSubjects] = [self.subjects] if former is None else [self.subjects, former]
@@ -143,10 +146,24 @@ class Components:
     def adopt_limits(self, limits: StoreLimits) -> Iterator[None]:
         """Use reloaded limits from now on, and return the steps that apply them to what exists already."""
         self.channels.configure(limits.rules(), limits.max_channels)
+        self.prepare_recording()
         return self._adopt_limits()
 
     def _adopt_limits(self) -> Iterator[None]:
         return chain(self.channels.adopt_limits(), self.delivery.adopt_limits(), self.sweeper.adopt_limits())
+
+    def prepare_recording(self) -> None:
+        """Use the feature level of a work queue's record as soon as a queue is configured (B478).
+
+        A level's first use needs every member, and one may be down by the time that the first queue is created.
+        """
+        level = SetExtensionState.level
+        if not self._is_clustered or self.state.used_level >= level or not self.channels.rules.has_work_queues():
+            return
+        if self.batches.feature_level.claim(level):
+            self.batches.add(SetExtensionState(0, SETTINGS_KEY, b""))  # no channel has this ID
+        else:
+            self.shell.call_later(CONFIRMATION_POLL_S, self.prepare_recording)
 
     def await_confirmation(self) -> None:
         """Replace the inherited settings of work queues with this node's, once those are confirmed (B478)."""
@@ -186,7 +203,6 @@ class Components:
             message_overhead=FILE_MESSAGE_OVERHEAD if options.store == "FILE" else 0,
             refusal_log=self.refusal_log,
             group=options.cluster_group,
-            is_clustered=services.is_clustered,
             is_confirmed=services.are_limits_confirmed,
         )
         work_queues = WorkQueues(state, self.channels, self.unapplied, self._flush_acks, self._last_sent)

@@ -131,6 +131,7 @@ class Leadership:
         self.is_serving = True
         self._connect_missed_soon()
         components.watchdog.start()
+        components.prepare_recording()
         components.await_confirmation()
 
     async def _open(self) -> None:
@@ -313,5 +314,6 @@ class Leadership:
         """Apply reloaded channel limits (O227), or save them until the new leader's initial log entries are applied."""
         if not self._is_preamble_applied:
             self._new_limits = limits
+            self.components.channels.awaits_reload = True
         elif not self.shell.is_ended:
             self.shell.schedule_in_slices(self.components.adopt_limits(limits))

@@ -3,11 +3,10 @@
 import pytest
 
 from server.broker import protection
+from server.broker.channels import Channels
 from server.config.model import StoreLimits
 from server.config.work_queue_checks import KEEP_FOR_MAX_BYTES
 from server.protocol.responses import FULL_CHANNEL
-from store.entries.operations import NO_LIMITS
-from store.machine.state import Channel
 from tests.support.leader_harness import leading
 
 QUEUE = StoreLimits(refuse_when_full=True, max_msgs=3)
@@ -21,30 +20,8 @@ def elect(leader, limits):
     leader.loop.move(3)
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "is_safe"),
-    [
-        ({}, {}, True),
-        ({}, {"remove_acked": False}, False),
-        ({}, {"remove_acked": False, "refuse_when_full": True, "max_msgs": 1}, True),
-        ({"refuse_when_full": True}, {}, False),
-        ({"single_active": True}, {}, False),
-        ({"keep_for": ("a", "b")}, {"keep_for": ("a", "c")}, False),
-        ({"keep_for": ("a",)}, {"keep_for": ("b", "a"), "single_active": True}, True),
-        *(({}, {name: 9}, False) for name in ("max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")),
-        ({"max_age_ns": 9, "min_age_ns": 5}, {"max_msgs": 0}, True),
-        ({}, {"max_deliveries": 9}, False),
-        ({"max_deliveries": 2, "dead_letters": "dead"}, {"max_deliveries": 9}, False),
-        ({"max_deliveries": 9}, {"max_deliveries": 2, "dead_letters": "dead"}, True),
-        ({"max_deliveries": 2}, {"max_deliveries": 9}, True),
-    ],
-)
-def test_settings_are_weaker_if_they_can_lose_or_reorder_a_job(old, new, is_safe):
-    """B478."""
-    before, after = (StoreLimits(**{"remove_acked": True} | one).rules().global_limits for one in (old, new))
-    channel = Channel(1, "foo", NO_LIMITS, extension_state={protection.SETTINGS_KEY: protection.encode(before)})
-    assert protection.earlier_settings(channel, after, is_clustered=False) == before
-    assert protection.protects(after, before) == is_safe
+def in_effect(leader):
+    return leader.leadership.components.channels.limits_of("foo")
 
 
 @pytest.mark.parametrize("is_reloaded", [False, True])
@@ -68,14 +45,14 @@ def test_a_queue_keeps_its_settings_through_elections_until_the_new_ones_are_con
         assert (leader.channel("foo").count, dict(leader.channel("foo").extension_state)) == (0, {})
 
 
-def test_a_reload_replaces_inherited_settings_only_with_ones_that_protect_the_queue():
+def test_an_unconfirmed_reload_takes_effect_where_it_keeps_more():
     """B478."""
     with leading(limits=QUEUE) as leader:
         me = leader.client()
         me.publish("foo", 3)
         elect(leader, OUTDATED)
-        for refuses, last_seq in ((False, 3), (True, 4)):
-            leader.leadership.adopt_limits(StoreLimits(refuse_when_full=refuses, max_msgs=4))
+        for refuses, last_seq in ((False, 4), (True, 5)):
+            leader.leadership.adopt_limits(StoreLimits(refuse_when_full=refuses, max_msgs=last_seq))
             leader.loop.move(1)
             me.publish("foo", 2)
             assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (1, last_seq)
@@ -89,4 +66,54 @@ def test_the_longest_settings_fit_into_the_log():
     with leading(limits=limits) as leader:
         leader.client().publish("foo")
         elect(leader, OUTDATED)
-        assert leader.leadership.components.channels.limits_of("foo") == limits.rules().global_limits
+        elect(leader, limits)
+        assert (in_effect(leader).keep_for, in_effect(leader).remove_acked) == (names, True)
+
+
+def test_jobs_stay_for_names_that_do_not_fit_into_the_record():
+    """B478."""
+    first, second = (StoreLimits(remove_acked=True, keep_for=(letter * 500,)) for letter in "ab")
+    with leading(limits=first) as leader:
+        leader.client().publish("foo")
+        elect(leader, second)
+        assert in_effect(leader).keep_for == second.keep_for + first.keep_for
+        elect(leader, first)
+        assert in_effect(leader).keep_for == (*first.keep_for, protection.OMITTED_NAMES)
+        leader.are_limits_confirmed = True
+        leader.loop.move(3)
+        assert in_effect(leader) == first.rules().global_limits
+
+
+def test_a_queue_without_limits_accepts_every_publish():
+    """B478: no configuration can have `refuse_when_full` without a limit, but a combination can."""
+    with leading(limits=QUEUE) as leader:
+        me = leader.client()
+        me.publish("foo", 3)
+        elect(leader, StoreLimits(max_msgs=0, max_bytes=0))
+        me.publish("foo", 20)
+        assert leader.channel("foo").count == 23
+
+
+def test_an_unlimited_channel_gets_the_limits_of_a_new_leader():
+    """B478."""
+    with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
+        leader.is_clustered = True
+        leader.client().publish("foo", 3)
+        elect(leader, StoreLimits(max_msgs=1))
+        assert leader.channel("foo").count == 1
+
+
+def test_a_reload_during_a_promotion_does_not_confirm_the_limits_that_it_replaces(monkeypatch):
+    """B478."""
+    recover = Channels.recover
+
+    def reload_and_recover(channels):
+        leader.leadership.adopt_limits(QUEUE)
+        leader.are_limits_confirmed = True
+        return recover(channels)
+
+    with leading(limits=QUEUE) as leader:
+        leader.client().publish("foo", 3)
+        monkeypatch.setattr(Channels, "recover", reload_and_recover)
+        elect(leader, OUTDATED)
+        assert leader.channel("foo").count == 3
