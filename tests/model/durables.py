@@ -3,29 +3,71 @@
 from tests.model.groups import Group
 from tests.model.rules import Rules, Subscription
 
+Place = Subscription | Group
 
-def full_name(place: Subscription | Group) -> str:
+
+def full_name(place: Place) -> str:
     """Return the name by which `keep_for` refers to a durable or durable queue group."""
     _, durable, group = place.key
     return f"{durable}:{group}" if group else durable
 
 
-def first_unfinished(place: Subscription | Group) -> int:
+def first_unfinished(place: Place) -> int:
     """Return the oldest stored or future sequence that the consumer has not acknowledged."""
     first = place.channel.first
     return min((seq for seq in place.pending if seq >= first), default=max(place.next_seq, first))
 
 
-def start(request: Subscription, asked: int, others: list[Subscription | Group], rules: Rules) -> int:
-    """Return the first sequence of a new consumer that requests `asked`, on a channel with the consumers `others`."""
-    channel = request.channel
-    if not (rules.is_work_queue and request.durable):
-        return asked
-    if rules.keep_for:
-        return channel.first if full_name(request) in rules.keep_for else asked
-    return asked if any(one.durable for one in others) else min(asked, max(channel.first, channel.unfinished))
+def is_waiting(consumers: list[Place], rules: Rules) -> bool:
+    names = {full_name(one) for one in consumers if one.durable}
+    return not names or not names.issuperset(rules.keep_for)
 
 
-def survives_unsubscribe(place: Subscription | Group, rules: Rules) -> bool:
+def begin(place: Place, asked: int, others: list[Place], rules: Rules) -> None:
+    """Set the start of a new consumer that requests the sequence `asked`, and what it gets as redeliveries (B473)."""
+    place.next_seq = asked
+    if not (rules.is_work_queue and place.durable):
+        return
+    channel = place.channel
+    _move_mark(others, rules)
+    namesakes = _namesakes(place, others)
+    predecessors = namesakes + _namesakes(place, channel.deleted)
+    if namesakes:
+        place.next_seq = min(asked, *(one.oldest_unacked for one in namesakes))
+    elif is_waiting(others, rules):
+        place.next_seq = min(asked, channel.mark + 1)
+        if _is_service(place, rules):
+            predecessors += [one for one in channel.deleted if _is_service(one, rules)]
+    place.next_seq = max(place.next_seq, channel.first)
+    for one in predecessors:
+        place.repeats.update(seq for seq in one.sent if seq > channel.mark)
+        place.maybe_sent_to = max(place.maybe_sent_to, one.maybe_sent_to, one.next_seq - 1)
+
+
+def unsubscribe(place: Place, consumers: list[Place], rules: Rules) -> bool:
+    """Record the unsubscribe of a subscription or queue member, and return whether it deletes `place` (B477)."""
+    if isinstance(place, Group) and len(place.members) > 1:
+        return False
+    if not (rules.is_work_queue and place.durable):
+        return True
+    _move_mark(consumers, rules)
     is_needed = full_name(place) in rules.keep_for or first_unfinished(place) <= place.channel.last
-    return rules.is_work_queue and bool(place.durable) and is_needed
+    if is_needed and _is_service(place, rules) and not _namesakes(place, consumers):
+        return False
+    place.channel.deleted.append(place)
+    return True
+
+
+def _is_service(place: Place, rules: Rules) -> bool:
+    return full_name(place) in rules.keep_for if rules.keep_for else bool(place.durable)
+
+
+def _namesakes(place: Place, consumers: list[Place]) -> list[Place]:
+    return [one for one in consumers if one is not place and one.key == place.key]
+
+
+def _move_mark(consumers: list[Place], rules: Rules) -> None:
+    """Bring the mark up to date before a channel's durables change. Until then, a crash can undo their acks (B476)."""
+    if not is_waiting(consumers, rules):
+        channel = consumers[0].channel
+        channel.mark = max(channel.mark, min(first_unfinished(one) for one in consumers if _is_service(one, rules)) - 1)

@@ -30,6 +30,8 @@ class Group:
     """The messages that are no longer pending, but may be again after a crash."""
     moved: dict[int, int] = field(default_factory=dict)
     """When each sequence last moved to another queue member."""
+    repeats: set[int] = field(default_factory=set)
+    """The jobs that another durable had received when this one was created (B473)."""
     maybe_sent_to: int = 0
     began_ns: int = -SLACK_NS
     """When the server started or the queue group resumed. Messages due within the slack are in the first pass."""

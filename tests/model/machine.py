@@ -240,11 +240,12 @@ class DeliveryMachine(Comparison, RuleBasedStateMachine):
     @precondition(lambda self: self.is_free and any(not one.is_online for one in self.model.subscriptions))
     @rule(index=st.integers(0, 9), wish=wishes)
     def resume(self, index: int, wish: Wish) -> None:
-        """Resume an offline durable if its client is connected."""
+        """Resume an offline durable. After an unsubscribe, any client may do that (B477)."""
         offline = [one for one in self.model.subscriptions if not one.is_online]
         one = offline[index % len(offline)]
-        self._connect(one.client_id)
-        self.subscribe(replace(wish, client=one.client_id, channel=one.channel.name, durable=one.durable, group=""))
+        name = wish.client if one.is_unsubscribed and not self.model.rules.judges_expiry else one.client_id
+        self._connect(name)
+        self.subscribe(replace(wish, client=name, channel=one.channel.name, durable=one.durable, group=""))
 
     @precondition(lambda self: self.is_free and self.able and self.model.groups)
     @rule(index=st.integers(0, 9), wish=wishes)

@@ -209,13 +209,9 @@ class Model:
         return [one for one in self.subscriptions if one.is_online]
 
     def durable(self, client_id: str, channel: str, name: str) -> Subscription | None:
-        """Find a durable by its identity: client ID, channel and durable name (B280)."""
+        """Find a durable by its client ID, channel and name (B280). An unsubscribed one fits any client (B477)."""
         for one in self.subscriptions:
-            if (
-                name
-                and not one.group_name
-                and (one.client_id, one.channel.name, one.durable) == (client_id, channel, name)
-            ):
+            if name and one.key == (channel, name, "") and (one.client_id == client_id or one.is_unsubscribed):
                 return one
         return None
 
@@ -250,14 +246,16 @@ class Model:
             return self._join(request, start, value)
         resumed = self.durable(request.client_id, request.channel.name, request.durable)
         if resumed is None:
-            request.next_seq = self._start(request, start, value)
+            self._begin(request, start, value)
             self.subscriptions.append(request)
             self.attempts.created(request.key)
             return request
         resumed.inbox, resumed.max_in_flight, resumed.ack_wait_ns = (
             request.inbox, request.max_in_flight, request.ack_wait_ns
         )  # fmt: skip
+        resumed.client_id = request.client_id
         resumed.is_online = True
+        resumed.is_unsubscribed = False
         resumed.traced, resumed.bounces, resumed.bounced_ns = [], 0, 0
         for pending in resumed.pending.values():
             pending.resume(self.now_ns, resumed.ack_wait_ns)
@@ -265,19 +263,20 @@ class Model:
         self.disturb(resumed)
         return resumed
 
-    def _start(self, request: Subscription, start: str, value: int) -> int:
-        asked = request.channel.start(start, value, self.now_ns)
-        return durables.start(request, asked, self.consumers(request.channel), self.rules)
+    def _begin(self, place: Subscription | Group, start: str, value: int) -> None:
+        asked = place.channel.start(start, value, self.now_ns)
+        durables.begin(place, asked, self.consumers(place.channel), self.rules)
 
     def _join(self, member: Subscription, start: str, value: int) -> Subscription:
         """Add a queue member. The first one determines where the queue group starts (B303, B222)."""
         key = (member.channel.name, member.durable, member.group_name)
         if key not in self.groups:
             self.attempts.created(key)
-            next_seq = self._start(member, start, value)
-            self.groups[key] = (OrderedGroup if self.rules.single_active else Group)(
-                member.channel, member.durable, member.group_name, next_seq, is_judged=self.rules.judges_expiry
+            group = (OrderedGroup if self.rules.single_active else Group)(
+                member.channel, member.durable, member.group_name, is_judged=self.rules.judges_expiry
             )
+            self._begin(group, start, value)
+            self.groups[key] = group
         if not self.groups[key].members:
             self.disturb(self.groups[key])
         self.groups[key].join(member, self.now_ns)
@@ -288,9 +287,9 @@ class Model:
         """End a subscription (B350). The inactivity timer starts when the last online one ends (B338, B353)."""
         self._note_unreachable()
         self.disturb(self.place(subscription))
-        is_unsubscribe &= not durables.survives_unsubscribe(self.place(subscription), self.rules)
-        if subscription.durable and is_unsubscribe:
-            subscription.channel.unfinished = durables.first_unfinished(self.place(subscription))
+        subscription.is_unsubscribed = is_unsubscribe
+        consumers = self.consumers(subscription.channel)
+        is_deleted = is_unsubscribe and durables.unsubscribe(self.place(subscription), consumers, self.rules)
         self.attempts.ended(subscription.inbox)
         for pending in subscription.pending.values():
             pending.promise(*(max(one, 0) for one in pending.promises), logged_from_ns=self.now_ns)
@@ -298,12 +297,12 @@ class Model:
         if subscription.group_name:
             group = self.group_of(subscription)
             group.leave(subscription, self.now_ns)
-            if not group.members and (is_unsubscribe or not group.durable):
+            if not group.members and (is_deleted or not group.durable):
                 del self.groups[group.key]
         subscription.is_online = False
         subscription.first_pass = []
         subscription.channel.active_ns = self.now_ns
-        if is_unsubscribe or not subscription.durable or subscription.group_name:
+        if is_deleted or not subscription.durable or subscription.group_name:
             self.subscriptions.remove(subscription)
         if not any(one.client_id == subscription.client_id for one in self.online()):
             self.clients[subscription.client_id].forget_probes(self.now_ns)
@@ -436,7 +435,7 @@ class Model:
     def _check_first_count(self, place: Subscription | Group, seq: int, count: int, shown: str) -> None:
         """Check that a first delivery is not marked redelivered, unless it may have been sent before (B243, B394)."""
         allowed: tuple[int, ...] = (0,)
-        if seq in place.sent:  # it was sent before a crash that lost the record
+        if seq in place.sent or seq in place.repeats:  # before a crash that lost the record, or to another durable
             allowed = (1,)
         elif seq <= place.maybe_sent_to:
             allowed = (0, 1)

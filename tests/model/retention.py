@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from tests.model.durables import first_unfinished, full_name
+from tests.model.durables import first_unfinished, is_waiting
 from tests.model.groups import Group
 from tests.model.reference import Model
 from tests.model.rules import REMOVED_NS, Channel, DisagreementError, Rules, Subscription
@@ -112,10 +112,10 @@ def _first_held(model: Model, channel: Channel, *, is_certain: bool = False) -> 
     With `is_certain`, a pending message that a limit has removed still counts, as it may in the server (B267).
     """
     durables = [place for place in model.consumers(channel) if place.durable]
-    if set(model.rules.keep_for) - {full_name(place) for place in durables}:
-        return channel.first
-    oldest = (place.oldest_unacked if is_certain else first_unfinished(place) for place in durables)
-    return max(channel.first, min(oldest, default=channel.unfinished))
+    oldest = [place.oldest_unacked if is_certain else first_unfinished(place) for place in durables]
+    if is_waiting(durables, model.rules):
+        oldest.append(channel.mark + 1)
+    return max(channel.first, min(oldest))
 
 
 def _needs(place: Subscription | Group, seq: int) -> bool:

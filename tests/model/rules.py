@@ -208,8 +208,10 @@ class Channel:
     """Since when, and below which sequence, acknowledged messages have been due for removal."""
     displaced: set[int] = field(default_factory=set)
     """The sequences that were removed to make room, which only durables must have acknowledged (B475)."""
-    unfinished: int = 1
-    """The oldest sequence that its most recently removed durable had not acknowledged (B473)."""
+    mark: int = 0
+    """The last sequence of a work queue's history, as of the latest change of its durables (B476)."""
+    deleted: list = field(default_factory=list, repr=False, compare=False)
+    """The deleted durables and durable queue groups of a work queue."""
 
     @property
     def count(self) -> int:
@@ -377,6 +379,8 @@ class Subscription:
     ack_wait_ns: int
     group_name: str = ""
     is_online: bool = True
+    is_unsubscribed: bool = False
+    """Whether any client can resume this offline durable (B477)."""
     next_seq: int = 1
     pending: dict[int, Pending] = field(default_factory=dict)
     sent: dict[int, int] = field(default_factory=dict)
@@ -387,8 +391,10 @@ class Subscription:
     """The messages that are no longer pending, but may be again after a crash."""
     first_pass: list[int] = field(default_factory=list)
     """The messages that were due at a resume or server start, which must be sent first (B284, B363)."""
+    repeats: set[int] = field(default_factory=set)
+    """The jobs that another durable had received when this one was created (B473)."""
     maybe_sent_to: int = 0
-    """The last sequence that a previous server process may have sent, and so may be flagged as redelivered (B394)."""
+    """The last sequence that may be flagged because of a previous server process (B394) or another durable (B473)."""
     active_ns: int = 0
     """When the subscriber last sent an ack or a message request."""
     traced: list[int] = field(default_factory=list)
