@@ -7,6 +7,7 @@ stored only when durables or `keep_for` change. A mark that is too low is safe, 
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, Self
 
@@ -27,6 +28,7 @@ UNSUBSCRIBED_MAX: Final = 75
 _ANY_NAME: Final = ""
 
 
+@lru_cache(maxsize=2048)
 def digest(text: str) -> str:
     return blake2b(text.encode(), digest_size=6).hexdigest()
 

@@ -173,9 +173,12 @@ class Unapplied:
 
     def new_consumers(self, channel_id: int) -> Iterator[Subscribe]:
         """Yield the unapplied subscriptions that may neither resume a durable nor join a queue group."""
+        lasting: dict[int, bool] = {}  # `lasts` examines all joining members, so it is called once per queue group
         for operation in self._registering.get(channel_id, {}).values():
             group = self.state.groups_by_key.get(group_key(operation))
-            if operation.subscription_id not in self.state.subscriptions and not (group and self.lasts(group)):
+            if group is not None and group.group_id not in lasting:
+                lasting[group.group_id] = self.lasts(group)
+            if operation.subscription_id not in self.state.subscriptions and not (group and lasting[group.group_id]):
                 yield operation
 
     def durable(self, key: DurableKey) -> AnySubscription | None:

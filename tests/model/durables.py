@@ -39,8 +39,21 @@ def begin(place: Place, asked: int, others: list[Place], rules: Rules) -> None:
         if _is_service(place, rules):
             predecessors += [one for one in channel.deleted if _is_service(one, rules)]
     place.next_seq = max(place.next_seq, channel.first)
+    _inherit_flags(place, predecessors)
+
+
+def pass_on(place: Subscription, client_id: str, consumers: list[Place], rules: Rules) -> None:
+    """Give a resumed durable to its client. For another client it is flagged like a new durable (B477)."""
+    if client_id != place.client_id:
+        _move_mark(consumers, rules)
+        _inherit_flags(place, _namesakes(place, place.channel.deleted))
+    place.client_id = client_id
+    place.is_unsubscribed = False
+
+
+def _inherit_flags(place: Place, predecessors: list[Place]) -> None:
     for one in predecessors:
-        place.repeats.update(seq for seq in one.sent if seq > channel.mark)
+        place.repeats.update(seq for seq in one.sent if seq > place.channel.mark)
         place.maybe_sent_to = max(place.maybe_sent_to, one.maybe_sent_to, one.next_seq - 1)
 
 

@@ -253,9 +253,8 @@ class Model:
         resumed.inbox, resumed.max_in_flight, resumed.ack_wait_ns = (
             request.inbox, request.max_in_flight, request.ack_wait_ns
         )  # fmt: skip
-        resumed.client_id = request.client_id
+        durables.pass_on(resumed, request.client_id, self.consumers(request.channel), self.rules)
         resumed.is_online = True
-        resumed.is_unsubscribed = False
         resumed.traced, resumed.bounces, resumed.bounced_ns = [], 0, 0
         for pending in resumed.pending.values():
             pending.resume(self.now_ns, resumed.ack_wait_ns)

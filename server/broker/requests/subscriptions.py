@@ -196,9 +196,8 @@ class Subscriptions:
             self.batches.add(Progress(former.subscription_id, 0, 0, ()), lambda _: self.batches.shell.call_soon(retry))
             return True
         subscription_id = self.unapplied.new_subscription_id()
-        sent_to = max(former.last_sent, former.maybe_sent_to)
+        _, sent_to = self.work_queues.begin(channel, request.durableName, subscription_id, former.floor)
         operation = self._operation(request, channel, subscription_id, former.floor, sent_to)
-        self.work_queues.settle(channel)
         self._register(request, message, channel, operation, is_resumed=True)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
             return True  # it was refused at once

@@ -116,17 +116,19 @@ class WorkQueues:
             self._save(live)
         elif mark.is_unsaved:
             self._save(live)
+        if not limits.is_work_queue:
+            live.mark = None  # rule 2 no longer applies, so `_load` must check the durables if it becomes a queue again
 
     def begin(self, live: LiveChannel, name: str, subscription_id: int, requested: int) -> tuple[int, int]:
         """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
         mark = self._mark(live)
-        durables = self._advance(live)
+        durables = self._advance(live, name)
         sent = [one.sent_to for one in durables if one.name == name]
         is_awaited = not sent and is_service(name, mark.keep_for) and is_waiting(durables, mark.keep_for)
         awaited = sorted(set(mark.keep_for).difference(one.name for one in durables))
-        if sent:
+        if any(one.name == name and one.client_id for one in durables):
             mark.checked_id = subscription_id
-        elif awaited and name not in mark.keep_for:
+        if awaited and not sent and name not in mark.keep_for:
             logger.warning(
                 'Durable %s is not in keep_for of channel "%s", which still waits for %s: is a name misspelled?',
                 quote(name), live.name, ", ".join(map(quote, awaited)),
@@ -140,7 +142,7 @@ class WorkQueues:
         mark = live.mark
         if mark is None or not mark.unsubscribed or not self.channels.limits_of(live.name).is_work_queue:
             return None
-        for one in self._durables(live):
+        for one in self._durables(live, name):
             if one.name == name and not isinstance(one.latest, Group) and mark.is_unsubscribed(one.latest.ack_inbox):
                 return one.latest
         return None
@@ -152,26 +154,23 @@ class WorkQueues:
         if self.unapplied.has_other_members(subscription):
             return False
         mark = self._mark(live)
-        durables = self._advance(live)
+        durables = self._advance(live, full_name(subscription))
         leaving = _find(durables, subscription)
-        namesakes = [one for one in durables if one.name == leaving.name and one is not leaving]
+        # The queue group "g" of the durable "d" does not share its jobs with a plain durable that is named "d:g".
+        plain = [] if subscription.queue_group else [one for one in durables if one.client_id]
+        namesakes = [one for one in plain if one.name == leaving.name and one is not leaving]
         is_deleted = not stays(leaving, namesakes, mark, live.seq)
         if is_deleted:
             _note_deletion(mark, leaving)
-            for one in namesakes:
-                if isinstance(one.latest, Subscribe):
-                    self.channels.batches.keep(one.latest)
-            if not namesakes:
+            heir = min(namesakes, key=lambda one: one.floor, default=None)
+            if heir is None:
                 self._log_given_up(live, leaving.name, leaving.floor, "has unsubscribed and is not in keep_for")
+            elif isinstance(heir.latest, Subscribe):
+                self.channels.batches.keep(heir.latest)
         elif not subscription.queue_group:
-            mark.unsubscribed.append(digest(subscription.ack_inbox))
+            self._note_unsubscribed(live, subscription.ack_inbox)
         self._save(live)
         return is_deleted
-
-    def settle(self, live: LiveChannel) -> None:
-        """Bring the mark up to date before a durable passes to another client, during which it does not move."""
-        self._advance(live)
-        self._save(live)
 
     def removing(self, record: Record, successor: Subscribe | None = None) -> None:
         """Prepare for an operator's removal of a durable, or for its reset, which replaces it with `successor`."""
@@ -179,11 +178,11 @@ class WorkQueues:
         if live is None or not self.channels.limits_of(live.name).is_work_queue:
             return
         mark = self._mark(live)
-        durables = self._advance(live)
+        durables = self._advance(live, full_name(record))
         if successor is None:
             _note_deletion(mark, _find(durables, record))
         elif isinstance(record, Subscription) and mark.is_unsubscribed(record.ack_inbox):
-            mark.unsubscribed.append(digest(successor.ack_inbox))
+            self._note_unsubscribed(live, successor.ack_inbox)
         self._save(live)
 
     # ---- the mark
@@ -214,15 +213,22 @@ class WorkQueues:
                 names.add(record.durable_name)
         return mark
 
-    def _advance(self, live: LiveChannel) -> list[Durable]:
-        """Bring the mark up to date, and return the durables."""
+    def _advance(self, live: LiveChannel, name: str = "") -> list[Durable]:
+        """Bring the mark up to date, and return the durables that matter for a decision about `name`."""
         mark = self._mark(live)
-        durables = self._durables(live)
+        durables = self._durables(live, name)
         mark.seq = advanced(mark, durables)
-        if mark.unsubscribed:
-            current = {digest(one.latest.ack_inbox) for one in durables if not isinstance(one.latest, Group)}
-            mark.unsubscribed = [one for one in mark.unsubscribed if one in current]
         return durables
+
+    def _note_unsubscribed(self, live: LiveChannel, ack_inbox: str) -> None:
+        """Let any client resume a durable, and forget those that have been resumed or deleted."""
+        mark = self._mark(live)
+        channel = self.state.channels_by_id.get(live.channel_id)
+        applied = [] if channel is None else [self.state.subscriptions[number] for number in channel.subscription_ids]
+        current = {digest(one.ack_inbox) for one in applied}
+        current.update(digest(one.ack_inbox) for one in self.unapplied.known_in(live.channel_id) if one is not None)
+        mark.unsubscribed = [one for one in mark.unsubscribed if one in current]
+        mark.unsubscribed.append(digest(ack_inbox))
 
     def _save(self, live: LiveChannel) -> None:
         mark = self._mark(live)
@@ -234,28 +240,42 @@ class WorkQueues:
             for key, value in changed.items():
                 batches.add(SetExtensionState(live.channel_id, key, value))
 
-    def _durables(self, live: LiveChannel) -> list[Durable]:
+    def _durables(self, live: LiveChannel, name: str) -> list[Durable]:
+        """Return the durables that have this name or a listed one, and enough others to apply the rules.
+
+        Further names change nothing once a service is known to exist and to hold the mark back.
+        """
+        mark = self._mark(live)
         channel = self.state.channels_by_id.get(live.channel_id)
         applied = [] if channel is None else self.state.consumers_of(channel)
-        self.channels.parser.charge(len(applied) // 4)
-        removed_to = self._removed_to(live)
-        found: dict[tuple[str, str], Durable] = {}
         candidates: list[Record | Subscribe] = [*applied, *self.unapplied.new_consumers(live.channel_id)]
+        wanted = {name, *mark.keep_for}
+        needs_others = not mark.keep_for
+        found: dict[tuple[str, str], Durable] = {}
         for one in candidates:
-            latest = self._latest(one)
-            if latest is None:
+            if not (needs_others or full_name(one) in wanted):
                 continue
-            if isinstance(one, Subscribe):
-                floor = one.last_sent
-                sent_to = one.maybe_sent_to
-                is_certain = False
-            else:
-                floor = self.flush_acks(one)
-                sent_to = max(self._sent_to(one, live), one.maybe_sent_to)
-                is_certain = not isinstance(one, Group) or self.unapplied.lasts(one)
             key = _identity(one)
-            found.setdefault(key, Durable(*key, max(floor, removed_to), sent_to, is_certain, latest))
+            latest = None if key in found else self._latest(one)
+            if latest is not None:
+                durable = self._describe(one, latest, live)
+                found[key] = durable
+                # The unapplied ones come last, and none of them is certain.
+                if durable.floor <= mark.seq and (durable.is_certain or isinstance(one, Subscribe)):
+                    needs_others = False
+        self.channels.parser.charge(len(candidates) // SEARCHED_PER_WORK + len(found) // 4)
         return list(found.values())
+
+    def _describe(self, one: Record | Subscribe, latest: AnySubscription | Group, live: LiveChannel) -> Durable:
+        if isinstance(one, Subscribe):
+            floor = one.last_sent
+            sent_to = one.maybe_sent_to
+            is_certain = False
+        else:
+            floor = self.flush_acks(one)
+            sent_to = max(self._sent_to(one, live), one.maybe_sent_to)
+            is_certain = not isinstance(one, Group) or self.unapplied.lasts(one)
+        return Durable(*_identity(one), max(floor, self._removed_to(live)), sent_to, is_certain, latest)
 
     def _latest(self, one: Record | Subscribe) -> AnySubscription | Group | None:
         """Return a durable's record or its unapplied subscribe. Return None if it is not durable or being deleted."""

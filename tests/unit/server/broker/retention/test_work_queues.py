@@ -1,11 +1,14 @@
 """What the model of work queues leaves out: requests that share an entry, earlier releases, and the log."""
 
+from unittest.mock import Mock, patch
+
 import pytest
 
 from server.broker.delivery.promises import Promise, Reason
 from server.broker.queue_mark import MARK_KEY, POSITION_KEY, QueueMark, digest
 from server.broker.requests.administration import Administration
 from server.broker.retention.work_queues import WorkQueues
+from server.broker.unapplied import Unapplied
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Progress, SetDelays, SetExtensionState
@@ -200,3 +203,84 @@ def test_a_misspelled_name_and_the_jobs_that_are_given_up_are_logged(caplog):
             'Channel "foo" stops keeping 3 job(s) for "d", which has unsubscribed and is not in keep_for',
             'Channel "foo" stops keeping 5 job(s) for "typo", which was removed from keep_for',
         ]
+
+
+def test_another_client_resumes_with_the_flag_on_what_a_deleted_namesake_had_received():
+    """B473, B477."""
+    with leading(limits=limits()) as leader:
+        fast, slow = leader.client("fast"), leader.client("slow")
+        fast.subscribe("foo", "in.fast", **SERVICE)
+        slow.subscribe("foo", "in.slow", max_in_flight=1, **SERVICE)
+        fast.publish("foo", 2)
+        fast.end("unsub", "foo", "in.fast")
+        slow.end("unsub", "foo", "in.slow")
+        leader.client("new").subscribe("foo", "in.new", **SERVICE)
+        assert leader.seqs("in.new") == ["1r1", "2r1"]
+
+
+def test_a_queue_group_and_a_durable_with_its_full_name_do_not_leave_their_jobs_to_each_other():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in.other", durable="other")
+        me.subscribe("foo", "in.group", group="g", **SERVICE)
+        me.subscribe("foo", "in.plain", durable="d:g")
+        me.publish("foo")
+        leader.feed(me.end_bytes("unsub", "foo", "in.group") + me.end_bytes("unsub", "foo", "in.plain"))
+        me.subscribe("foo", "in.again", group="g", **SERVICE)
+        assert leader.seqs("in.again") == ["1r1"]
+
+
+def test_jobs_that_a_namesake_skipped_while_the_channel_was_not_a_queue_survive_an_unsubscribe():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo")
+        leader.leadership.adopt_limits(StoreLimits())
+        leader.client("skips").subscribe("foo", "in.skips", **SERVICE)
+        leader.leadership.adopt_limits(limits())
+        leader.loop.run()
+        old.end("unsub", "foo", "in.old")
+        assert owners(leader) == ["old", "skips"]
+
+
+def test_a_durable_stays_unsubscribed_if_its_resume_is_dropped_for_waiting():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo")
+        old.end("unsub", "foo", "in.old")
+        leader.log.is_applying_at_once = False
+        old.publish("foo")
+        leader.feed(old.subscribe_bytes("foo", "in.old", **SERVICE) + old.subscribe_bytes("foo", "in.e", durable="e"))
+        leader.loop.move(3)
+        leader.log.is_applying_at_once = True
+        leader.log.apply_next()
+        leader.client("new").subscribe("foo", "in.new", **SERVICE)
+        assert owners(leader) == ["new"]
+
+
+def test_members_that_join_an_offline_queue_group_at_once_do_not_examine_it_for_each_other():
+    with leading(limits=limits("d:g")) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", group="g", **SERVICE)
+        me.end("unsub", "foo", "in")
+        leader.log.is_applying_at_once = False
+        with patch.object(Unapplied, "lasts", autospec=True, side_effect=Unapplied.lasts) as lasts:
+            leader.feed(b"".join(me.subscribe_bytes("foo", f"in.{n}", group="g", **SERVICE) for n in range(30)))
+        assert lasts.call_count <= 2 * 30
+
+
+def test_a_request_does_not_read_the_acks_of_every_other_service():
+    with leading(limits=limits()) as leader:
+        me = leader.client()
+        me.publish("foo")
+        for number in range(30):
+            me.subscribe("foo", f"in.{number}", durable=f"d{number}")
+        queues = leader.leadership.components.subscriptions.work_queues
+        queues.flush_acks = Mock(wraps=queues.flush_acks)
+        me.subscribe("foo", "in", **SERVICE)
+        me.end("unsub", "foo", "in")
+        assert queues.flush_acks.call_count <= 3
