@@ -32,7 +32,7 @@ class Jobs:
         self.purged_to: Counter[str] = Counter()
         """The highest first sequence that an operator has requested for each channel."""
         self.removed_ns: dict[str, int] = {}
-        """When an operator first requested the removal of a durable, by its name."""
+        """When a durable's removal was first requested, by an operator or by the unsubscribe of an unlisted one."""
 
     def services(self, channel: str) -> list[Recording]:
         return [one for one in self._world.history.recordings if one.channel == channel and one.kind is not Kind.PLAIN]

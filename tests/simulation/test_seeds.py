@@ -78,6 +78,16 @@ def test_work_queues_lose_no_job_and_keep_their_order() -> None:
 
 
 @pytest.mark.slow
+def test_services_lose_no_job_when_they_return_as_other_clients() -> None:
+    returns = 0
+    for seed in islice((seed for seed in count() if "audit" in draw(seed).keep_for), 2):
+        simulation, violation = run_seed(seed, replace(draw(seed, (3,)), stay_s=0.5))
+        assert violation is None, seed
+        returns += simulation.counts["returns as another client"]
+    assert returns
+
+
+@pytest.mark.slow
 def test_planned_leader_changes_fail_no_request() -> None:
     """B467, F2: every request succeeds, and no message is redelivered early or after its ack."""
     assert (totals(range(6), "3", "planned") + totals(range(2), "3,3", "planned"))["planned changes"]

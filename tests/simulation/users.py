@@ -163,6 +163,10 @@ class Users:
     def _keeps_jobs(self, channel: str) -> bool:
         return channel in self._profile.queues and channel != "limited"
 
+    def _is_unlisted(self, recording: Recording) -> bool:
+        """Whether `keep_for` omits a durable, which then gives up its jobs when it unsubscribes (B477)."""
+        return bool(self._profile.named) and recording.name not in self._profile.named
+
     def _ack_delay(self) -> float:
         """Return the time that a handler takes. Occasionally it exceeds the ack wait."""
         is_late = not self.is_over and self._random.random() < 0.05
@@ -194,9 +198,16 @@ class Users:
                 subject = SUBJECTS.unsubscribe
             if shared and shared.name not in self._profile.named and subject == SUBJECTS.unsubscribe:
                 subject = SUBJECTS.close_subscription  # the last member could remove the queue group
+            if subject == SUBJECTS.unsubscribe and client.is_connected and self._is_unlisted(recording):
+                self._world.jobs.removed_ns.setdefault(recording.name, time.now_ns)
             await subscription.end(subject)
+            has_unsubscribed = subject == SUBJECTS.unsubscribe and client.is_connected
             if not shared and (kind is Kind.PLAIN or subject == SUBJECTS.unsubscribe):
                 recording = self._next_recording(recording)
+            if has_unsubscribed and kind is Kind.DURABLE and self._keeps_jobs(channel) and random.random() < 0.8:
+                await client.close()
+                client.name += "n"
+                self._world.counts["returns as another client"] += bool(recording.events)
             await asyncio.sleep(random.random() * 0.5)
 
     def _next_recording(self, left: Recording) -> Recording:
@@ -205,6 +216,7 @@ class Users:
         if (
             left.kind is not Kind.PLAIN
             and self._keeps_jobs(left.channel)
+            and not self._is_unlisted(left)
             and isinstance(left.events[-1], Ended)
             and not all(jobs.is_finished(left, seq) for seq in jobs.owed(left))
             and self._random.random() < 0.8
