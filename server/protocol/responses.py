@@ -56,6 +56,11 @@ FULL_STORE: Final = "stan: publish refused, the store is nearly full"
 FULL_CHANNEL: Final = "stan: publish refused, the channel is full"
 """The error for a publish that does not fit into a channel with `refuse_when_full` (B474)."""
 
+LOAD_DEPENDENT: Final = frozenset(
+    (FULL_CHANNEL, FULL_STORE, LOW_DISK_SPACE, ACK_TIMEOUT, TOO_MANY_CHANNELS, CHANNEL_IS_BEING_DELETED, NOT_LEADER)
+)
+"""The errors for a valid publish that may succeed later. They do not overtake earlier PubAcks (B216)."""
+
 
 def read_only(setting: str) -> str:
     """Return the error for a publish to a channel that only the source configured by `setting` may write to."""

@@ -121,7 +121,7 @@ class Harness:
         visible = (
             error,
             [(channel.name, first_seq, encoded) for channel, first_seq, encoded, _ in messages],
-            (b"".join(pub_acks), parser.take_replies(), parser.take_control()),
+            (b"".join(pub_acks), parser.take_replies(), parser.take_refusals(), parser.take_control()),
             [(one.subject, one.sid, one.reply, one.headers, one.payload) for one in self.requests],
             [(one.floor, one.ahead, one.acked_ahead, one.counts) for one in self.windows],
             (parser.received_count, parser.received_bytes, self.record.publishes),

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.open_batch import ChannelMessages, LiveChannel, OpenBatch
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
+from server.broker.ingest.pub_acks import PubAcks
 from server.broker.shell import Cancellable, Shell
 from server.protocol import responses
 from stan_common.memory_budget import scaled
@@ -100,6 +101,7 @@ class Batches:
     feature_level: LevelClaims
     open: OpenBatch
     """The messages and PubAcks of the open batch, to which the parser adds too."""
+    pub_acks: PubAcks
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
@@ -289,6 +291,8 @@ class Batches:
     def _close(self) -> EntryBatch:
         size = self.open.size
         messages, acks = self.open.take()
+        if acks:
+            self.pub_acks.unanswered.append(acks)
         batch = EntryBatch(size, self._creations, messages, self._operations, acks)
         self._creations = []
         self._operations = []

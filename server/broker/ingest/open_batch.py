@@ -111,7 +111,9 @@ class OpenBatch:
         self.channels: list[LiveChannel] = []
         """Exactly those channels whose `messages` are not empty, in the order of their first message."""
         self.acks: list[bytes] = []
-        """Byte strings that concatenate to the NATS messages that acknowledge the publishes."""
+        """The NATS messages that acknowledge the publishes. Each item holds one or more whole messages."""
+        self.earlier_acks: int = 0
+        """The number of items of `acks` in the earlier batches of this leadership."""
         self.size: int = 0
         """The approximate size of the messages, the PubAcks and the operations for the same entry, in bytes."""
         self.served: AbstractSet[bytes] = frozenset()
@@ -151,6 +153,7 @@ class OpenBatch:
             messages.append((channel, channel.seq + 1 - len(channel.messages), channel.messages, channel.timestamp_ns))
             channel.messages = []
         acks = self.acks
+        self.earlier_acks += len(acks)
         self.channels = []
         self.acks = []
         self.size = 0

@@ -8,7 +8,7 @@ decisions, and caches them for `scan`. Messages that are neither publishes nor a
 import re
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -50,6 +50,14 @@ WORK_BUDGET: Final = 1536
 
 REQUEST_WORK: Final = 24
 """The work budget that one client request uses, or one publish on the general path."""
+
+
+class RefusedPublish(NamedTuple):
+    """An error PubAck that must follow the PubAcks before `position` (see `pub_acks.py`)."""
+
+    position: int
+    head: bytes
+    frame: bytes
 
 
 class Observer:
@@ -112,6 +120,7 @@ class IngestParser(LineParser):
         # Output for the caller of `feed`: other control lines, error PubAcks and windows that have received acks.
         self.control: list[bytes] = []
         self.replies: list[bytes] = []
+        self.refusals: list[RefusedPublish] = []
         self.touched: dict[AckWindow, list[int]] = {}
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
@@ -153,9 +162,11 @@ class IngestParser(LineParser):
         self.observe(Observer())
         self._clear_routes()
         self.batch.take()
+        self.batch.earlier_acks = 0
         self.batch.served = frozenset()
         self.batch.record = self._record = self._served = None
         self.replies = []
+        self.refusals = []
         self.touched = {}
 
     def charge(self, work: int) -> None:
@@ -222,6 +233,11 @@ class IngestParser(LineParser):
     def take_replies(self) -> list[bytes]:
         replies, self.replies = self.replies, []
         return replies
+
+    def take_refusals(self) -> list[RefusedPublish]:
+        refusals = self.refusals
+        self.refusals = []
+        return refusals
 
     def take_touched(self) -> dict[AckWindow, list[int]]:
         """Remove and return the acks of each window, which the leader passes to `DeliveryRouter.handle_acks`."""
@@ -366,13 +382,17 @@ class IngestParser(LineParser):
         self.received_bytes += len(payload)
 
     def reply_error(self, reply: bytes, guid: str, text: str) -> None:
-        """Queue an error PubAck for a refused publish. It is sent immediately, outside any batch (B90).
+        """Queue an error PubAck for a refused publish. It is sent immediately, unless it depends on load (B216).
 
         No reply is sent if the guid makes it larger than `max_payload`, because NATS would close the connection.
         """
         payload = PubAck(guid=guid, error=text).SerializeToString()
         if len(payload) <= self.max_payload and (head := inbox_head(reply)):
-            self.replies.append(frame(head, payload))
+            if text in responses.LOAD_DEPENDENT:
+                position = self.batch.earlier_acks + len(self.batch.acks)
+                self.refusals.append(RefusedPublish(position, head, frame(head, payload)))
+            else:
+                self.replies.append(frame(head, payload))
 
     def general_ack(self, window: AckWindow, payload: bytes) -> None:
         """Process one ack with the protobuf runtime; drop it if it is malformed or for another channel (B110, B111)."""

@@ -21,6 +21,7 @@ from server.broker.delivery.watchdog import Watchdog
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.parser import IngestParser
+from server.broker.ingest.pub_acks import PubAcks
 from server.broker.ingest.trace import Trace
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.protection import SETTINGS_KEY
@@ -121,7 +122,7 @@ class Components:
         self._build_request_handlers(services)
         self.applied_entries = AppliedEntries(
             shell=shell,
-            output=shell.output,
+            pub_acks=self.pub_acks,
             store=services.store,
             state=self.state,
             scheduler=self.scheduler,
@@ -193,7 +194,8 @@ class Components:
         options, state = services.options, self.state
         self.refusal_log = RefusalLog(state.channels, services.monotonic_ns)
         self.unapplied = Unapplied(state, self.parser)
-        self.batches = Batches(self.parser, self.shell, services.feature_level, self.parser.batch)
+        self.pub_acks = PubAcks(self.parser, self.shell)
+        self.batches = Batches(self.parser, self.shell, services.feature_level, self.parser.batch, self.pub_acks)
         self.channels = Channels(
             state=state,
             parser=self.parser,

@@ -249,6 +249,8 @@ class Leadership:
         parser = self._parser
         if parser.replies:
             self._output.parts += parser.take_replies()
+        if parser.refusals:
+            self.components.pub_acks.refuse(parser.take_refusals())
         if parser.touched:
             self._delivery.handle_acks(parser.take_touched())
         self._proposer.kick()

@@ -33,11 +33,11 @@ from server.broker.ingest.batches import (
     PendingOperation,
 )
 from server.broker.ingest.open_batch import LiveChannel
+from server.broker.ingest.pub_acks import PubAcks
 from server.broker.retention.acked import AckedRemoval
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.sweeper import Sweeper
 from server.errors import InvariantError
-from server.nats.output_buffer import OutputBuffer
 from server.node.leader.flow_control import FlowControl
 from server.node.leader.shell import LeaderShell
 from server.protocol import responses
@@ -97,7 +97,7 @@ class AppliedEntries:
     """
 
     shell: LeaderShell
-    output: OutputBuffer
+    pub_acks: PubAcks
     store: Store
     state: State
     scheduler: Scheduler[Dispatcher]
@@ -128,7 +128,8 @@ class AppliedEntries:
 
         These publishes were either never proposed (B400), or it is unknown whether they are in the log (B402).
         """
-        self.shell.answer(responses.refused_pub_acks(acks, text, self.context.max_payload))
+        self.pub_acks.fail(acks, text, self.context.max_payload)
+        self.shell.answer()
 
     def acknowledge_all(self) -> None:
         """Send the outstanding PubAcks without waiting for the deliveries, which are suspended or have ended.
@@ -136,7 +137,7 @@ class AppliedEntries:
         Their log entries are committed, so the messages are stored (B401).
         """
         for batch in self._entries:
-            self._acknowledge(batch)
+            self.pub_acks.acknowledge(batch.acks, self.context.trace)
         self.shell.answer()
 
     def _deliver_and_answer(self, batch: AppliedBatch) -> Iterator[None]:
@@ -158,7 +159,7 @@ class AppliedEntries:
                 if not self.acked_removal.checks.is_empty:
                     self.acked_removal.note_progress(batch.progress)
             if self.shell.confirm():  # otherwise the deliveries are held, and the PubAcks were sent without them
-                self._acknowledge(batch)
+                self.pub_acks.acknowledge(batch.acks, self.context.trace)
                 self.shell.answer()
             self._entries.popleft()
         except Exception as error:  # noqa: BLE001  the scheduler would only log it, but publishers are waiting
@@ -183,13 +184,6 @@ class AppliedEntries:
             if (warning := self.limit_warnings.appended(channel)) is not None:
                 logger.warning("%s", warning)
 
-    def _acknowledge(self, batch: AppliedBatch) -> None:
-        acks, batch.acks = batch.acks, []
-        trace = self.context.trace
-        if trace is not None:
-            trace.acknowledged(acks)
-        self.output.parts += acks
-
 
 @dataclass(slots=True)
 class _Sealed:
@@ -213,7 +207,7 @@ class Proposer:
     delivery: DeliveryRouter
     applied_entries: AppliedEntries
     flow_control: FlowControl
-    _in_flight: bool = False
+    _in_flight: AppliedBatch | None = None
     _on_idle: list[Callable[[None], None]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -253,11 +247,11 @@ class Proposer:
             self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
             return
         parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns())
-        self._in_flight = True
+        self._in_flight = sealed.batch
         try:
             self.shell.propose(parts, partial(self._finished, sealed), sealed.operations)
         except NotLeaderError:
-            self._in_flight = False
+            self._in_flight = None
             self.shell.end()
             self._refuse(
                 sealed.batch.creations, [done for _, done in sealed.waiters], sealed.batch.acks, responses.NOT_LEADER
@@ -284,8 +278,12 @@ class Proposer:
         self._report_idle()
         creations = [creation for batch in batches for creation in batch.creations]
         waiting = [pending.done for batch in batches for pending in batch.operations if pending.done is not None]
-        acks = [fragment for batch in batches for fragment in batch.acks]
-        self._refuse(creations, waiting, acks, responses.NOT_LEADER)
+        self._refuse(creations, waiting, [], responses.NOT_LEADER)
+        for batch in batches:
+            self.applied_entries.refuse(batch.acks, responses.NOT_LEADER)
+        if self._in_flight and self.batches.pub_acks.has_waiting_errors:
+            # The errors must not overtake this entry's answers, and a stalled log may never report its outcome (B216).
+            self.applied_entries.refuse(self._in_flight.acks, responses.OUTCOME_UNKNOWN)
 
     # ---- sealing
 
@@ -334,7 +332,8 @@ class Proposer:
 
     def _finished(self, sealed: _Sealed, outcome: Outcome) -> None:
         """Handle an entry that was applied or whose outcome is unknown. Raft calls this in log order while applying."""
-        self._in_flight, self.batches.proposed = False, ()
+        self._in_flight = None
+        self.batches.proposed = ()
         if not isinstance(outcome, Applied):
             self.shell.end()
             waiting = [done for _, done in sealed.waiters]

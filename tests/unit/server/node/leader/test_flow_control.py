@@ -60,16 +60,17 @@ def test_long_stall_of_the_log_refuses_publishes_but_not_other_requests(leader):
         + me.close_bytes()
         + me.publish_bytes("foo", guid="too late")
     )
-    assert errors(leader) == [
-        ("late", responses.ACK_TIMEOUT),
-        ("later", responses.ACK_TIMEOUT),
-        ("too late", responses.INVALID_PUBLISH),
-    ]
+    assert errors(leader) == [("too late", responses.INVALID_PUBLISH)]
     assert leader.answer("r.ping.me", pb.PingResponse).error == ""
     leader.log.is_applying_at_once = True
     leader.log.apply_next()
     leader.loop.run()
-    assert errors(leader) == [("sent", ""), ("waits", "")]
+    assert errors(leader) == [
+        ("sent", ""),
+        ("waits", ""),
+        ("late", responses.ACK_TIMEOUT),
+        ("later", responses.ACK_TIMEOUT),
+    ]
     assert leader.answer("r.subclose.in", pb.SubscriptionResponse).error == ""
     assert leader.answer("r.close.me", pb.CloseResponse).error == ""
     assert leader.channel("foo").last_seq == 4
@@ -85,12 +86,21 @@ def test_publishes_on_the_fast_path_are_also_refused_during_a_long_stall(leader)
     leader.loop.move(1.1)
     leader.take()
     me.publish("foo", 3)
-    assert [error for _, error in errors(leader)] == [responses.ACK_TIMEOUT] * 3
     leader.log.apply_next()
     me.publish("foo", 3)
     leader.log.apply_next()
     leader.log.apply_next()
-    assert [error for _, error in errors(leader)] == [""] * 5
+    assert [error for _, error in errors(leader)] == [""] * 2 + [responses.ACK_TIMEOUT] * 3 + [""] * 3
+
+
+def test_publisher_that_awaits_no_pub_ack_is_refused_while_the_log_is_still_stalled(leader):
+    """B122, B216."""
+    you = leader.client("you")
+    stall(leader, leader.client())
+    leader.loop.move(1.1)
+    leader.feed(you.publish_bytes("foo", reply="yours"))
+    leader.loop.move(0.15)
+    assert leader.answer("yours", pb.PubAck).error == responses.ACK_TIMEOUT
 
 
 def test_a_suspended_leader_reads_nothing_however_long_the_suspension_lasts(leader):

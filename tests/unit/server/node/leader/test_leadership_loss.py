@@ -89,7 +89,7 @@ def test_error_replies_are_written_immediately_when_leadership_is_lost(leader):
     me.publish("foo")
     leader.leadership.end()
     leader.log.lose_all()
-    assert [ack.error for ack in leader.pub_acks()] == [responses.NOT_LEADER, responses.OUTCOME_UNKNOWN]
+    assert [ack.error for ack in leader.pub_acks()] == [responses.OUTCOME_UNKNOWN, responses.NOT_LEADER]
 
 
 def test_proposal_with_an_unknown_outcome_ends_the_leadership(leader):
@@ -121,7 +121,8 @@ def test_every_batched_publish_is_refused_with_its_own_guid_when_leadership_ends
     leader.leadership.end()
     for i, one in enumerate(odd):
         assert errors(leader, f"odd.{i}") == [(one, responses.NOT_LEADER)]
-    assert errors(leader) == [(f"run{i:04d}", responses.NOT_LEADER) for i in range(500)]
+    unproposed = [(f"run{i:04d}", responses.NOT_LEADER) for i in range(500)]
+    assert errors(leader) == [("g000000", responses.OUTCOME_UNKNOWN), *unproposed]
     assert leader.take() == []
 
 

@@ -1,0 +1,146 @@
+"""Sends PubAcks in publish order, including the refusals that depend on load (B216).
+
+A publisher that stops at its first error repeats every message that has no PubAck by then. A refusal therefore waits
+for the PubAcks of earlier publishes. The fast path does not record whose those are, so at first it waits for all of
+them. Only if the log is slow are their reply subjects examined, to release the refusals of the other connections.
+
+A *position* is a number of items of `OpenBatch.acks`, counted over all batches of the leadership.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from server.broker.ingest.parser import IngestParser, RefusedPublish
+from server.broker.ingest.trace import Trace
+from server.broker.shell import Shell
+from server.protocol.responses import refused_pub_acks, split_pub_acks
+from stan_common.memory_budget import scaled
+
+REVIEW_S: Final = 0.1
+"""The time after which a refusal stops waiting for the PubAcks of other connections."""
+
+REFUSALS_MAX_BYTES: Final = scaled(32 * 1024 * 1024, at_least=4 * 1024 * 1024)
+"""The memory for waiting refusals. One that does not fit is sent at once, so that its publisher need not time out."""
+
+REFUSAL_OVERHEAD_BYTES: Final = 300
+
+
+@dataclass(slots=True)
+class PubAcks:
+    """Adds the answers to publishes to the output. A batch is identified by its list of PubAcks."""
+
+    parser: IngestParser
+    shell: Shell
+    unanswered: deque[list[bytes]] = field(default_factory=deque)
+    """The PubAcks of the closed batches that have any, oldest first. `Batches` adds them."""
+    _answered: int = 0
+    """The position at which `unanswered` begins."""
+    _errors: dict[int, tuple[str, int]] = field(default_factory=dict)
+    """The error and the payload limit for each failed batch that waits for an earlier one, by the `id` of its list."""
+    _refusals: OrderedDict[int, RefusedPublish] = field(default_factory=OrderedDict)
+    """The waiting refusals, by arrival number."""
+    _count: int = 0
+    _bytes: int = 0
+    _is_reviewing: bool = False
+    _examined: int = 0
+    _heads: dict[int, set[bytes]] = field(default_factory=dict)
+    """The `PUB <reply subject> ` of the unsent PubAcks before the position `_examined`, by the `id` of their list."""
+
+    @property
+    def has_waiting_errors(self) -> bool:
+        return bool(self._errors or self._refusals)
+
+    def acknowledge(self, acks: list[bytes], trace: Trace | None) -> None:
+        """Send the PubAcks of the oldest unanswered batch, which is committed, and empty the list."""
+        if not acks:
+            return
+        assert acks is self.unanswered[0]
+        if trace is not None:
+            trace.acknowledged(acks)
+        if self._refusals or self._errors or self._heads:
+            self._send_oldest()
+            self._send_failed()
+            return
+        self.shell.output.parts += self.unanswered.popleft()
+        self._answered += len(acks)
+        acks.clear()
+
+    def fail(self, acks: list[bytes], text: str, max_payload: int) -> None:
+        """Answer a batch's publishes with the error `text`, once all earlier batches are answered."""
+        if acks:
+            self._errors[id(acks)] = (text, max_payload)
+            self._send_failed()
+
+    def refuse(self, refusals: list[RefusedPublish]) -> None:
+        """Send refusals now or in their turn. The lease must be valid, or another leader may accept the publishes."""
+        first = self._count
+        for refusal in refusals:
+            size = _size(refusal)
+            if refusal.position <= self._answered or self._bytes + size > REFUSALS_MAX_BYTES:
+                self.shell.output.parts.append(refusal.frame)
+            else:
+                self._refusals[self._count] = refusal
+                self._count += 1
+                self._bytes += size
+        if not self._is_reviewing:
+            self._review_later(first)
+
+    def _send_failed(self) -> None:
+        while self.unanswered and id(self.unanswered[0]) in self._errors:
+            self._send_oldest()
+
+    def _send_oldest(self) -> None:
+        acks = self.unanswered.popleft()
+        error = self._errors.pop(id(acks), None)
+        self._heads.pop(id(acks), None)
+        for frames in acks:
+            self.shell.output.parts += [frames] if error is None else refused_pub_acks([frames], *error)
+            self._answered += 1
+            while self._refusals:
+                number = next(iter(self._refusals))
+                if self._refusals[number].position > self._answered:
+                    break
+                self._release(number)
+        acks.clear()
+
+    def _release(self, number: int) -> None:
+        refusal = self._refusals.pop(number)
+        self._bytes -= _size(refusal)
+        self.shell.output.parts.append(refusal.frame)
+
+    # ---- while the log is slow
+
+    def _review_later(self, first: int) -> None:
+        self._is_reviewing = first < self._count
+        if self._is_reviewing:
+            steps = self._review(range(first, self._count))
+            self.shell.call_later(REVIEW_S, partial(self.shell.schedule_in_slices, steps))
+
+    def _review(self, numbers: range) -> Iterator[None]:
+        """Release those of these refusals whose reply subject awaits no earlier PubAck."""
+        for number in numbers:
+            while number in self._refusals and self._examined < self._refusals[number].position:
+                self._examine_next()
+                yield
+            refusal = self._refusals.get(number)
+            if refusal is not None and not any(refusal.head in heads for heads in self._heads.values()):
+                self._release(number)
+            yield
+        self._review_later(numbers.stop)
+
+    def _examine_next(self) -> None:
+        index = max(self._examined - self._answered, 0)
+        self._examined = self._answered + index + 1
+        for acks in (*self.unanswered, self.parser.batch.acks):
+            if index < len(acks):
+                heads = self._heads.setdefault(id(acks), set())
+                heads.update(head for head, _ in split_pub_acks([acks[index]]))
+                return
+            index -= len(acks)
+
+
+def _size(refusal: RefusedPublish) -> int:
+    return len(refusal.head) + len(refusal.frame) + REFUSAL_OVERHEAD_BYTES
