@@ -6,6 +6,7 @@
 - An ack, NAK or in-progress request restarts the ack wait of the deliveries behind it.
 - Outages and server restarts do not count. An undetected network failure can cost one attempt.
 - A message whose subscriber is lost twice is redelivered alone. Only then does a crash count.
+- A queue member's clean close counts only if it joined under this leader, and after the last one that counted (B455).
 
 The count uses the real fate of clients and deliveries, and none of the server's conclusions. Where the rules leave a
 choice, it is a range. A dead letter needs `max_deliveries` *possible* attempts, and no delivery may follow that many
@@ -48,6 +49,7 @@ class Listener:
     highest_acked: int = 0
     maybe_received: int = 0
     """The highest sequence at the last restart. A new leader does not know which ones the subscriber has received."""
+    joined_ns: int = 0
 
     def release(self, seq: int) -> None:
         self.recent.pop(seq, None)
@@ -75,6 +77,8 @@ class Delivery:
     """The server has certainly noticed an outage."""
     is_interrupted: bool = False
     """The server may regard the subscriber as lost (B454)."""
+    is_closed: bool = False
+    """Nothing but a queue member's clean close has interrupted it."""
     is_passed: bool = False
     """A later message was certainly acknowledged before the ack wait expired."""
     is_overtaken: bool = False
@@ -111,6 +115,8 @@ class Tally:
     """The time of each certain attempt."""
     losses: int = 0
     """How often its subscriber may have been lost."""
+    closed_ns: int = 0
+    """The time of the last clean close in `possible`. Counting each as early as allowed gives the highest total."""
     is_orphan: bool = False
     """The message may be pending without a delivery, because its subscriber or the server has been replaced."""
 
@@ -170,10 +176,12 @@ class Attempts:
     def subscribed(self, inbox: str, listener: Listener) -> None:
         if self._is_enabled:
             self._listeners[inbox] = listener
+            listener.joined_ns = self._now_ns
 
-    def ended(self, inbox: str) -> None:
+    def ended(self, inbox: str, *, is_clean: bool = False) -> None:
         if (listener := self._listeners.pop(inbox, None)) is not None:
             for one in listener.held.values():
+                one.is_closed = is_clean and bool(listener.place[2]) and not one.is_interrupted
                 one.is_interrupted = True
             for tally in self._tallies[listener.place].values():
                 tally.losses += tally.is_orphan
@@ -369,6 +377,10 @@ class Attempts:
         one = holder.held.pop(seq)
         is_suspect = tally.losses >= (2 if place[2] else 1)  # B454: one loss can be enough for a plain durable
         is_failed_trial = is_suspect and one.is_alone and one.is_interrupted
+        if is_failed_trial and one.is_closed:
+            is_failed_trial = holder.joined_ns >= max(tally.closed_ns, self._restarted_ns)
+            if is_failed_trial and not (one.may_count or one.was_rejected):
+                tally.closed_ns = self._now_ns
         tally.possible += (one.may_count or is_failed_trial) and not one.was_rejected
         tally.losses += one.is_interrupted
         return one

@@ -1,4 +1,4 @@
-"""Workers that crash or hang on poison messages, or leave them unacknowledged, run against the real core.
+"""Workers that crash, close or hang on poison messages, or leave them unacknowledged, run against the real core.
 
 Each subscription of a worker processes its messages one at a time in arrival order, and acknowledges each afterwards.
 Its buffer may hold several ack waits of work. For any subscriptions, timing and server restarts, exactly the poison
@@ -6,6 +6,7 @@ messages must become dead letters. Only a hung handler costs other messages: one
 """
 
 from collections import Counter, deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -44,7 +45,7 @@ class Scenario:
     poison: frozenset[tuple[str, int]]
     """The channel and sequence of each poison message."""
     effect: str
-    """What a poison message causes besides a missing ack: "nothing", a "crash", or a "hang" on its first delivery."""
+    """What a poison message causes besides a missing ack: "nothing", a "crash", a "close", or a single "hang"."""
     handler_ticks: int
     down_ticks: tuple[int, ...]
     """The number of ticks that each worker takes to restart after a crash."""
@@ -62,7 +63,7 @@ scenarios = st.builds(
     max_in_flight=st.sampled_from([1, 3, 1024]),
     count=st.integers(1, MESSAGES_MAX),
     poison=st.frozensets(st.tuples(st.sampled_from(["foo", "foo", "bar"]), st.integers(1, 12)), min_size=1, max_size=4),
-    effect=st.sampled_from(["crash", "crash", "nothing", "hang"]),
+    effect=st.sampled_from(["crash", "crash", "close", "nothing", "hang"]),
     handler_ticks=st.sampled_from([1, 1, 10]),
     down_ticks=st.lists(st.integers(1, 120), min_size=1, max_size=3).map(tuple),
     restarts=st.dictionaries(st.integers(1, 400), st.booleans(), max_size=3),
@@ -91,6 +92,8 @@ class Worker:
     """The tick at which its next process starts."""
     handlers: dict[str, Handler] = field(default_factory=dict)
     """The subscriptions of the worker's latest process, by delivery inbox."""
+    close_bytes: Callable[[], bytes] = bytes
+    """Encodes the close request of the latest process."""
 
 
 class Run:
@@ -131,7 +134,10 @@ class Run:
             raise DisagreementError(f"B455 never finished: {sorted(everything - self.acked - self.letters.keys())}")
         if self.letters != Counter(poison | healthy):
             raise DisagreementError(f"B277 the dead letters are {self.letters}, the poison is {sorted(poison)}")
-        if max(self.crashes.values(), default=0) > scenario.max_deliveries + 2 + len(scenario.restarts):
+        most = scenario.max_deliveries + 2 + len(scenario.restarts)
+        if scenario.effect == "close" and scenario.group:  # each other worker is excused once, and all after a restart
+            most += (len(self.workers) - 1) * scenario.max_deliveries + len(self.workers) * len(scenario.restarts)
+        if max(self.crashes.values(), default=0) > most:
             raise DisagreementError(f"B455 too many crashes: {self.crashes}")
         self.core.move(REMOVAL_NS / NS)
         for name in scenario.channels:
@@ -175,6 +181,7 @@ class Run:
             self.attempts.ended(inbox)
         worker.handlers = {}
         client = self.core.client(worker.client_id)
+        worker.close_bytes = client.close_bytes
         for channel in self.scenario.channels:
             inbox, place = f"in.{worker.client_id}.{channel}.{tick}", self._place(worker, channel)
             worker.handlers[inbox] = Handler()
@@ -202,6 +209,12 @@ class Run:
             if self.scenario.effect == "crash":
                 self.crashes[place, seq] += 1
                 self.core.change(worker.client_id, Condition.CRASHED)
+                worker.starts_at = tick + worker.down_ticks
+            elif self.scenario.effect == "close":
+                self.crashes[place, seq] += 1
+                for own in worker.handlers:
+                    self.attempts.ended(own, is_clean=True)
+                self.core.feed(worker.close_bytes())
                 worker.starts_at = tick + worker.down_ticks
             elif self.scenario.effect == "hang" and (place, worker.client_id, seq) not in self.hangs:
                 self.hangs.add((place, worker.client_id, seq))

@@ -5,13 +5,14 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
 
+from server.broker.delivery import retries
 from server.broker.delivery.attempts import Buffer
 from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.promises import Promises
 from server.broker.delivery.reservations import Reservations
 from tests.model.machine import DeliveryMachine
-from tests.model.poisoned import check_scenario, scenarios
+from tests.model.poisoned import Scenario, check_scenario, scenarios
 from tests.model.rules import Condition, DisagreementError, Rules
 from tests.model.wishes import wishes
 from tests.support.effort import counts
@@ -67,6 +68,15 @@ def poisoned_workers():
     UNTIL_FOUND(given(scenarios)(check_scenario))()
 
 
+def closing_workers():
+    check_scenario(Scenario(3, ("foo",), "g", 1, 1, frozenset({("foo", 1)}), "close", 1, (40,) * 6, {}))
+
+
+def test_pool_of_workers_that_close_on_a_poison_message_gives_it_up():
+    """B455."""
+    closing_workers()
+
+
 def blame_everything_in_flight(self, seq, slot, *, is_attempt=False, interruptions=0, lost=PendingMessages.lost):
     lost(self, seq, slot, is_attempt=is_attempt or interruptions > 0, interruptions=interruptions)
 
@@ -99,6 +109,8 @@ DEFECTS = {
     "attempts count twice": (PendingMessages, "failed", count_twice, random_operations, "B453"),
     "trials share a client": (Reservations, "reserve", never_wait, poisoned_workers, "B453"),
     "trials do not count": (PendingMessages, "lost", never_blame, poisoned_workers, "never finished"),
+    "all closes count": (retries, "_may_be_scaled_down", lambda *_: False, closing_workers, "B453"),
+    "no close counts": (retries, "_may_be_scaled_down", lambda *_: True, closing_workers, "never finished"),
     "buffered messages count": (Buffer, "is_attempt", lambda *_: True, poisoned_workers, "B453"),
     "the oldest does not count": (Buffer, "is_attempt", count_only_passed, poisoned_workers, "B276"),
     "later acks do not count": (Buffer, "note_acked", count_only_oldest, poisoned_workers, "B276"),

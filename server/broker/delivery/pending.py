@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final
 
 from server.broker.delivery.promises import stored_promise
+from server.broker.delivery.subscriber import LONG_AGO_NS
 from store.machine.state import Group, Subscription
 
 SUSPECT_AT: Final = 2
@@ -66,6 +67,8 @@ class History:
     state: State = State.IN_FLIGHT
     is_counted: bool = False
     """Whether the latest delivery has counted as an attempt."""
+    blamed_ns: int = LONG_AGO_NS
+    """The time of the latest interruption that counted against the message (B455). It is not replicated."""
 
     @property
     def is_suspect(self) -> bool:
@@ -124,6 +127,9 @@ class PendingMessages:
         """Make a message DUE in `slot`, after its delivery or its subscriber was lost."""
         self.histories[seq].passed_from = 0
         self.count(seq, slot, is_attempt=is_attempt, interruptions=interruptions)
+
+    def blame(self, seq: int, now_ns: int) -> None:
+        self.histories[seq].blamed_ns = now_ns
 
     def count(self, seq: int, slot: int | None = None, *, is_attempt: bool = False, interruptions: int = 0) -> None:
         """Make a message DUE, in a new `slot` if given, and add to its counts. One delivery is at most one attempt."""

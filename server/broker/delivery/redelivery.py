@@ -138,9 +138,9 @@ class Redelivery:
             dispatcher.schedule.postpone(seqs, dispatcher.context.monotonic_ns())
             yield
 
-    def left(self, subscriber: Subscriber) -> None:
+    def left(self, subscriber: Subscriber, *, is_clean: bool = False) -> None:
         if self.retries is not None:
-            self.retries.left(subscriber)
+            self.retries.left(subscriber, is_clean=is_clean)
 
     def hand_over_promises(self) -> None:
         if self.retries is not None:

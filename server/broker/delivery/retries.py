@@ -114,7 +114,7 @@ class Retries:
         if self._is_rejected(seq):  # its subscriber had finished with it
             self.pending.failed(seq, is_attempt=False)
         else:
-            self._interrupt(seq, slot, interruptions=self._inherited.interruptions)
+            self._interrupt(seq, slot, interruptions=self._inherited.interruptions, is_recent=False)
 
     def _expire(self, deadline: Deadline, history: History, subscriber: Subscriber, now_ns: int) -> None:
         (seq, slot, due_ns), probes, buffer = deadline, self._probes, self._buffer_of(subscriber)
@@ -149,8 +149,12 @@ class Retries:
                 return True
         return self._dispatcher.in_flight(subscriber, now_ns) > 1
 
-    def _interrupt(self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int) -> None:
+    def _interrupt(
+        self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int, is_recent: bool = True
+    ) -> None:
         interruptions = interruptions if self._dispatcher.limits.max_deliveries else 0
+        if is_attempt or (interruptions and is_recent and not self.pending.histories[seq].is_suspect):
+            self.pending.blame(seq, self._monotonic_ns())
         self.pending.lost(seq, slot, is_attempt=is_attempt, interruptions=interruptions)
         if self.pending.histories[seq].is_suspect:
             self.trials.narrow()
@@ -214,8 +218,8 @@ class Retries:
             )
             yield
 
-    def left(self, subscriber: Subscriber) -> None:
-        """Handle the end of a subscription. If it was in a trial, count that against the suspect now.
+    def left(self, subscriber: Subscriber, *, is_clean: bool) -> None:
+        """Handle the end of a subscription. If it was in a trial, judge that now (B455).
 
         Its other messages count as interrupted when they are reassigned, or when the subscription resumes.
         """
@@ -224,7 +228,8 @@ class Retries:
         history = self.pending.histories.get(seq := self.trials.left(subscriber))
         if history is not None and history.state < State.DUE:
             has_arrived = self._probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
-            self._interrupt(seq, history.slot, is_attempt=has_arrived, interruptions=1)
+            is_attempt = has_arrived and not (is_clean and _may_be_scaled_down(subscriber, history))
+            self._interrupt(seq, history.slot, is_attempt=is_attempt, interruptions=1)
 
     def reassigned(self, seqs: Sequence[int], slots: Iterable[int]) -> None:
         """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
@@ -305,3 +310,13 @@ class Retries:
             delayed = self.pending.leave(seqs[start : start + RANGE_MAX], State.DELAYED, State.DUE)
             self._schedule.postpone(sorted(delayed), self._monotonic_ns())
             yield
+
+
+def _may_be_scaled_down(subscriber: Subscriber, history: History) -> bool:
+    """Return whether a queue member is too old to be the restart of one that the message has stopped.
+
+    An excused close must not advance `blamed_ns`. In a pool of restarting workers, the next one has always joined
+    before the latest close, so that none would ever count.
+    """
+    is_inherited = subscriber.subscribed_ns == LONG_AGO_NS
+    return bool(subscriber.record.queue_group) and (is_inherited or subscriber.subscribed_ns < history.blamed_ns)

@@ -110,8 +110,10 @@ class DeliveryRouter:
     def resume_all(self) -> None:
         self._scheduler.resume()
 
-    def begin_ending(self, subscription: Subscription | Subscribe) -> int:
+    def begin_ending(self, subscription: Subscription | Subscribe, *, is_clean: bool = False) -> int:
         """Stop delivery to a subscription whose end is about to be proposed (B239), and log its final progress first.
+
+        `is_clean` means that the end was requested, and is not the result of a crash (B455).
 
         Return the cost (see `Batches.add`) of reassigning its pending messages to other queue members.
         """
@@ -119,7 +121,7 @@ class DeliveryRouter:
         if subscription.subscription_id not in self._by_subscription:
             return 0
         subscriber, dispatcher = self._remove(subscription.subscription_id)
-        dispatcher.redelivery.left(subscriber)
+        dispatcher.redelivery.left(subscriber, is_clean=is_clean)
         if type(dispatcher) is QueueGroupDispatcher:  # `isinstance` is slow with an ABC, and closes come in bulk
             cost = dispatcher.cost_of_leaving(subscriber.record.slot)
             dispatcher.remove(subscriber.record.slot)

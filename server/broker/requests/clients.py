@@ -274,14 +274,16 @@ class Clients:
                     client_id
                 )  # or the client's next connection would inherit its waiting subscriptions
             self.disconnects.begin(
-                client_id, lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else "")
+                client_id,
+                lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else ""),
+                is_clean=True,
             )
 
     def _close_unless_alive(self, client: Client) -> None:
         def replied(answer: bytes | None) -> None:
             is_unconfirmed = client.client_id in self.unapplied.unconfirmed
             if answer is None and is_unconfirmed and self.unapplied.client(client.client_id) is client:
-                self.disconnects.begin(client.client_id, lambda _result: None)
+                self.disconnects.begin(client.client_id, lambda _result: None, is_clean=True)
 
         self.requests.send(client.heartbeat_inbox, b"", self.heartbeat_sender.timeout_s, replied)
 

@@ -46,6 +46,8 @@ class Disconnects:
     """The remaining steps of stopping the queued clients' subscriptions and proposing their closes."""
     _waiting: dict[str, Callable[[Result], None]] = field(default_factory=dict)
     """The result callbacks of the closes that are not proposed yet, by client ID."""
+    _clean: set[str] = field(default_factory=set)
+    """The IDs in `_waiting` of the clients that requested their close."""
     _deferred_connects: dict[str, Callable[[], None]] = field(default_factory=dict)
     """The connects that wait until the close of the previous client with their ID is proposed, by client ID."""
     _queue: deque[str] = field(default_factory=deque)
@@ -56,7 +58,7 @@ class Disconnects:
     def __post_init__(self) -> None:
         self.shell.at_end(self._abort)
 
-    def begin(self, client_id: str, done: Callable[[Result], None]) -> None:
+    def begin(self, client_id: str, done: Callable[[Result], None], *, is_clean: bool = False) -> None:
         """Unregister the client and start closing its subscriptions. `done` receives the result of the close."""
         inbox = self.state.clients[client_id].heartbeat_inbox
 
@@ -68,6 +70,8 @@ class Disconnects:
         self.heartbeats.stop(client_id)
         self.unapplied.begin_client_close(client_id)
         self._waiting[client_id] = ended
+        if is_clean:
+            self._clean.add(client_id)
         self._enqueue([client_id])
 
     def _enqueue(self, client_ids: list[str]) -> None:
@@ -129,7 +133,7 @@ class Disconnects:
         ending = self.unapplied.subscriptions_of(client)
         cost = 0
         for subscription in ending:
-            cost += self.delivery.begin_ending(subscription)
+            cost += self.delivery.begin_ending(subscription, is_clean=client.client_id in self._clean)
             yield
         return ending, cost
 
@@ -142,6 +146,7 @@ class Disconnects:
 
     def _propose(self, client_id: str, ending: list[AnySubscription], *, cost: int) -> None:
         done = self._waiting.pop(client_id)
+        self._clean.discard(client_id)
 
         def applied(result: Result) -> None:
             self.unapplied.finish_client_close(client_id)

@@ -416,7 +416,7 @@ class Subscriptions:
         """Stop delivery now, and replicate the unsubscribe or close `operation` with the latest acks (B352)."""
         if isinstance(subscription, Subscribe):
             self.batches.keep(subscription)
-        cost = 1 + self.delivery.begin_ending(subscription)
+        cost = 1 + self.delivery.begin_ending(subscription, is_clean=True)
         ack_inbox = subscription.ack_inbox  # saved here, because resuming a durable replaces it
         is_removed = isinstance(operation, Unsubscribe) or not subscription.durable_name
         self.unapplied.end(ack_inbox, is_removed=is_removed)

@@ -189,10 +189,10 @@ def test_an_exception_during_a_close_is_logged_and_all_closes_still_complete(bus
     (broken, *_) = leader.store.state.subscriptions
     begin_ending = DeliveryRouter.begin_ending
 
-    def failing(delivery, subscription):
+    def failing(delivery, subscription, **options):
         if subscription.subscription_id == broken:
             raise KeyError(broken)
-        return begin_ending(delivery, subscription)
+        return begin_ending(delivery, subscription, **options)
 
     monkeypatch.setattr(DeliveryRouter, "begin_ending", failing)
     leader.feed(me.close_bytes() + you.close_bytes())
