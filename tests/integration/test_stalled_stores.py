@@ -52,16 +52,17 @@ class Publisher:
             self.answers.append(self.client.publish_nowait(self.channel, payload.ljust(MESSAGE_BYTES)))
         await self.client.nats.flush()
 
-    async def publish_in_stall(self) -> None:
-        """Fill the server, then publish sequentially, like a client that retries refused publishes."""
+    async def publish_in_stall(self, other: RawClient) -> None:
+        """Overfill the server. The refusals wait for the earlier PubAcks, but `other` gets its own during the stall."""
         end = monotonic() + STALL_S
-        first = len(self.answers)
         async with asyncio.timeout(DEADLINE_S):
-            while not any(answer.done() for answer in self.answers[first:]):
+            for _ in range(3 * WAITING_MAX_BYTES // (2 * CHUNK * MESSAGE_BYTES)):
                 await self.publish(CHUNK)
-            while monotonic() < end:
-                await self.publish(1)
-                await self.answers[-1]
+            while True:
+                assert (await other.publish_nowait(self.channel, b"refused")).error == responses.ACK_TIMEOUT
+                if monotonic() >= end:
+                    return
+                await self.publish(CHUNK)
 
     async def acked(self) -> list[int]:
         """Wait for all responses, and return the numbers of the stored messages."""
@@ -86,13 +87,16 @@ def memory_bytes(pid: int) -> int:
 
 async def check_stall(server: ServerProcess, stall: AbstractContextManager[None], channel: str) -> None:
     """Check that publishes wait or are refused, pings are answered, and acknowledged messages are stored."""
-    async with await RawClient.connect(server.url, channel) as client:
+    async with (
+        await RawClient.connect(server.url, channel) as client,
+        await RawClient.connect(server.url, f"{channel}-other") as other,
+    ):
         publisher = Publisher(client, channel)
         await publisher.publish(CHUNK)
         assert len(await publisher.acked()) == CHUNK
         before = memory_bytes(server.pid)
         with stall:
-            await publisher.publish_in_stall()
+            await publisher.publish_in_stall(other)
             assert (await client.ping()).error == ""
         acked = await publisher.acked()
         assert WAITING_MAX_BYTES < len(acked) * MESSAGE_BYTES < 2 * WAITING_MAX_BYTES

@@ -22,6 +22,9 @@ from stan_common.memory_budget import scaled
 REVIEW_S: Final = 0.1
 """The time after which a refusal stops waiting for the PubAcks of other connections."""
 
+OVERDUE_S: Final = 30.0
+"""The client libraries' default timeout for a PubAck. An older publish has failed, so no refusal waits for it."""
+
 REFUSALS_MAX_BYTES: Final = scaled(32 * 1024 * 1024, at_least=4 * 1024 * 1024)
 """The memory for waiting refusals. One that does not fit is sent at once, so that its publisher need not time out."""
 
@@ -45,6 +48,9 @@ class PubAcks:
     _count: int = 0
     _bytes: int = 0
     _is_reviewing: bool = False
+    _is_timing: bool = False
+    _overdue: int = 0
+    """The PubAcks before this position have been sent, or outstanding for OVERDUE_S."""
     _examined: int = 0
     _heads: dict[int, set[bytes]] = field(default_factory=dict)
     """The `PUB <reply subject> ` of the unsent PubAcks before the position `_examined`, by the `id` of their list."""
@@ -79,7 +85,7 @@ class PubAcks:
         first = self._count
         for refusal in refusals:
             size = _size(refusal)
-            if refusal.position <= self._answered or self._bytes + size > REFUSALS_MAX_BYTES:
+            if refusal.position <= max(self._answered, self._overdue) or self._bytes + size > REFUSALS_MAX_BYTES:
                 self.shell.output.parts.append(refusal.frame)
             else:
                 self._refusals[self._count] = refusal
@@ -87,6 +93,8 @@ class PubAcks:
                 self._bytes += size
         if not self._is_reviewing:
             self._review_later(first)
+        if not self._is_timing:
+            self._expire_later()
 
     def _send_failed(self) -> None:
         while self.unanswered and id(self.unanswered[0]) in self._errors:
@@ -99,12 +107,15 @@ class PubAcks:
         for frames in acks:
             self.shell.output.parts += [frames] if error is None else refused_pub_acks([frames], *error)
             self._answered += 1
-            while self._refusals:
-                number = next(iter(self._refusals))
-                if self._refusals[number].position > self._answered:
-                    break
-                self._release(number)
+            self._release_up_to(self._answered)
         acks.clear()
+
+    def _release_up_to(self, position: int) -> None:
+        while self._refusals:
+            number = next(iter(self._refusals))
+            if self._refusals[number].position > position:
+                return
+            self._release(number)
 
     def _release(self, number: int) -> None:
         refusal = self._refusals.pop(number)
@@ -112,6 +123,17 @@ class PubAcks:
         self.shell.output.parts.append(refusal.frame)
 
     # ---- while the log is slow
+
+    def _expire_later(self) -> None:
+        self._is_timing = bool(self._refusals)
+        if self._is_timing:
+            newest = next(reversed(self._refusals.values()))
+            self.shell.call_later(OVERDUE_S, partial(self._expire, newest.position))
+
+    def _expire(self, position: int) -> None:
+        self._overdue = position
+        self._release_up_to(position)
+        self._expire_later()
 
     def _review_later(self, first: int) -> None:
         self._is_reviewing = first < self._count

@@ -88,6 +88,16 @@ def test_refusal_waits_only_briefly_for_pub_acks_on_other_reply_subjects(leader)
         assert errors(leader, waiting) == ["", "", FULL_CHANNEL]
 
 
+def test_refusals_do_not_wait_for_publishes_that_have_timed_out(leader):
+    """B216: during a long outage, a publisher should fail at once rather than time out each time."""
+    publish(leader, "foo", "full")
+    leader.loop.move(29)
+    assert errors(leader) == []
+    leader.loop.move(2)
+    publish(leader, "full", "foo", "full")
+    assert errors(leader) == [FULL_CHANNEL] * 2
+
+
 def test_refusals_beyond_the_memory_limit_are_sent_at_once(leader, monkeypatch):
     """B216."""
     monkeypatch.setattr(pub_acks, "REFUSALS_MAX_BYTES", 1000)
