@@ -38,7 +38,7 @@ from server.config.option_table import (
 )
 from server.config.sql import SqlOptions
 from server.config.units import SIZE_ALLOWED, parse_size, quote
-from server.config.work_queue_checks import check_work_queues
+from server.config.work_queue_checks import check_work_queues, keep_for_warnings
 from server.errors import OptionError
 from server.nats.embedded import binary
 
@@ -154,6 +154,7 @@ def _build_options(
         *_warnings(given, options),
         *_ineffective(given, files),
         *_inapplicable(values.by_target, options),
+        *keep_for_warnings(options.limits),
         *dead_letter_warnings.warnings(
             options.limits, is_partitioned=options.partitioning, is_cluster_group=bool(options.cluster_group)
         ),

@@ -5,6 +5,7 @@ such limits for a single channel, which the broker handles safely.
 """
 
 import json
+import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -33,6 +34,19 @@ def check_work_queues(limits: StoreLimits) -> None:
             covered += (entries.get(pattern) or rules.limits_of(pattern) for pattern in shared if pattern)
         for _, problem in _problems(own, covered, can_fill=_is_bounded(effective)):
             raise OptionError(f"invalid limits for channel {quote(name)}: {problem}", option="store_limits.channels")
+
+
+def keep_for_warnings(limits: StoreLimits) -> Iterator[str]:
+    """Yield a warning for each name in `keep_for` that is probably a mistake, although a durable may have it."""
+    sections = {f"for channel {quote(name)}": own.keep_for for name, own in limits.channels.items()}
+    for place, names in {"in store_limits": limits.keep_for, **sections}.items():
+        for name in names or ():
+            found = re.search(r"[,\s*>]", name)
+            if found is not None:
+                yield (
+                    f"keep_for {place}: the name {quote(name)} contains {quote(found[0])}, but is neither a list nor a"
+                    " pattern: the queue keeps its jobs until a durable with exactly this name acknowledges them"
+                )
 
 
 def _problems(

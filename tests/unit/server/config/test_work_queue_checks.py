@@ -138,3 +138,16 @@ def test_an_entry_inherits_replaces_or_clears_keep_for(tmp_path: Path) -> None:
     entries = 'channels { a {}, b { keep_for: ["e:g"] }, c { keep_for: [] } }'
     rules = evaluated(tmp_path, entries, "--remove_acked", "--keep_for", "d").options.limits.rules()
     assert [rules.limits_of(name).keep_for for name in "abc"] == [("d",), ("e:g",), ()]
+
+
+@pytest.mark.parametrize(("name", "character"), [("a,b", ","), ("a b", " "), ("a:*", "*"), (">", ">")])
+def test_name_in_keep_for_that_resembles_a_list_or_pattern_gets_a_warning(
+    tmp_path: Path, name: str, character: str
+) -> None:
+    """O891: an entry that only inherits the name does not repeat the warning."""
+    setting = f'keep_for: ["d", "{name}"]'
+    found = evaluated(tmp_path, f"remove_acked: true, {setting}, channels {{ a {{}}, b {{ {setting} }} }}")
+    assert [warning.partition(", but")[0] for warning in found.warnings] == [
+        f'keep_for {place}: the name "{name}" contains "{character}"'
+        for place in ("in store_limits", 'for channel "b"')
+    ]
