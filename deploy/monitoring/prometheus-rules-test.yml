@@ -719,3 +719,25 @@ tests:
             exp_annotations:
               summary: "A message of channel foo is redelivered but never acknowledged"
               description: "It was first sent 8m 0s ago. Open the consumer in the web console to read or skip it."
+
+  - name: a full work queue raises one alert across a leader change
+    interval: 1m
+    input_series:
+      - series: stan_channel_recently_full{job="stan", instance="a", channel="jobs"}
+        values: "_ _ 1 1 stale"
+      - series: stan_channel_recently_full{job="stan", instance="b", channel="jobs"}
+        values: "_ _ _ 1 1 1 stale"
+    alert_rule_test:
+      - alertname: StanQueueFull
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: StanQueueFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, channel: jobs}
+            exp_annotations:
+              summary: "Work queue jobs is full"
+              description: "It has refused publishes within the last 5 minutes. Run `stan-admin status` to see which consumer holds its jobs. Start or repair that consumer, add workers, or raise the channel limits."
+      - alertname: StanQueueFull
+        eval_time: 7m
+        exp_alerts: []

@@ -150,6 +150,16 @@ groups:
           summary: "A subscriber of channel {{ $labels.channel }} is losing messages"
           description: "Limits removed {{ $value | humanize }} messages within 15 minutes before client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) received them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
 
+      - alert: StanQueueFull
+        # One refusal is enough, because a publisher that does not retry has lost its job. If your publishers rely on
+        # refusals for backpressure, add a `for` of more than 5 minutes.
+        expr: max by (job, namespace, channel) (stan_channel_recently_full) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Work queue {{ $labels.channel }} is full"
+          description: "It has refused publishes within the last 5 minutes. Run `stan-admin status` to see which consumer holds its jobs. Start or repair that consumer, add workers, or raise the channel limits."
+
       - alert: StanJetStreamStopped
         expr: stan_jetstream_up == 0
         for: 5m

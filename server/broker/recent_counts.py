@@ -8,6 +8,7 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from server.protocol import responses
 from store.machine.state import Group, Subscription
 
 RECENT_NS: Final = 300_000_000_000
@@ -15,6 +16,17 @@ RECENT_NS: Final = 300_000_000_000
 
 REFUSALS_MAX: Final = 100
 """The number of distinct refusals whose counts are kept. Clients choose the channel names, so there must be a limit."""
+
+REFUSAL_REASONS: Final = {
+    responses.FULL_CHANNEL: "channel_full",
+    responses.FULL_STORE: "store_full",
+    responses.LOW_DISK_SPACE: "disk_low",
+    responses.ACK_TIMEOUT: "backlog_full",
+    responses.TOO_MANY_CHANNELS: "too_many_channels",
+}
+"""The label under which each error counts in `stan_refused_publishes_total`."""
+
+OTHER_REASON: Final = "other"
 
 CONSUMERS_MAX: Final = 10_000
 """The most consumers whose counts are kept. Beyond it, the least recently updated one is forgotten."""

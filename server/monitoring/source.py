@@ -6,7 +6,7 @@ records into a list, because the dictionaries can change in between (O311).
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -67,6 +67,8 @@ class Traffic:
     """Messages that reached `max_deliveries` and were copied to a dead-letter channel."""
     dropped_msgs: int = 0
     """Messages that reached `max_deliveries` and were dropped because no dead-letter channel is configured."""
+    refused: Mapping[str, int] = field(default_factory=dict)
+    """The number of refused publishes for each reason that has occurred."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -84,7 +84,12 @@ class ClientRouter:
 
     def traffic(self) -> Traffic:
         """Return the client messages and bytes received and sent during all of this process's terms as leader."""
-        past = replace(self._earlier_traffic, in_msgs=self.parser.received_count, in_bytes=self.parser.received_bytes)
+        past = replace(
+            self._earlier_traffic,
+            in_msgs=self.parser.received_count,
+            in_bytes=self.parser.received_bytes,
+            refused=dict(self.parser.refused_counts),
+        )
         if self.leadership is None:
             return past
         sent = self.leadership.delivery_context

@@ -60,6 +60,7 @@ TRAFFIC = Traffic(
     lost_msgs=5,
     dead_letters=6,
     dropped_msgs=7,
+    refused={"channel_full": 8},
 )
 
 NO_INTERNALS = Internals(
@@ -103,6 +104,7 @@ class MonitoringSource:
     saved_counts: Mapping[int, Mapping[int, int]] = field(default_factory=dict)
     clock: Callable[[], int] = lambda: NOW_NS
     registry: Channels | None = None
+    refused: Sequence[object] = ()
 
     def limits_of(self, name: str) -> EffectiveLimits:
         return applicable_limits(self.current.limits.rules(), name)
@@ -156,4 +158,4 @@ class MonitoringSource:
         return self.running_moves
 
     def refusals(self) -> Sequence[object]:
-        return ()
+        return self.refused

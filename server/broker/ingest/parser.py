@@ -6,6 +6,7 @@ decisions, and caches them for `scan`. Messages that are neither publishes nor a
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
@@ -23,6 +24,7 @@ from server.broker.ingest.control_lines import (
 )
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
 from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Record, Served, guid_of, publish_id
+from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
 from server.errors import ProtocolError, RequestError
 from server.nats import reserved
 from server.nats.lines import frame, inbox_head
@@ -125,6 +127,7 @@ class IngestParser(LineParser):
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
         self.received_bytes: int = 0
+        self.refused_counts: Counter[str] = Counter()
         # The work budget of one `feed` call and its unspent part. Input beyond the budget waits for the next call.
         self.work_budget: int = WORK_BUDGET
         self.work_left: int = 0
@@ -386,6 +389,7 @@ class IngestParser(LineParser):
 
         No reply is sent if the guid makes it larger than `max_payload`, because NATS would close the connection.
         """
+        self.refused_counts[REFUSAL_REASONS.get(text, OTHER_REASON)] += 1
         payload = PubAck(guid=guid, error=text).SerializeToString()
         if len(payload) <= self.max_payload and (head := inbox_head(reply)):
             if text in responses.LOAD_DEPENDENT:

@@ -220,6 +220,20 @@ TRAFFIC: Final[tuple[MetricReader[Traffic], ...]] = (
         "messages",
     ),
 )
+REFUSED: Final = Metric(
+    MetricType.COUNTER,
+    "stan_refused_publishes_total",
+    "Publishes that this node refused on arrival. The reason is channel_full, store_full, disk_low, backlog_full,"
+    " too_many_channels or other.",
+    ("reason",),
+    "messages",
+)
+RECENTLY_FULL: Final = Metric(
+    MetricType.GAUGE,
+    "stan_channel_recently_full",
+    "1 for each channel that was too full for a publish in the last 5 minutes. Leader only, for at most 100 channels.",
+    ("channel",),
+)
 DELIVERY: Final[tuple[MetricReader[DeliveryStatistics], ...]] = (
     _gauge(
         "stan_delivery_subscriptions",
@@ -457,7 +471,7 @@ def node_metrics() -> Iterator[Metric]:
     """Return the definitions of all node-level metrics, with related ones next to each other."""
     yield from (NSS_INFO, NSS_ACTIVE, *_metrics(NSS_STORED), *_metrics(NSS_TRAFFIC))
     yield from (BUILD_INFO, GROUP_INFO, *_metrics(HEALTH), *_metrics(STORED), *_metrics(TRAFFIC), *_metrics(DELIVERY))
-    yield from (UNOWNED, STALE)
+    yield from (REFUSED, RECENTLY_FULL, UNOWNED, STALE)
     yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
     yield from (*_metrics(STORAGE), *_metrics(SCRUB), JOURNAL_SYNCS, DISK_FREE, DISK_STREAMS)
     yield from (*_metrics(WATCHDOG), NATS_CONNECTED, *_metrics(NODE), *_metrics(CHILD))

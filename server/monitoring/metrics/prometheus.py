@@ -8,6 +8,8 @@ from typing import Final
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
+from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
+from server.clock import monotonic_ns
 from server.config.units import SECOND_NS
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.json_text import rfc3339
@@ -16,6 +18,7 @@ from server.monitoring.node_status import NodeStatus, ServerState
 from server.monitoring.response import EndpointResponse, Fragment, Fragments, into_chunks
 from server.monitoring.routes import parameters
 from server.monitoring.source import ROLES, Internals, MonitoringSource, StorageStatistics
+from server.protocol.responses import FULL_CHANNEL
 from server.storage.streams.usage import NAMED_MAX
 from server.version import COMMIT, VERSION
 
@@ -92,6 +95,7 @@ def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, pr
         _single(definitions.BUILD_INFO, 1, VERSION, COMMIT, RUNTIME.removeprefix("python"), cluster_id, server.node_id),
         format_metrics(definitions.HEALTH, server),
         format_metrics(definitions.TRAFFIC, traffic),
+        _refusals(source, traffic.refused),
         format_metrics(definitions.WATCHDOG, internals),
         _single(definitions.NATS_CONNECTED, server.is_nats_connected),
         format_metrics(definitions.NODE, internals),
@@ -114,6 +118,18 @@ def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, pr
     if internals.child is not None:
         texts.append(format_metrics(definitions.CHILD, internals.child))
     return "".join(texts)
+
+
+def _refusals(source: MonitoringSource, counts: Mapping[str, int]) -> str:
+    reasons = (*REFUSAL_REASONS.values(), OTHER_REASON)  # Prometheus misses an increase unless it has seen the 0
+    text = _each(definitions.REFUSED, [(reason, counts.get(reason, 0)) for reason in reasons])
+    now_ns = monotonic_ns()
+    full = [
+        refusal.channel
+        for refusal, count in source.refusals()
+        if refusal.kind == "publishes_refused" and refusal.reason == FULL_CHANNEL and count.recent(now_ns)
+    ]
+    return text + _each(definitions.RECENTLY_FULL, [(name, 1) for name in full])
 
 
 def _raft(raft: NodeStatistics) -> str:

@@ -186,3 +186,17 @@ def test_suspended_or_former_leader_is_not_a_confirmed_leader(leader):
     assert router.is_confirmed_leader()
     lose(leader, router)
     assert not router.is_confirmed_leader()
+
+
+def test_refused_publishes_are_counted_by_reason_across_leaderships():
+    """O359."""
+    with leading(limits=StoreLimits(max_msgs=1, max_channels=1, refuse_when_full=True)) as leader:
+        router = router_of(leader)
+        me = leader.client()
+        me.publish("foo", 3)
+        me.publish("bar")
+        lose(leader, router)
+        regain(leader, router)
+        me.publish("foo")
+        me.publish("FOO")
+        assert router.traffic().refused == {"channel_full": 3, "too_many_channels": 1, "other": 1}

@@ -9,6 +9,8 @@ import pytest
 from raft.engine import Role
 from raft.membership import Member
 from raft.node.statistics import NodeStatistics, PeerStatistics
+from server.broker.recent_counts import RECENT_NS, RecentRefusals, RefusedWrite
+from server.clock import monotonic_ns
 from server.cluster.feature_level import FeatureLevel
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
@@ -19,6 +21,7 @@ from server.monitoring.node_status import ServerState
 from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.protocol.copy_status import CopyStatus
+from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel
@@ -120,6 +123,14 @@ INHERITED = {
 """Types and labels of the exporter 0.16, by name, from its published code."""
 
 
+def refusals():
+    counts = RecentRefusals()
+    counts.count(RefusedWrite("publishes_refused", "drained", FULL_CHANNEL), monotonic_ns() - RECENT_NS)
+    counts.count(RefusedWrite("publishes_refused", "jobs", FULL_CHANNEL), monotonic_ns())
+    counts.count(RefusedWrite("publishes_refused", "new", TOO_MANY_CHANNELS), monotonic_ns())
+    return list(counts.items())
+
+
 @pytest.fixture
 def source() -> MonitoringSource:
     """A clustered leader that has a value for every metric."""
@@ -129,6 +140,7 @@ def source() -> MonitoringSource:
     source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
     source.links = LINKS
     source.served = {1: stalled_dispatcher(1)}
+    source.refused = refusals()
     return source
 
 
@@ -564,3 +576,12 @@ def test_mirrors_and_sources_report_lag_health_and_losses(source):
     assert found["stan_jetstream_lag_messages"].values("channel", "direction") == {("a", "to"): 2, ("c", "from"): 5}
     assert found["stan_jetstream_up"].values("channel") == {("a",): 1, ("b",): 0, ("c",): 1}
     assert found["stan_jetstream_lost_messages_total"].values("stream") == {("A",): 0, ("B",): 0, ("C",): 3}
+
+
+def test_refused_publishes_are_reported_by_reason_and_full_channels_by_name(source):
+    """O359."""
+    found = shown(source)
+    counts = found["stan_refused_publishes_total"].values("reason")
+    assert counts.pop(("channel_full",)) == 8
+    assert list(counts.values()) == [0] * 5
+    assert found["stan_channel_recently_full"].values("channel") == {("jobs",): 1}
