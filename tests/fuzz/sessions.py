@@ -250,7 +250,8 @@ class Session:
             self.history.received(frame, self.leader.loop.time())
             if is_lost or frame.subject.startswith(("r.", "acks")):
                 sent, error = self.promises.answered(frame)
-                assert not is_lost or error in responses.LOST or (error and sent.verb == "change"), (sent, error)
+                allowed = responses.LOST | responses.LOAD_DEPENDENT if sent.verb == "publish" else responses.LOST
+                assert not is_lost or error in allowed or (error and sent.verb == "change"), (sent, error)
             elif frame.subject.startswith("hb."):
                 self.heartbeats.append(frame)
             elif not frame.subject.startswith("_STAN.discover."):  # the search for a second server (B146)
