@@ -51,6 +51,8 @@ class QueueMark:
     """`unchecked_to` accounts for the durables up to this subscription ID."""
     keep_for: tuple[str, ...] = ()
     """The setting under which the mark has been moving. Not persisted."""
+    keeps_for_all: bool = False
+    """Whether the durables that `keep_for` omits have been services too (B478). Not persisted."""
     proposed: dict[str, bytes] = field(default_factory=dict)
     """The encoded values that the log has or will have. Not persisted."""
     is_unsaved: bool = False

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from server.broker.channels import Channels
 from server.broker.ingest.open_batch import LiveChannel
+from server.broker.protection import recorded_fields
 from server.broker.queue_mark import QueueMark, digest
 from server.broker.retention.holds import Record, full_name, holds, oldest_hold, recorded_keep_for, recorded_mark
 from server.broker.unapplied import AnySubscription, Unapplied
@@ -43,8 +44,8 @@ class Durable(NamedTuple):
     latest: AnySubscription | Group
 
 
-def is_service(name: str, keep_for: Sequence[str]) -> bool:
-    return name in keep_for or not keep_for
+def is_service(name: str, mark: QueueMark) -> bool:
+    return name in mark.keep_for or not mark.keep_for or mark.keeps_for_all
 
 
 def is_waiting(durables: Sequence[Durable], keep_for: Sequence[str]) -> bool:
@@ -56,7 +57,7 @@ def advanced(mark: QueueMark, durables: Sequence[Durable]) -> int:
     """Rule 1: return the sequence that the mark has reached."""
     if is_waiting(durables, mark.keep_for):
         return mark.seq
-    return max(mark.seq, min(one.floor for one in durables if is_service(one.name, mark.keep_for)))
+    return max(mark.seq, min(one.floor for one in durables if is_service(one.name, mark)))
 
 
 def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[Durable]) -> int:
@@ -69,7 +70,7 @@ def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[D
 
 def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_seq: int) -> bool:
     """Rule 3: return whether a durable that unsubscribes only goes offline."""
-    if not is_service(leaving.name, mark.keep_for):
+    if not is_service(leaving.name, mark):
         return False
     if namesakes:  # by rule 2 they get all its jobs, unless an earlier release created them
         return leaving.floor < min(mark.unchecked_to, *(one.floor for one in namesakes))
@@ -108,11 +109,12 @@ class WorkQueues:
         if live.mark is None and not limits.is_work_queue:
             return
         mark = self._mark(live)
-        if mark.keep_for != limits.keep_for:
+        if mark.keep_for != limits.keep_for or mark.keeps_for_all != limits.keeps_for_all:
             durables = self._advance(live)
             for name in sorted(set(mark.keep_for).difference(limits.keep_for, (one.name for one in durables))):
                 self._log_given_up(live, name, mark.seq, "was removed from keep_for")
             mark.keep_for = limits.keep_for
+            mark.keeps_for_all = limits.keeps_for_all
             self._save(live)
         elif mark.is_unsaved:
             self._save(live)
@@ -124,7 +126,7 @@ class WorkQueues:
         mark = self._mark(live)
         durables = self._advance(live, name)
         sent = [one.sent_to for one in durables if one.name == name]
-        is_awaited = not sent and is_service(name, mark.keep_for) and is_waiting(durables, mark.keep_for)
+        is_awaited = not sent and is_service(name, mark) and is_waiting(durables, mark.keep_for)
         awaited = sorted(set(mark.keep_for).difference(one.name for one in durables))
         if any(one.name == name and one.client_id for one in durables):
             mark.checked_id = subscription_id
@@ -199,6 +201,7 @@ class WorkQueues:
             return QueueMark(keep_for=configured, proposed=QueueMark().encode())
         mark = recorded_mark(self.state, channel)
         mark.keep_for = recorded_keep_for(channel, configured)
+        mark.keeps_for_all = recorded_fields(channel).get("keeps_for_all", False)
         if mark.seq > channel.last_seq:  # a repair has dropped the newest messages, so their sequences are used again
             mark.seq = channel.last_seq
             mark.is_unsaved = True
@@ -314,5 +317,5 @@ def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:
 
 def _note_deletion(mark: QueueMark, durable: Durable) -> None:
     mark.note_sent(durable.name, durable.sent_to)
-    if is_service(durable.name, mark.keep_for):
+    if is_service(durable.name, mark):
         mark.sent_to = max(mark.sent_to, durable.sent_to)

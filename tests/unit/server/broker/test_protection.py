@@ -117,3 +117,21 @@ def test_a_reload_during_a_promotion_does_not_confirm_the_limits_that_it_replace
         monkeypatch.setattr(Channels, "recover", reload_and_recover)
         elect(leader, OUTDATED)
         assert leader.channel("foo").count == 3
+
+
+@pytest.mark.parametrize("elected", [[(), ("audit",)], [("audit",), ()], [(), ("audit",), ("audit",)]])
+def test_every_durable_is_a_service_if_either_side_lists_none(elected):
+    """B478."""
+    first, *later = (StoreLimits(remove_acked=True, keep_for=names) for names in elected)
+    with leading(limits=first) as leader:
+        me = leader.client()
+        audit = me.subscribe("foo", "in.audit", durable="audit")
+        me.subscribe("foo", "in.mail", durable="mail")
+        me.publish("foo", 2)
+        leader.feed(me.ack_bytes(audit, 1, 2))
+        leader.loop.move(1)
+        for limits in later:
+            elect(leader, limits)
+        me.end("unsub", "foo", "in.mail")
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 2
