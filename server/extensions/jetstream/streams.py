@@ -125,7 +125,8 @@ async def find_or_create(
     `creating` holds the names of the streams that are being created. A NATS cluster may accept two concurrent requests
     for one name.
     """
-    if destination.subject == destination.channel and reserved.refuses(destination.subject):
+    prefix = destination.subject.removesuffix(destination.channel).encode()
+    if not prefix.startswith(reserved.PREFIXES) and reserved.refuses(destination.subject):
         raise JetStreamError(f'the subject "{destination.subject}" is reserved: set jetstream.prefix')
     candidates, free = destination.candidates(bound), []
     for name in candidates:
