@@ -12,7 +12,7 @@ from hashlib import blake2b
 from typing import Final, Self
 
 MARK_KEY: Final = "queue.mark"
-"""A JSON array of `seq`, `unchecked_to`, `checked_id` and `sent_by_name`. Later releases may append to it."""
+"""A JSON array of `seq`, `unchecked_to`, `checked_id`, `epoch` and `sent_by_name`. Later releases may append."""
 
 UNSUBSCRIBED_KEY: Final = "queue.unsubscribed"
 """The digests in `unsubscribed`, separated by spaces."""
@@ -49,6 +49,8 @@ class QueueMark:
     """Up to this sequence, a durable that an earlier release created may have skipped jobs of another with its name."""
     checked_id: int = 0
     """`unchecked_to` accounts for the durables up to this subscription ID."""
+    epoch: int = 0
+    """The channel's ownership epoch in which `checked_id` is valid."""
     keep_for: tuple[str, ...] = ()
     """The setting under which the mark has been moving. Not persisted."""
     keeps_for_all: bool = False
@@ -62,7 +64,9 @@ class QueueMark:
     def decode(cls, values: Mapping[str, bytes], *, trusts_position: bool) -> Self:
         mark = cls()
         if MARK_KEY in values:
-            mark.seq, mark.unchecked_to, mark.checked_id, mark.sent_by_name, *_ = json.loads(values[MARK_KEY])
+            mark.seq, mark.unchecked_to, mark.checked_id, mark.epoch, mark.sent_by_name, *_ = json.loads(
+                values[MARK_KEY]
+            )
         position, mark.sent_to = map(int, values.get(POSITION_KEY, b"0 0").split())
         if trusts_position:
             mark.seq = max(mark.seq, position)
@@ -72,7 +76,9 @@ class QueueMark:
 
     def encode(self) -> dict[str, bytes]:
         return {
-            MARK_KEY: json.dumps([self.seq, self.unchecked_to, self.checked_id, self.sent_by_name]).encode(),
+            MARK_KEY: json.dumps(
+                [self.seq, self.unchecked_to, self.checked_id, self.epoch, self.sent_by_name]
+            ).encode(),
             UNSUBSCRIBED_KEY: " ".join(self.unsubscribed[-UNSUBSCRIBED_MAX:]).encode(),
             POSITION_KEY: b"%d %d" % (self.seq, self.sent_to),
         }

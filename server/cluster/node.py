@@ -113,6 +113,8 @@ class ClusterNode:
         assert self._node is not None
         digests = {member.node_id: info.settings_digest for member, info in self._node.peer_infos().items()}
         others = [digests.get(one) for one in self._node.statistics().members if one != self._data.node_id]
+        if not others and self._data.store.state.restored_ns and set(self._options.peers) - {self._data.node_id}:
+            return was_reloaded  # a restored node is alone until its peers join, so nobody has agreed yet
         return are_confirmed(self._limits_digest, others, was_reloaded=was_reloaded)
 
     async def connect(self) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -387,6 +388,31 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
             await wait_stored(third, "jobs", 1, last=3)
             await publish_numbered(client, "jobs", 1)
             await wait_problem(outdated, "settings_inherited", is_listed=False)
+
+
+async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(tmp_path: Path) -> None:
+    """B478: the restored node is the only member at first, but has peers."""
+    path, backup = tmp_path / "stan.conf", tmp_path / "backup"
+    options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT)
+    with ThreeNodes(cluster_id="test-cluster", options=options) as nodes:
+        async with Clients(nodes.url) as clients:
+            node = nodes.wait_leader()
+            await publish_numbered(await clients.connect(), "jobs", 3)
+        for one in nodes.nodes.values():
+            one.stop()
+        assert in_process("backup", "--survivor", "--dir", str(node.directory), str(backup)).status == 0
+        shutil.rmtree(node.directory)
+        shutil.rmtree(node.log_path)
+        place = "--dir", str(node.directory), "--node-id", node.node_id, "--log-path", str(node.log_path)
+        assert in_process("restore", str(backup), "--clustered", *place).status == 0
+        configure(path, "", PATIENT, "max_msgs: 1")
+        node.monitoring_port = free_port()
+        node.spawn()
+        node.wait_for_log("keeping the earlier settings")
+        await wait_problem(node, "settings_inherited")
+        await wait_stored(node, "jobs", 3, last=3)
+        await reload(node)
+        await wait_stored(node, "jobs", 1, last=3)
 
 
 async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:

@@ -119,7 +119,7 @@ class WorkQueues:
         elif mark.is_unsaved:
             self._save(live)
         if not limits.is_work_queue:
-            live.mark = None  # rule 2 no longer applies, so `_load` must check the durables if it becomes a queue again
+            live.mark = None  # rule 2 does not apply, so `_load` must check the durables if it becomes a queue again
 
     def begin(self, live: LiveChannel, name: str, subscription_id: int, requested: int) -> tuple[int, int]:
         """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
@@ -196,15 +196,19 @@ class WorkQueues:
 
     def _load(self, live: LiveChannel) -> QueueMark:
         configured = self.channels.limits_of(live.name).keep_for
+        epoch = self.state.epoch_of(live.name)
         channel = self.state.channels_by_id.get(live.channel_id)
         if channel is None:
-            return QueueMark(keep_for=configured, proposed=QueueMark().encode())
+            return QueueMark(epoch=epoch, keep_for=configured, proposed=QueueMark().encode())
         mark = recorded_mark(self.state, channel)
         mark.keep_for = recorded_keep_for(channel, configured)
         mark.keeps_for_all = recorded_fields(channel).get("keeps_for_all", False)
         if mark.seq > channel.last_seq:  # a repair has dropped the newest messages, so their sequences are used again
             mark.seq = channel.last_seq
             mark.is_unsaved = True
+        if mark.epoch != epoch:  # a channel move renumbers the subscriptions
+            mark.epoch = epoch
+            mark.checked_id = 0
         names: set[str] = set()
         for number in sorted(channel.subscription_ids):
             record = self.state.subscriptions[number]
@@ -253,7 +257,7 @@ class WorkQueues:
         applied = [] if channel is None else self.state.consumers_of(channel)
         candidates: list[Record | Subscribe] = [*applied, *self.unapplied.new_consumers(live.channel_id)]
         wanted = {name, *mark.keep_for}
-        needs_others = not mark.keep_for
+        needs_others = not mark.keep_for or mark.keeps_for_all
         found: dict[tuple[str, str], Durable] = {}
         for one in candidates:
             if not (needs_others or full_name(one) in wanted):

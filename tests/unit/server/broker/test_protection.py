@@ -135,3 +135,16 @@ def test_every_durable_is_a_service_if_either_side_lists_none(elected):
         me.end("unsub", "foo", "in.mail")
         leader.loop.move(3)
         assert leader.channel("foo").count == 2
+
+
+def test_an_unlisted_service_of_combined_settings_holds_the_mark():
+    """B478."""
+    with leading(limits=StoreLimits(remove_acked=True)) as leader:
+        me = leader.client()
+        audit = me.subscribe("foo", "in.audit", durable="audit")
+        me.subscribe("foo", "in.mail", durable="mail")
+        me.publish("foo", 2)
+        elect(leader, StoreLimits(remove_acked=True, keep_for=("audit",)))
+        me.ack(audit, 1, 2)
+        me.end("unsub", "foo", "in.audit")
+        assert leader.leadership.components.channels.by_name["foo"].mark.seq == 0

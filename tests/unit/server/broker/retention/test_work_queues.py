@@ -284,3 +284,18 @@ def test_a_request_does_not_read_the_acks_of_every_other_service():
         me.subscribe("foo", "in", **SERVICE)
         me.end("unsub", "foo", "in")
         assert queues.flush_acks.call_count <= 3
+
+
+def test_subscription_ids_of_another_cluster_group_do_not_vouch_for_a_namesake(monkeypatch):
+    with leading(limits=limits()) as leader:
+        old = leader.client("old")
+        old.subscribe("foo", "in.old", **SERVICE)
+        old.publish("foo", 2)
+        with monkeypatch.context() as earlier:
+            earlier.setattr(WorkQueues, "begin", lambda *arguments: (arguments[-1], 0))
+            leader.client("skips").subscribe("foo", "in.skips", **SERVICE)
+        moved = QueueMark(checked_id=1000, epoch=7).encode()[MARK_KEY]
+        propose(leader, SetExtensionState(leader.channel("foo").channel_id, MARK_KEY, moved))
+        restart(leader)
+        old.end("unsub", "foo", "in.old")
+        assert owners(leader) == ["old", "skips"]
