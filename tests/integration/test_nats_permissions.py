@@ -106,7 +106,7 @@ async def test_listed_permissions_are_enough_for_cluster_groups(tmp_path):
 
 async def test_listed_permissions_are_enough_for_mirrors_and_sources(tmp_path):
     """O247, O249: a channel's name does not lead a mirror to a reserved subject."""
-    publish = [*LISTED["publish"], *JETSTREAM, "foo"]
+    publish = [*LISTED["publish"], *JETSTREAM, "foo", "$KV.jobs"]
     settings = 'jetstream { mirror: [">"], source: ["copy=foo"] }'
     with (
         without_violations(publish=publish, settings=f'jetstream {{ store_dir: "{tmp_path}" }}') as nats,
@@ -114,7 +114,7 @@ async def test_listed_permissions_are_enough_for_mirrors_and_sources(tmp_path):
     ):
         async with await RawClient.connect(nats.url, "app", cluster_id="C") as client:
             durable = await client.subscribe("foo", durable_name="d", auto_ack=False)
-            for channel in ("foo", "foo", "$JS.API.STREAM.DELETE.foo"):
+            for channel in ("foo", "foo", "$KV.jobs", "$JS.API.STREAM.DELETE.foo"):
                 assert (await client.publish(channel, b"x")).error == ""
             await durable.take(2)
             durable.ack(2)
@@ -122,6 +122,7 @@ async def test_listed_permissions_are_enough_for_mirrors_and_sources(tmp_path):
             await copy.take(2, timeout_s=30)
         server.wait_for_log('"$JS.API.STREAM.DELETE.foo" is reserved')
         await admin(nats, "jetstream", "verify", "foo")
+        await admin(nats, "jetstream", "verify", "$KV.jobs")
         await admin(nats, "jetstream", "move-durable", "foo", "d", "--yes")
 
 

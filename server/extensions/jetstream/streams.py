@@ -126,7 +126,9 @@ async def find_or_create(
     for one name.
     """
     prefix = destination.subject.removesuffix(destination.channel).encode()
-    if not prefix.startswith(reserved.PREFIXES) and reserved.refuses(destination.subject):
+    # A mirror cannot write to a bucket, because JetStream refuses a stream whose subject overlaps with the bucket's.
+    is_harmless = destination.subject.startswith(("$KV.", "$O.", "$OBJ."))
+    if not (is_harmless or prefix.startswith(reserved.PREFIXES)) and reserved.refuses(destination.subject):
         raise JetStreamError(f'the subject "{destination.subject}" is reserved: set jetstream.prefix')
     candidates, free = destination.candidates(bound), []
     for name in candidates:
