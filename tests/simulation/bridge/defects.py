@@ -4,7 +4,7 @@ from typing import Any
 
 from server.admin.jetstream import status
 from server.broker.channels import Copier
-from server.broker.retention import acked, holds
+from server.broker.retention import holds, work_queues
 from server.extensions.jetstream import position_channel, streams
 from server.extensions.jetstream.binding import Binding
 from server.extensions.jetstream.consumer_plans import Position
@@ -84,7 +84,7 @@ DEFECTS |= {
     ),
     "acks_overtake_the_mirror": Defect(
         "remove_acked does not wait for the mirror",
-        lambda: [(acked, "oldest_hold", _skip_mirror)],
+        lambda: [(work_queues, "oldest_hold", _skip_mirror)],
         "outage_of_a_work_queue",
         ("B471",),
     ),

@@ -78,6 +78,7 @@ def test_malformed_exception_is_refused(tmp_path: Path, old: str, new: str, erro
 
 
 @pytest.mark.parametrize("part", ["libraries", "image"])
+@pytest.mark.slow  # it needs mktemp
 def test_expired_exception_fails_the_audit(tmp_path: Path, part: str) -> None:
     done = audit(tmp_path, part, ENTRY.replace("9999", "0001"))
     assert (done.returncode, done.stdout) == (1, "")
@@ -91,6 +92,7 @@ def test_pip_audit_gets_only_the_exceptions_for_libraries(tmp_path: Path) -> Non
     assert done.stdout.endswith("requirements.lock --ignore-vuln=TEST-2\n")
 
 
+@pytest.mark.slow  # it needs mktemp
 def test_every_image_is_scanned_with_the_exceptions_even_after_a_finding(tmp_path: Path) -> None:
     done = audit(tmp_path, "image", ENTRY)
     rule = {"vulnerability": "TEST-1", "include-aliases": True, "package": {"name": r"libstdc\+\+6"}}

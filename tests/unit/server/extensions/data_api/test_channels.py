@@ -190,7 +190,7 @@ def test_operations_before_a_deletion_succeed_and_those_after_it_are_refused(lea
     leader.log.apply_next()
     leader.loop.run()
     assert answers(leader) == [{"result": {"messages": 5, "subscriptions": 0}}]
-    assert [ack.error for ack in leader.pub_acks()] == [responses.CHANNEL_IS_BEING_DELETED, "", ""]
+    assert [ack.error for ack in leader.pub_acks()] == ["", "", responses.CHANNEL_IS_BEING_DELETED]
     assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == ""
     assert leader.answer("r.sub.late", pb.SubscriptionResponse).error == responses.CHANNEL_IS_BEING_DELETED
     assert leader.seqs("in") == []
