@@ -24,7 +24,6 @@ from store.entries.operations import CloseClient, Limits
 from store.errors import CorruptionError
 from store.lmdb import layout, records
 from store.lmdb.batch import collect
-from store.lmdb.check import check_structure
 from store.lmdb.environment import (
     DATA_FILE,
     Environment,
@@ -36,6 +35,7 @@ from store.lmdb.environment import (
 )
 from store.lmdb.load import load
 from store.lmdb.placement import check_place
+from store.lmdb.structure import check_structure
 from store.machine import clients, queue_groups
 from store.machine.channel_parts import note_all_changed
 from store.machine.state import Channel, State

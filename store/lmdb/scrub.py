@@ -18,9 +18,9 @@ from store.errors import CorruptionError, StoreError
 from store.files.system import open_file, set_direct
 from store.files.volume import wait_until_thawed
 from store.lmdb import layout, records, stored
-from store.lmdb.check import check_structure
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.pages import FREE_LIST, Pages
+from store.lmdb.structure import check_structure
 from store.machine.state import Channel
 
 STEP_BYTES: Final = 1024 * 1024

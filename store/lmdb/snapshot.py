@@ -24,7 +24,7 @@ from store.errors import EncryptionKeyError, IdentityError, StoreError, WriteErr
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import MOVES_OPEN_FILES, open_file, sync_directory
 from store.lmdb import layout, records, stored
-from store.lmdb.check import check_blocks, check_structure
+from store.lmdb.check import check_blocks
 from store.lmdb.conversion import compact, convert, data_key_ids
 from store.lmdb.environment import (
     DATA_FILE,
@@ -40,6 +40,7 @@ from store.lmdb.environment import (
     wrapped_keys,
 )
 from store.lmdb.load import load
+from store.lmdb.structure import check_structure
 from store.machine.state import State
 
 logger = logging.getLogger(__name__)

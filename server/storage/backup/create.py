@@ -39,9 +39,10 @@ from store.errors import CorruptionError as StoreCorruptionError
 from store.files.directory import is_in_use
 from store.files.system import sync_directory
 from store.files.temporary import TemporaryDirectory
-from store.lmdb.check import check_file, check_structure
+from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.live import copy_live, read_applied
+from store.lmdb.structure import check_structure
 
 DIRECTORY_PREFIX: Final = ".stan-backup-"
 

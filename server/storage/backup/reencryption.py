@@ -29,7 +29,6 @@ from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import SNAPSHOT_DIRECTORY, DataDirectory
 from store.lmdb import layout
-from store.lmdb.check import check_structure
 from store.lmdb.conversion import compact, convert
 from store.lmdb.environment import (
     DATA_FILE,
@@ -42,6 +41,7 @@ from store.lmdb.environment import (
 )
 from store.lmdb.records import decode_applied
 from store.lmdb.stored import PLAIN_ID
+from store.lmdb.structure import check_structure
 from store.sql.conversion import convert as convert_tables
 
 

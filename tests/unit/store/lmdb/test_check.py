@@ -4,8 +4,8 @@ import random
 
 from lmdb.verify import verify
 
-from store.lmdb.check import check_structure
 from store.lmdb.environment import open_handle
+from store.lmdb.structure import check_structure
 
 
 def test_free_list_record_with_a_spare_page_is_not_damage(tmp_path):

@@ -6,10 +6,10 @@ import pytest
 
 from store.files.system import allocated_bytes
 from store.lmdb import layout, reclaiming
-from store.lmdb.check import check_structure
 from store.lmdb.compaction import Compaction
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.reclaiming import FreePages
+from store.lmdb.structure import check_structure
 from tests.support.tiers import slow
 from tests.unit.store.builders import opened
 from tests.unit.store.lmdb.test_compaction import MB, apply, digest, file_names, finish, mostly_deleted
