@@ -54,6 +54,13 @@ def check_file(path: Path, keyring_of: Callable[[bytes | None], Keyring | None] 
     return CheckedFile(environment.identity, state, index, term)
 
 
+def check_records(path: Path) -> None:
+    """Verify the data file at `path` as `check_file` does, except for its blocks of messages."""
+    check_structure(path)
+    with translate_errors(str(path)), open_handle(path, is_read_only=True) as handle:
+        load(environment_of(handle, str(path), lambda _: None, is_synced=False))
+
+
 def check_blocks(environment: Environment, state: State) -> None:
     """Verify each block's checksum, and that each channel's blocks cover its sequences exactly once."""
     path = environment.data_path
