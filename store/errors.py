@@ -12,6 +12,7 @@
     ├── DecryptionError               operator: data is damaged or was encrypted with another key
     ├── EncryptedSourceError          operator: messages to import are encrypted, and no key matches
     ├── CorruptionError               operator: stored data is damaged
+    │   ├── DamagedBlockError         skip or repair: the other blocks can still be read
     │   └── UnreadableError           retry: the database is not responding
     ├── GapError                      skip: rows were deleted from a standalone server's database
     ├── NotLoadedError                retry: the messages are still being read from the database
@@ -132,6 +133,14 @@ class CorruptionError(StoreError):
     def __init__(self, where: str, expected: str, found: str) -> None:
         super().__init__(f"{where} is damaged: expected {expected}, found {found}")
         self.where, self.expected, self.found = where, expected, found
+
+
+class DamagedBlockError(CorruptionError):
+    """A block of a file store is unreadable. The channel's next block begins with `next_seq`, which is 0 if none."""
+
+    def __init__(self, where: str, cause: CorruptionError, next_seq: int) -> None:
+        super().__init__(where, cause.expected, cause.found)
+        self.next_seq = next_seq
 
 
 class UnreadableError(CorruptionError):

@@ -19,9 +19,8 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
 
 from store.constants import (
     PENDING_MAX_BYTES,
@@ -33,7 +32,7 @@ from store.constants import (
     WRITE_DUE_BYTES,
 )
 from store.encryption.operator_key import OperatorKey
-from store.entries.entry import decode, decode_own
+from store.entries.entry import EncodedEntry, decode, decode_own
 from store.entries.operations import Operation
 from store.errors import InvariantError, StoreError
 from store.files.directory import DataDirectory, private_directory
@@ -45,40 +44,17 @@ from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.scrub import Position, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.lmdb.transaction import Patch
-from store.machine import cluster, owners
+from store.machine import cluster, owners, recounts
 from store.machine.apply import apply_entry
-from store.machine.limits import lengths_at
+from store.machine.limits import lengths_at, remove_before
 from store.machine.reading import ChannelReader
-from store.machine.state import Channel, Result, State
+from store.machine.state import Channel, Result, State, free_gradually
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
 from store.persistence.loader import Loader, SlowReader
 from store.persistence.writer import Writer
 
 logger = logging.getLogger(__name__)
-
-
-class EncodedEntry(Protocol):
-    """A committed log entry. An entry without data is the no-op with which a leader starts its term."""
-
-    @property
-    def index(self) -> int:
-        """The entry's position in the log, starting at 1."""
-
-    @property
-    def term(self) -> int: ...
-
-    @property
-    def data(self) -> memoryview:
-        """The entry's content: serialized operations (see `store.entries.entry.encode`), or a Raft configuration."""
-
-    @property
-    def is_configuration(self) -> bool:
-        """True if `data` is a Raft configuration, which is opaque to the store."""
-
-    @property
-    def encoded_from(self) -> object:
-        """The operations serialized in `data`, or None unless this process created the entry. Saves decoding them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +90,8 @@ class Store:
         is_commit_point: bool = False,
     ) -> None:
         self.is_commit_point = is_commit_point
+        self.on_damage: Callable[[], None] = lambda: None
+        """Called when a read or a removal meets damaged messages. It must not use the store."""
         self._tail_max_bytes = tail_max_bytes
         self._pending_max_bytes = pending_max_bytes
         self._due_bytes = min(WRITE_DUE_BYTES, pending_max_bytes // 2)
@@ -121,7 +99,7 @@ class Store:
         self._callbacks = callbacks
         self._is_failure_reported = False
         self._broken: BaseException | None = None
-        self._is_closed = False
+        self._is_closed = self._is_step_posted = False
         self._thread_id: int | None = None
         self._slow_reader: SlowReader | None = None
         self._loader: Loader | None = None
@@ -179,6 +157,8 @@ class Store:
             for entry in entries:
                 results.append(self._apply_one(entry))
                 has_backlog = self._writer.is_idle and self._collect_part()
+            if self.state.recounts:
+                self._recount()
         except BaseException as error:
             self._broken = error
             raise
@@ -289,6 +269,7 @@ class Store:
         if self._slow_reader is not None:
             self._loader = Loader(self._slow_reader, self._callbacks.post)
         self._reading = ChannelReader(self._loader or self._backend)
+        self._reading.on_damage = lambda: self.on_damage()  # noqa: PLW0108  the owner sets it later
 
     @property
     def pending_bytes(self) -> int:
@@ -316,9 +297,7 @@ class Store:
 
         Return `last_seq + 1` if there is no further block. Raises CorruptionError.
         """
-        recent = channel.tail.oldest()
-        end = channel.last_seq + 1 if recent is None or recent.first_seq <= seq else recent.first_seq
-        return min((self._loader or self._backend).next_block(channel.channel_id, seq) or end, end)
+        return channel.gap_at(seq, (self._loader or self._backend).next_block(channel.channel_id, seq)).stop
 
     def first_message_at_or_after(self, channel: Channel, timestamp_ns: int) -> int:
         """Return the first sequence with a timestamp >= `timestamp_ns`, or `last_seq + 1` if none (B220, B221)."""
@@ -351,6 +330,28 @@ class Store:
         assert isinstance(self._backend, LmdbBackend)
         self._backend.patch(patch)
         self.resume_work()
+
+    def remove_before(self, channel: Channel, first_seq: int) -> None:
+        """Remove messages that another member has removed. A committed entry has caused that, so this needs none."""
+        remove_before(self.state, channel, min(first_seq, channel.last_seq + 1), self._backend)
+        self.resume_work()
+
+    def _recount(self) -> None:
+        """Take a step in each recount, up to the first that needs more, and schedule the next step."""
+        self.on_damage()
+        for channel_id in list(self.state.recounts):
+            if recounts.step(self.state, self.state.channels_by_id[channel_id], self._backend):
+                if not self._is_step_posted:
+                    self._is_step_posted = True
+                    self._callbacks.post(self._continue_recount)
+                break
+        for channel_id, recount in self.state.recounts.items():
+            if recount.gaps:
+                self._reading.note_unreadable(channel_id, recount.gaps[0].start)
+
+    def _continue_recount(self) -> None:
+        self._is_step_posted = False
+        self._process_events()
 
     @property
     def fence(self) -> Fence:
@@ -408,7 +409,7 @@ class Store:
         except BaseException as error:
             self._broken = error
             raise
-        threading.Thread(target=_free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
+        threading.Thread(target=free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
         self._start_from(backend, prepared.state, prepared.index, prepared.term)
         self._reported_index = prepared.index - 1
         self._wake()
@@ -464,7 +465,13 @@ class Store:
         """
         if self._collect_part() or not self._writer.is_idle:
             return
-        if self._index > self._written_index or self._backend.has_background_work:
+        changes = self.state.changes
+        if (
+            self._index > self._written_index
+            or changes.trimmed
+            or changes.recounts
+            or self._backend.has_background_work
+        ):
             transaction = self._backend.collect(self.state, self._index, self._term)
             self._written_index = self._index
             self._writing_bytes = transaction.block_bytes
@@ -505,6 +512,8 @@ class Store:
             self._is_failure_reported = True
             self._callbacks.on_fatal(self._writer.failure)
         if self._broken is None:
+            if self.state.recounts:
+                self._recount()
             self._submit_changes()
 
     def _take_events(self) -> None:
@@ -528,15 +537,6 @@ class Store:
         if self._is_closed or self._broken is not None:
             condition = "closed" if self._is_closed else f"broken: {self._broken!r}"
             raise StoreError(f"the store is {condition}") from self._broken
-
-
-def _free_gradually(state: State) -> None:
-    """Free a replaced state one record at a time. Freeing a large state at once would stall all threads."""
-    for channel in state.channels.values():
-        state.tail.drop_all(channel.tail)
-    for mapping in (getattr(state, field.name) for field in fields(state) if field.default_factory is dict):
-        while mapping:
-            mapping.popitem()
 
 
 def open_store(  # noqa: PLR0913 - independent keyword arguments

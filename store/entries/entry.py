@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import chain, groupby, starmap
 from operator import attrgetter, itemgetter
-from typing import Final, get_args
+from typing import Final, Protocol, get_args
 
 from google.protobuf.message import DecodeError
 
@@ -36,6 +36,29 @@ _SIZE_IN_ROW: Final = itemgetter(3)
 
 _TIMELESS: Final = frozenset((Append, Progress, GroupProgress))
 """Frequent operations that need no timestamp. For an entry of only these, the leader skips decoding the timestamp."""
+
+
+class EncodedEntry(Protocol):
+    """A committed log entry. An entry without data is the no-op with which a leader starts its term."""
+
+    @property
+    def index(self) -> int:
+        """The entry's position in the log, starting at 1."""
+
+    @property
+    def term(self) -> int: ...
+
+    @property
+    def data(self) -> memoryview:
+        """The entry's content: serialized operations (see `store.entries.entry.encode`), or a Raft configuration."""
+
+    @property
+    def is_configuration(self) -> bool:
+        """True if `data` is a Raft configuration, which is opaque to the store."""
+
+    @property
+    def encoded_from(self) -> object:
+        """The operations serialized in `data`, or None unless this process created the entry. Saves decoding them."""
 
 
 @dataclass(slots=True)

@@ -6,12 +6,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 import lmdb
 
 from store.encryption.keyring import received_keyring
 from store.entries import block
-from store.errors import CorruptionError, StoreError
+from store.errors import CorruptionError, DamagedBlockError, StoreError
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb import layout, placement, records, stored
 from store.lmdb.archiver import Archiver
@@ -21,11 +22,14 @@ from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.load import load
 from store.lmdb.scrub import Position, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
-from store.lmdb.transaction import Patch, write, write_patch
+from store.lmdb.transaction import Floors, Patch, write, write_patch
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 
 logger = logging.getLogger(__name__)
+
+PROBE_MESSAGES: Final = 1000
+"""The number of messages that count as unreadable if a damaged page hides where the next block begins."""
 
 
 class LmdbReader:
@@ -63,14 +67,17 @@ class LmdbReader:
 
     @contextmanager
     def _reading(self, channel_id: int, seq: int) -> "Iterator[lmdb.Cursor[memoryview]]":
-        """Yield a cursor on the block that should contain `seq`, and name the message in any CorruptionError."""
-        with translate_errors(self._environment.data_path), self._cursor() as cursor:
-            try:
+        """Yield a cursor on the block that should contain `seq`, and report any damage as a DamagedBlockError."""
+        try:
+            with translate_errors(self._environment.data_path), self._cursor() as cursor:
                 if not placement.find(cursor, channel_id, seq)[0]:
                     raise CorruptionError("block", "a block", "none")  # noqa: TRY301
                 yield cursor
-            except CorruptionError as error:
-                raise CorruptionError(f"channel {channel_id}, sequence {seq}", error.expected, error.found) from error
+        except CorruptionError as error:
+            next_seq = seq + PROBE_MESSAGES
+            with suppress(CorruptionError):
+                next_seq = self.next_block(channel_id, seq)
+            raise DamagedBlockError(f"channel {channel_id}, sequence {seq}", error, next_seq) from error
 
     def _name(self, channel_id: int) -> str:
         """Return the channel's stored name, unverified: a damaged one merely fails to confirm a block."""
@@ -114,6 +121,8 @@ class LmdbReader:
                 value = cursor.value()
                 if is_plain := value[:4] != stored.SEALED:
                     self._block(cursor, channel_id, seq, name, needs_payloads=False)
+                else:
+                    stored.verify(b"", bytes(value), None)
                 number, size = stored.sizes(value)
                 seq += number
                 cursor.next()
@@ -173,6 +182,7 @@ class LmdbBackend(LmdbReader):
         self._peak_bytes = environment.usage(self._view).file_bytes
         self._compacted_view: lmdb.Transaction[memoryview] | None = None
         self._patches: list[Patch] = []
+        self._floors: Floors = {}
         self._at_path: SharedEnvironment | None = self._shared
         """The environment whose file has the data file's name. It is None while that file is being replaced."""
 
@@ -203,7 +213,7 @@ class LmdbBackend(LmdbReader):
         def commit() -> None:
             if replace_file is not None:
                 replace_file()
-            message_keys = write(environment, batch, archiver)
+            message_keys = write(environment, batch, archiver, self._floors)
             patched = [write_patch(environment, patch) for patch in patches]
             self._renew_view()
             for patch, keys in zip(patches, patched, strict=True):

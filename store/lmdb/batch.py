@@ -139,6 +139,7 @@ def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, bytes,
     kinds: tuple[tuple[set[int], Mapping[int, object], Callable[..., bytes], bytes, bytes], ...] = (
         (changes.channels, state.channels_by_id, records.encode_channel, layout.CHANNELS, b""),
         (changes.limits, state.channels_by_id, records.encode_leader_limits, layout.META, layout.LIMITS_KEY),
+        (changes.recounts, state.recounts, lambda _: b"1", layout.META, layout.RECOUNT_KEY),
         (changes.closed, state.closed.pages, bytes, layout.META, layout.CLOSED_KEY),
         (changes.subscriptions, state.subscriptions, subscribers.encode_subscription, layout.SUBSCRIPTIONS, b""),
         (changes.progress, state.subscriptions, subscribers.encode_progress, layout.PROGRESS, b""),

@@ -6,6 +6,7 @@
 | meta | `archived` and u64 channel ID | record: first sequence that is not yet archived, u64 |
 | meta | `limits` and u64 channel ID | record: limits that only the leader enforces |
 | meta | `extension` and u64 channel ID | record: the channel's extension state |
+| meta | `recount` and u64 channel ID | record: a flag that the channel's size must be measured again |
 | meta | `closed` and u64 page number | record: digests of closed client connections |
 | channels, clients, subscriptions, progress, groups, group_progress | u64 big-endian ID (clients: number) | record |
 | messages | u64 channel ID, u64 first sequence, both big-endian | block |
@@ -44,8 +45,11 @@ EXTENSION_KEY: Final = b"extension"
 
 CLOSED_KEY: Final = b"closed"
 
+RECOUNT_KEY: Final = b"recount"
+"""Key prefix of the flags in `State.recounts`. Earlier releases keep but ignore them, and a stale one is harmless."""
+
 SINGLE_KEYS: Final = (FORMAT_KEY, IDENTITY_KEY, APPLIED_KEY, CLUSTER_KEY, KEYS_KEY)
-KEY_PREFIXES: Final = (ARCHIVED_KEY, LIMITS_KEY, EXTENSION_KEY, CLOSED_KEY)
+KEY_PREFIXES: Final = (ARCHIVED_KEY, LIMITS_KEY, EXTENSION_KEY, CLOSED_KEY, RECOUNT_KEY)
 
 ID_KEY: Final = struct.Struct(">Q")
 MESSAGE_KEY: Final = struct.Struct(">QQ")

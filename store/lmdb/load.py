@@ -10,7 +10,7 @@ from store.errors import CorruptionError
 from store.lmdb import layout, records
 from store.lmdb.environment import Environment, meta_content, translate_errors
 from store.machine import extension_state, subscribers
-from store.machine.state import Channel, State
+from store.machine.state import Channel, Recount, State
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,17 +44,7 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
         index, term = records.decode_applied(meta_content(transaction, meta, layout.APPLIED_KEY, path))
         state = records.decode_cluster(meta_content(transaction, meta, layout.CLUSTER_KEY, path))
         _check_meta_keys(environment, transaction, on_damage)
-        for channel_id, content in _contents(environment, transaction, layout.CHANNELS, on_damage):
-            channel = records.decode_channel(channel_id, content)
-            state.channels[channel.name] = state.channels_by_id[channel_id] = channel
-        # Earlier releases leave the limits of deleted channels behind, and the next leader replaces damaged ones.
-        for channel_id, content in _contents(environment, transaction, layout.META, lambda _: None, layout.LIMITS_KEY):
-            if (owner := state.channels_by_id.get(channel_id)) is not None:
-                owner.limits = replace(owner.limits, by_leader=records.decode_leader_limits(content))
-        for channel_id, content in _contents(environment, transaction, layout.META, on_damage, layout.EXTENSION_KEY):
-            with _report_damage(on_damage):
-                if not extension_state.load(state, channel_id, content):
-                    raise CorruptionError(path, f"the channel {channel_id} of extension state", "none")
+        _load_channels(environment, transaction, state, on_damage)
         for number, content in _contents(environment, transaction, layout.CLIENTS, on_damage):
             state.add_client(subscribers.decode_client(number, content))  # ascending, so the newest record wins
         for number, content in _contents(environment, transaction, layout.META, on_damage, layout.CLOSED_KEY):
@@ -72,6 +62,27 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
         with _report_damage(on_damage):
             _refuse_orphans(progress, "subscription", path)
     return state, index, term
+
+
+def _load_channels(
+    environment: Environment, transaction: "lmdb.Transaction[bytes]", state: State, on_damage: OnDamage
+) -> None:
+    channels = state.channels_by_id
+    for channel_id, content in _contents(environment, transaction, layout.CHANNELS, on_damage):
+        channel = records.decode_channel(channel_id, content)
+        state.channels[channel.name] = channels[channel_id] = channel
+    # Earlier releases leave the limits of deleted channels behind, and the next leader replaces damaged ones.
+    for channel_id, content in _contents(environment, transaction, layout.META, lambda _: None, layout.LIMITS_KEY):
+        if channel_id in channels:
+            channel = channels[channel_id]
+            channel.limits = replace(channel.limits, by_leader=records.decode_leader_limits(content))
+    for channel_id, _ in _contents(environment, transaction, layout.META, on_damage, layout.RECOUNT_KEY):
+        if channel_id in channels:
+            state.recounts[channel_id] = Recount(channels[channel_id].first_seq)
+    for channel_id, content in _contents(environment, transaction, layout.META, on_damage, layout.EXTENSION_KEY):
+        with _report_damage(on_damage):
+            if not extension_state.load(state, channel_id, content):
+                raise CorruptionError(environment.data_path, f"the channel {channel_id} of extension state", "none")
 
 
 def _channel(state: State, channel_id: int, owned: str, path: str) -> Channel:

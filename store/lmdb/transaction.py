@@ -9,7 +9,7 @@ import logging
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 import lmdb
 
@@ -34,28 +34,42 @@ NEARLY_FULL_BYTES = 1024 * 1024
 The threshold is above 0 because ext4 cuts writes short while it still reports some free blocks.
 """
 
+Floors: TypeAlias = dict[int, int]
+"""The sequence below which a damaged page prevents the deletion of a channel's removed blocks, by channel ID."""
 
-def write(environment: Environment, batch: Batch, archiver: "Archiver | None" = None) -> list[bytes]:
+
+class _UndeletableError(lmdb.CorruptedError):
+    """A deletion has failed the transaction, and has raised its channel's floor."""
+
+
+def write(
+    environment: Environment, batch: Batch, archiver: "Archiver | None" = None, floors: Floors | None = None
+) -> list[bytes]:
     """Write and commit `batch`, and return the keys of the blocks that were stored or deleted.
 
     The commit is fsynced unless the LMDB environment was opened without fsync. With an archiver, blocks that limits
     have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
-    try:
-        return _write(environment, batch, archiver)
-    except lmdb.Error as error:  # LMDB reports a full disk as a generic I/O error
-        if environment.disk_free_bytes() < NEARLY_FULL_BYTES:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
-        raise
+    floors = {} if floors is None else floors
+    while True:
+        try:
+            return _write(environment, batch, archiver, floors)
+        except lmdb.Error as error:
+            if isinstance(error, _UndeletableError) and archiver is None:  # archiving cannot be repeated
+                logger.warning("leaving some removed messages in the store, because a page is damaged")
+            elif environment.disk_free_bytes() < NEARLY_FULL_BYTES:  # LMDB reports that as a generic I/O error
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
+            else:
+                raise
 
 
-def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") -> list[bytes]:
+def _write(environment: Environment, batch: Batch, archiver: "Archiver | None", floors: Floors) -> list[bytes]:
     databases = environment.databases
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
     environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
         messages = transaction.cursor(databases[layout.MESSAGES])
-        deleted = _delete_dead(messages, batch, batch.first_seqs) if archiver is None else []
+        deleted = _delete_dead(messages, batch, batch.first_seqs, floors) if archiver is None else []
         for name, items in batch.records.items():
             for key, record in items:
                 if record == REMOVED:
@@ -75,33 +89,45 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") 
         messages.putmulti(values)
         if archiver is not None:
             meta, keyring = databases[layout.META], environment.keyring
-            deleted = _delete_dead(messages, batch, archiver.archive(transaction, meta, messages, batch.ends, keyring))
+            first_seqs = archiver.archive(transaction, meta, messages, batch.ends, keyring)
+            deleted = _delete_dead(messages, batch, first_seqs, floors)
     return deleted + [key for key, _ in values]
 
 
-def _delete_dead(cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: list[tuple[int, int]]) -> list[bytes]:
+def _delete_dead(
+    cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: list[tuple[int, int]], floors: Floors
+) -> list[bytes]:
     """Delete the blocks of deleted channels, and those that limits have removed. Return their keys.
 
     `first_seqs` holds (channel ID, first sequence to keep) pairs.
     """
     deleted: list[bytes] = []
-    for channel_id in batch.deleted_channels:
-        deleted += _delete_below(cursor, channel_id, SEQ_MAX)
-    for channel_id, first_seq in first_seqs:
-        deleted += _delete_below(cursor, channel_id, first_seq)
+    for channel_id, first_seq in [(number, SEQ_MAX) for number in batch.deleted_channels] + first_seqs:
+        floor = floors.get(channel_id, 0)
+        try:
+            if floor < first_seq:
+                deleted += _delete_between(cursor, channel_id, floor, first_seq)
+        except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
+            floors[channel_id] = first_seq
+            raise _UndeletableError(str(error)) from error
     return deleted
 
 
-def _delete_below(cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int) -> list[bytes]:
-    """Delete the channel's blocks that end before `first_seq`. Return their keys."""
+def _delete_between(cursor: "lmdb.Cursor[memoryview]", channel_id: int, floor: int, first_seq: int) -> list[bytes]:
+    """Delete the channel's blocks from `floor` on that end before `first_seq`. Return their keys.
+
+    A block whose damaged count reaches beyond `first_seq` is left for the healer, and does not protect the later ones.
+    """
     deleted = []
-    key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, 0)) else b""
-    while key:
+    end = layout.MESSAGE_KEY.pack(channel_id, first_seq)
+    key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, floor)) else b""
+    while key and key < end:
         found_channel_id, block_first_seq = layout.MESSAGE_KEY.unpack(key)
-        if found_channel_id != channel_id or block_first_seq + stored.count(cursor.value()) > first_seq:
-            break
-        cursor.delete()
-        deleted.append(key)
+        if found_channel_id == channel_id and block_first_seq + stored.count(cursor.value()) <= first_seq:
+            cursor.delete()
+            deleted.append(key)
+        else:
+            cursor.next()
         key = bytes(cursor.key())
     return deleted
 

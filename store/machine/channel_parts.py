@@ -134,15 +134,18 @@ class Messages(Part):
         *("channel_id", "name", "first_seq", "last_seq", "total_bytes", "last_timestamp_ns"),
         *("tail", "head", "hidden"),
     )
-    indexes = ("channels", "channels_by_id", "tail")
-    changes = ("channels", "deleted", "trimmed", "blocks", "block_count", "block_bytes")
+    indexes = ("channels", "channels_by_id", "tail", "recounts")
+    changes = ("channels", "deleted", "trimmed", "recounts", "blocks", "block_count", "block_bytes")
 
     def note_changed(self, state: State, channel: Channel) -> None:
         state.changes.channels.add(channel.channel_id)
+        if channel.channel_id in state.recounts:
+            state.changes.recounts.add(channel.channel_id)
 
     def remove(self, state: State, channel: Channel) -> None:
         self.note_changed(state, channel)
         state.tail.drop_all(channel.tail)
+        state.recounts.pop(channel.channel_id, None)
         del state.channels[channel.name], state.channels_by_id[channel.channel_id]
         state.changes.deleted.append(channel)
 

@@ -3,7 +3,8 @@
 Pure, except that it reads the lengths of old messages from the backend.
 
 The count and size limits never remove the newest message, even if it exceeds `max_bytes` by itself. Only an Expire
-operation can remove it. Invariant: `Channel.total_bytes` is the exact size of the remaining messages.
+operation can remove it. Invariant: `Channel.total_bytes` is the exact size of the remaining messages, unless
+damage has hidden the sizes of removed ones. `store.machine.recounts` then restores it, and enforces the size limit.
 """
 
 from bisect import bisect_left
@@ -12,10 +13,11 @@ from itertools import accumulate
 
 from store.entries import block
 from store.entries.operations import Expire, SetLimits
+from store.errors import DamagedBlockError
 from store.machine import refusals
 from store.machine.handlers import applies
 from store.machine.reading import BlockReader
-from store.machine.state import Channel, HeadLengths, Refusal, Result, State
+from store.machine.state import Channel, HeadLengths, Recount, Refusal, Result, State
 
 
 def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
@@ -24,8 +26,11 @@ def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
     excess_count = count - limits.max_msgs if limits.max_msgs else 0
     excess_bytes = channel.counted_bytes - limits.max_bytes if limits.max_bytes else 0
     if (excess_count > 0 or excess_bytes > 0) and count > 1:
-        _remove(channel, excess_count, excess_bytes, channel.last_seq - 1, reader)
-        _record_trim(state, channel)
+        first_seq = channel.first_seq + excess_count
+        if channel.channel_id not in state.recounts:
+            remove(state, channel, excess_count, excess_bytes, channel.last_seq - 1, reader)
+        if channel.first_seq < first_seq:
+            remove_before(state, channel, first_seq, reader)
 
 
 @applies(SetLimits)
@@ -50,25 +55,43 @@ def expire(state: State, operation: Expire, reader: BlockReader) -> Result:
         return refusals.UNKNOWN_CHANNEL
     if operation.first_seq > channel.last_seq + 1:
         return Refusal(f"messages below {operation.first_seq} expire, the channel ends with {channel.last_seq}")
-    if operation.first_seq <= channel.first_seq:
-        return None
-    if operation.first_seq > channel.last_seq:
-        channel.first_seq = operation.first_seq
-        channel.total_bytes = 0
-    else:
-        _remove(channel, operation.first_seq - channel.first_seq, 0, operation.first_seq - 1, reader)
-    _record_trim(state, channel)
+    remove_before(state, channel, operation.first_seq, reader)
     return None
 
 
-def _remove(channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: BlockReader) -> None:
+def remove_before(state: State, channel: Channel, first_seq: int, reader: BlockReader) -> None:
+    """Remove the messages below `first_seq`, whether or not they are readable."""
+    if channel.first_seq <= channel.last_seq < first_seq:
+        channel.first_seq = first_seq
+        channel.total_bytes = 0
+        _record_trim(state, channel)
+    while channel.first_seq < first_seq:
+        remove(state, channel, first_seq - channel.first_seq, 0, first_seq - 1, reader)
+
+
+def remove(
+    state: State, channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: BlockReader
+) -> None:
     """Remove the oldest messages until at least `excess_count` messages and `excess_bytes` bytes are freed.
 
-    Works one block at a time, and never removes a sequence above `last`.
+    It never removes a sequence above `last`, and returns early at either end of a gap of unreadable sizes.
     """
+    recount = state.recounts.get(channel.channel_id)
+    if recount is not None and recount.gaps:
+        gap = recount.gaps[0]
+        if channel.first_seq in gap:
+            channel.first_seq = min(gap.stop, last + 1)
+        last = min(last, gap.start - 1)
     overhead = channel.limits.message_overhead
+    total_bytes = channel.total_bytes
     while (excess_count > 0 or excess_bytes > 0) and channel.first_seq <= last:
-        head = _head(channel, reader)
+        try:
+            head = _head(channel, reader)
+        except DamagedBlockError as error:
+            gap = channel.gap_at(channel.first_seq, error.next_seq)
+            state.recounts[channel.channel_id] = Recount(gap.stop, gaps=[gap])
+            state.changes.recounts.add(channel.channel_id)
+            break
         begin = channel.first_seq - head.first_seq
         available = min(head.last_seq, last) - channel.first_seq + 1
         number = min(max(excess_count, _count_to_free(head.ends, begin, excess_bytes, overhead, available)), available)
@@ -79,6 +102,9 @@ def _remove(channel: Channel, excess_count: int, excess_bytes: int, last: int, r
         excess_bytes -= freed + overhead * number
         if excess_count > available or excess_bytes > head.ends[-1]:  # otherwise the next block is probably the last
             excess_count, excess_bytes = _remove_blocks(channel, excess_count, excess_bytes, last, reader)
+    if recount is not None:
+        recount.measured_bytes -= total_bytes - channel.total_bytes
+    _record_trim(state, channel)
 
 
 def _remove_blocks(
@@ -150,3 +176,5 @@ def _record_trim(state: State, channel: Channel) -> None:
     state.tail.drop_before(channel.tail, channel.first_seq)
     state.changes.channels.add(channel.channel_id)
     state.changes.trimmed.add(channel.channel_id)
+    if channel.channel_id in state.recounts:
+        state.recounts[channel.channel_id].forget_before(channel.first_seq)

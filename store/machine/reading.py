@@ -14,7 +14,15 @@ from typing import Final, Protocol
 from store.constants import READ_CACHE_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
-from store.errors import CorruptionError, GapError, InvariantError, NotLoadedError, StoreError, UnreadableError
+from store.errors import (
+    CorruptionError,
+    DamagedBlockError,
+    GapError,
+    InvariantError,
+    NotLoadedError,
+    StoreError,
+    UnreadableError,
+)
 from store.machine.state import Channel
 
 SPLIT_OVERHEAD_BYTES: Final = 64
@@ -47,8 +55,8 @@ class BlockReader(BlockSource, Protocol):
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
         """Return the first sequence of a block that contains `seq`, and the byte lengths of its messages.
 
-        The state machine cannot continue without the result, so this method waits if the backend is unavailable. Raises
-        CorruptionError if the block is damaged or missing.
+        This method waits if the backend is unavailable. Raises DamagedBlockError if the state machine can continue
+        without the result, and otherwise CorruptionError.
         """
 
 
@@ -73,6 +81,7 @@ class ChannelReader:
         """Whether `messages` has been asked for a message that is older than the recent blocks in memory."""
         self.unreadable: dict[int, int] = {}
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
+        self.on_damage: Callable[[], None] = lambda: None
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
@@ -172,7 +181,19 @@ class ChannelReader:
         end = channel.last_seq + 1
         if channel.last_timestamp_ns < time_ns:
             return end
-        return search(range(channel.first_seq, end), time_ns, partial(self.timestamp_ns, channel))
+        found = search(range(channel.first_seq, end), time_ns, partial(self._latest_timestamp_ns, channel))
+        if found < end and channel.channel_id in self.unreadable:
+            self.timestamp_ns(channel, found)  # raises if the answer lies among unreadable messages
+        return found
+
+    def _latest_timestamp_ns(self, channel: Channel, seq: int) -> int:
+        """Return the timestamp of the first readable message from `seq` on, so that damaged messages can expire."""
+        while seq <= channel.last_seq:
+            try:
+                return self.timestamp_ns(channel, seq)
+            except DamagedBlockError as error:
+                seq = channel.gap_at(seq, error.next_seq).stop
+        return channel.last_timestamp_ns
 
     def _split_at(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""
@@ -197,8 +218,12 @@ class ChannelReader:
         except (GapError, NotLoadedError, UnreadableError):
             raise
         except StoreError:
-            self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
+            self.note_unreadable(channel_id, seq)
             raise
+
+    def note_unreadable(self, channel_id: int, seq: int) -> None:
+        self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
+        self.on_damage()
 
     def recheck_unreadable(self, channels: Mapping[int, Channel]) -> None:
         """Forget the unreadable messages that have been removed or can be read again. `channels` is keyed by ID.

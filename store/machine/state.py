@@ -5,7 +5,7 @@ loaded. A *restore* replaces the state with that of a backup.
 """
 
 from bisect import bisect_right
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from operator import itemgetter
 
 from store.entries.holders import Holders
@@ -62,6 +62,25 @@ class HeadLengths:
 
 
 @dataclass(slots=True)
+class Recount:
+    """The progress of measuring a channel again, after a removal has met messages whose sizes are unreadable."""
+
+    next_seq: int
+    """The first message that has not been examined."""
+    measured_bytes: int = 0
+    """The encoded size of the retained messages below `next_seq` that are not in `gaps`."""
+    gaps: list[range] = field(default_factory=list)
+    """The retained messages below `next_seq` whose sizes are unreadable, in ascending order."""
+
+    def forget_before(self, first_seq: int) -> None:
+        """Follow a removal, whose readable messages the caller has subtracted from `measured_bytes`."""
+        self.gaps = [range(max(gap.start, first_seq), gap.stop) for gap in self.gaps if gap.stop > first_seq]
+        if first_seq >= self.next_seq:
+            self.next_seq = first_seq
+            self.measured_bytes = 0
+
+
+@dataclass(slots=True)
 class Channel:
     """A channel's limits and its range of sequences. The messages themselves are in `tail` or in the backend.
 
@@ -101,6 +120,12 @@ class Channel:
     @property
     def count(self) -> int:
         return self.last_seq - self.first_seq + 1
+
+    def gap_at(self, seq: int, next_stored: int) -> range:
+        """Return the sequences from the unreadable `seq` to the next block. `next_stored` is 0 if none is stored."""
+        recent = self.tail.oldest()
+        end = self.last_seq + 1 if recent is None or recent.first_seq <= seq else recent.first_seq
+        return range(seq, min(next_stored, end) if next_stored > seq else end)
 
     @property
     def deliverable_seq(self) -> int:
@@ -262,6 +287,8 @@ class Changes:
     extension_state: set[int] = field(default_factory=set)
     trimmed: set[int] = field(default_factory=set)
     """The IDs of the channels whose oldest messages were removed."""
+    recounts: set[int] = field(default_factory=set)
+    """The IDs of the channels whose recount has begun or ended."""
     deleted: list[Channel] = field(default_factory=list)
     """The deleted channels, as they were at the time of deletion."""
     clients: dict[int, Client | None] = field(default_factory=dict)
@@ -371,6 +398,8 @@ class State:
     closed: ClosedConnections = field(default_factory=ClosedConnections)
     channels: dict[str, Channel] = field(default_factory=dict)
     channels_by_id: dict[int, Channel] = field(default_factory=dict)
+    recounts: dict[int, Recount] = field(default_factory=dict)
+    """The channels whose `total_bytes` is only an upper bound, by ID. The IDs are persisted, but not replicated."""
     kept_records: dict[int, bytes] = field(default_factory=dict)
     """The encoded extension state that has survived the deletion of its channel, by that channel's ID."""
     kept_ids: dict[str, int] = field(default_factory=dict)
@@ -435,3 +464,12 @@ class State:
             self.durables[subscription.client_id, channel.channel_id, subscription.durable_name] = subscription
         if subscription.is_online:
             self.clients[subscription.client_id].subscription_ids[number] = None
+
+
+def free_gradually(state: State) -> None:
+    """Free a replaced state one record at a time. Freeing a large state at once would stall all threads."""
+    for channel in state.channels.values():
+        state.tail.drop_all(channel.tail)
+    for mapping in (getattr(state, one.name) for one in fields(state) if one.default_factory is dict):
+        while mapping:
+            mapping.popitem()

@@ -21,9 +21,9 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
+from store.entries.entry import EncodedEntry
 from store.machine.state import Result
 from store.machine.tail import Block
-from store.store import EncodedEntry
 from tests.fuzz.history import History
 from tests.fuzz.promises import Promises
 from tests.fuzz.traffic import ACK_WAITS_S, NAMES, Part, Traffic

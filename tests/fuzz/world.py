@@ -13,10 +13,11 @@ from typing import Final
 
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from store.entries.entry import EncodedEntry
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
-from store.store import Callbacks, EncodedEntry, open_store
+from store.store import Callbacks, open_store
 from tests.fuzz.verdict import is_reserved
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry
 from tests.support.moved_loop import NS

@@ -16,11 +16,12 @@ from server.nats.reader import Message
 from server.node.leader import leadership, promotion
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
+from store.entries.entry import EncodedEntry
 from store.entries.operations import Append, CreateChannel, DeleteChannel, Expire, Operation
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
-from store.store import Callbacks, EncodedEntry, Store, open_store
+from store.store import Callbacks, Store, open_store
 from tests.model.rules import Condition
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
 from tests.support.store_digest import digest

@@ -86,7 +86,8 @@ def test_sample_state_fills_every_field_and_table():
     """The other tests in this file can only detect the loss of data that the sample state, `full()`, contains."""
     state, empty = full().state, Channel(0, "", UNLIMITED)
     assert [name for name in STORED_FIELDS if getattr(state.channels["foo"], name) == getattr(empty, name)] == []
-    assert [name for name in INDEXES if not getattr(state, name)] == ["arriving", "stale"]  # they exclude `offered`
+    # The first two exclude `offered`, and only damage starts a recount.
+    assert [name for name in INDEXES if not getattr(state, name)] == ["arriving", "stale", "recounts"]
     written = {name for name, items in collect(state, 1, 1).records.items() if items}
     assert {*written, layout.MESSAGES} == set(layout.DATABASES)
     schema = (Path(store.sql.__file__).parent / "schema" / "postgres.sql").read_text()

@@ -112,8 +112,9 @@ def test_limits_do_not_count_a_block_with_a_wrong_size(tmp_path, file):
     """O909: the channel's size would differ from the other nodes'."""
     size = len(block.encode(messages(11, 10, size=SIZE)))
     change(file, *(struct.pack("<IHH", one, 1, 16) + layout.MESSAGE_KEY.pack(1, 11) for one in (size, size - 4)))
-    with opened(tmp_path) as (store, _), pytest.raises(CorruptionError, match="sequence 11"):
+    with opened(tmp_path) as (store, _):
         apply(store, Expire(1, 45))
+        assert store.state.channels["foo"].total_bytes == sum(map(len, messages(45, 6, size=SIZE)))
 
 
 def test_limits_remove_a_message_with_a_damaged_payload(tmp_path, file):
