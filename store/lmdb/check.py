@@ -4,13 +4,14 @@ LMDB has no checksums, and reading a damaged page can crash the process. The pag
 without LMDB.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from store.encryption.keyring import Keyring
 from store.errors import CorruptionError
-from store.lmdb import layout, stored
+from store.lmdb import layout, placement
 from store.lmdb.environment import (
     Environment,
     StoreIdentity,
@@ -21,7 +22,7 @@ from store.lmdb.environment import (
 )
 from store.lmdb.load import load
 from store.lmdb.structure import check_structure
-from store.machine.state import State
+from store.machine.state import Channel, State
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,22 +64,25 @@ def check_records(path: Path) -> None:
 
 def check_blocks(environment: Environment, state: State) -> None:
     """Verify each block's checksum, and that each channel's blocks cover its sequences exactly once."""
-    path = environment.data_path
-    next_seqs = {channel.channel_id: channel.first_seq for channel in state.channels.values()}
-    end = (0, 0)
+    with closing(_verified_spans(environment, state)) as spans:
+        for channel, seqs in placement.gaps(spans, state.channels_by_id):
+            raise _wrong_end(environment, channel, seqs.start - 1)
+
+
+def _verified_spans(environment: Environment, state: State) -> Generator[placement.Span, None, None]:
+    end = placement.START
     with environment.handle.begin() as transaction:
         for key, data in transaction.cursor(environment.databases[layout.MESSAGES]):
-            verify_block(key, data, path, environment.keyring)
-            channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
-            if (channel_id, first_seq) < end:
-                where = f"{path}, channel {channel_id}, sequence {first_seq}"
-                raise CorruptionError(where, "one block", "blocks that overlap")
-            end = channel_id, first_seq + stored.count(data)
-            next_seq = next_seqs.get(channel_id)
-            if next_seq is not None and first_seq <= next_seq:
-                next_seqs[channel_id] = max(next_seq, end[1])
-    for channel in state.channels.values():
-        found = next_seqs[channel.channel_id] - 1
-        if found != channel.last_seq:
-            where = f"{path}, channel {channel.name}"
-            raise CorruptionError(where, f"blocks up to {channel.last_seq}", f"blocks without a gap up to {found}")
+            verify_block(key, data, environment.data_path, environment.keyring)
+            span = placement.span(key, data)
+            placement.check_order(end, span.start, environment.data_path)
+            yield span
+            end = span.end
+            channel = state.channels_by_id.get(end[0])
+            if channel is not None and span.start[1] <= channel.last_seq + 1 < end[1]:
+                raise _wrong_end(environment, channel, end[1] - 1)
+
+
+def _wrong_end(environment: Environment, channel: Channel, found: int) -> CorruptionError:
+    where = f"{environment.data_path}, channel {channel.name}"
+    return CorruptionError(where, f"blocks up to {channel.last_seq}", f"blocks without a gap up to {found}")

@@ -1,19 +1,69 @@
-"""Finds a stored block, and proves that it belongs under its key, which the checksum of a plain block does not cover.
+"""Defines the order of stored blocks: they do not overlap, and they hold every message that their channels retain.
 
+The checksum of a plain block does not cover its key, so a reader must prove that the block belongs there.
 A block's first message normally carries the proof: its sequence and its channel's name. A placeholder carries neither,
 and a message that the original has stored may spell the name differently. Such a block is accepted if it fits between
 its neighbours. A channel's blocks leave no gap, so a key that has moved onto other messages overlaps a neighbour.
 """
 
-from typing import TypeVar
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, NamedTuple, TypeVar
 
 import lmdb
 
 from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout, stored
+from store.machine.state import Channel
 
 Data = TypeVar("Data", bytes, memoryview)
+
+Place = tuple[int, int]
+"""A channel ID and a sequence. Places sort as the keys of blocks do."""
+
+START: Final = (0, 0)
+END: Final = (2**64, 0)
+
+
+class Span(NamedTuple):
+    """The place of a block's first message, and the place after its last one."""
+
+    start: Place
+    end: Place
+
+
+def span(key: bytes | memoryview, value: bytes | memoryview) -> Span:
+    channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
+    return Span((channel_id, first_seq), (channel_id, first_seq + stored.count(value)))
+
+
+def check_order(end: Place, start: Place, path: str = "store") -> None:
+    """Raise CorruptionError if the block at `start` overlaps its predecessor, which ends at `end`."""
+    if start < end:
+        raise CorruptionError(f"{path}, channel {start[0]}, sequence {start[1]}", "one block", "blocks that overlap")
+
+
+def retained(channel: Channel, start: Place, end: Place) -> range:
+    """Return the sequences that `channel` retains from `start` up to `end`."""
+    first = max(start, (channel.channel_id, channel.first_seq))
+    stop = min(end, (channel.channel_id, channel.last_seq + 1))
+    return range(first[1], stop[1]) if first < stop else range(0)
+
+
+def gaps(spans: Iterable[Span], channels: Mapping[int, Channel]) -> Iterator[tuple[Channel, range]]:
+    """Yield the retained messages of `channels`, which are keyed by ID, that none of the ordered `spans` contains."""
+    ends = dict.fromkeys(channels, START)
+    for start, end in spans:
+        channel_id = start[0]
+        if channel_id in channels:
+            seqs = retained(channels[channel_id], ends[channel_id], start)
+            if seqs:
+                yield channels[channel_id], seqs
+            ends[channel_id] = max(ends[channel_id], end)
+    for channel_id, end in ends.items():
+        seqs = retained(channels[channel_id], end, END)
+        if seqs:
+            yield channels[channel_id], seqs
 
 
 def find(cursor: "lmdb.Cursor[Data]", channel_id: int, seq: int) -> "tuple[Data | bytes, Data | bytes]":
@@ -34,15 +84,28 @@ def check_place(cursor: "lmdb.Cursor[Data]", data: bytes | memoryview, name: str
     """
     if name and block.subject(data) == name:
         return
-    start, end = _span(cursor)
+    own = span(*cursor.item())
     has_previous = cursor.prev()
-    overlaps = has_previous and _span(cursor)[1] > start and is_intact(cursor)
-    (cursor.next if has_previous else cursor.first)()
+    try:
+        if has_previous:
+            _check_neighbour(cursor, span(*cursor.item()).end, own.start)
+    finally:
+        (cursor.next if has_previous else cursor.first)()
     has_next = cursor.next()
-    overlaps |= has_next and _span(cursor)[0] < end and is_intact(cursor)
-    (cursor.prev if has_next else cursor.last)()
-    if overlaps:
-        raise CorruptionError(f"channel {start[0]}, sequence {start[1]}", "one block", "blocks that overlap")
+    try:
+        if has_next:
+            _check_neighbour(cursor, own.end, span(*cursor.item()).start)
+    finally:
+        (cursor.prev if has_next else cursor.last)()
+
+
+def _check_neighbour(cursor: "lmdb.Cursor[Data]", end: Place, start: Place) -> None:
+    """Run `check_order`, but excuse an overlap if the neighbour at `cursor` is itself damaged."""
+    try:
+        check_order(end, start)
+    except CorruptionError:
+        if is_intact(cursor):
+            raise
 
 
 def is_intact(cursor: "lmdb.Cursor[Data]") -> bool:
@@ -51,8 +114,3 @@ def is_intact(cursor: "lmdb.Cursor[Data]") -> bool:
     except CorruptionError:
         return False
     return True
-
-
-def _span(cursor: "lmdb.Cursor[Data]") -> tuple[tuple[int, int], tuple[int, int]]:
-    channel_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
-    return (channel_id, first_seq), (channel_id, first_seq + stored.count(cursor.value()))

@@ -12,7 +12,6 @@ channel's messages. Damage to LMDB's own page structure cannot be repaired.
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,7 +21,7 @@ from store.encryption.operator_key import OperatorKey
 from store.entries import block, message
 from store.entries.operations import CloseClient, Limits
 from store.errors import CorruptionError
-from store.lmdb import layout, records
+from store.lmdb import layout, placement, records
 from store.lmdb.batch import collect
 from store.lmdb.environment import (
     DATA_FILE,
@@ -34,7 +33,6 @@ from store.lmdb.environment import (
     translate_errors,
 )
 from store.lmdb.load import load
-from store.lmdb.placement import check_place
 from store.lmdb.structure import check_structure
 from store.machine import clients, queue_groups
 from store.machine.channel_parts import note_all_changed
@@ -133,10 +131,10 @@ def _rebuild_channel(
 ) -> Channel | None:
     """Reconstruct a channel from all its stored messages, or return None if no message provides its name.
 
-    The channel has no limits, because the server sets them again at each start.
+    The channel has no limits, because the server sets them again at each start. `_repair_messages` sets its size.
     """
     cursor = transaction.cursor(environment.databases[layout.MESSAGES])
-    name, first, messages = "", 0, _Messages(0)
+    channel = Channel(channel_id=channel_id, name="", limits=Limits(0, 0, 0))
     is_found = cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, 0))
     while is_found:
         found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
@@ -144,22 +142,14 @@ def _rebuild_channel(
             break
         with suppress(CorruptionError):  # `_repair_messages` reports damaged blocks later
             data = decode_block(*cursor.item(), environment.data_path, environment.keyring)
-            name = name or message.subject(block.split(data)[0])
-            if not first:
-                first, messages = first_seq, _Messages(first_seq)
-            messages.add(first_seq, data)
+            messages = block.split(data)
+            channel.name = channel.name or message.subject(messages[0])
+            if not channel.last_seq:
+                channel.first_seq = first_seq
+            channel.last_seq = first_seq + len(messages) - 1
+            channel.last_timestamp_ns = message.timestamp_ns(messages[-1])
         is_found = cursor.next()
-    if not name:
-        return None
-    return Channel(
-        channel_id=channel_id,
-        name=name,
-        limits=Limits(0, 0, 0),
-        first_seq=first,
-        last_seq=messages.next_seq - 1,
-        total_bytes=messages.size,
-        last_timestamp_ns=messages.last_timestamp_ns,
-    )
+    return channel if channel.name else None
 
 
 def _close_clients(state: State) -> None:
@@ -186,34 +176,6 @@ def _write_records(environment: Environment, state: State, index: int, term: int
                 transaction.put(key, record, db=database)
 
 
-@dataclass(slots=True)
-class _Messages:
-    """The size and the gaps of a channel's messages, accumulated while its blocks are scanned in order."""
-
-    next_seq: int
-    size: int = 0
-    """Total bytes of the retained messages, excluding the gaps."""
-    last_timestamp_ns: int = 0
-    lost: list[tuple[int, int, int]] = field(default_factory=list)
-    """The gaps found, each as its first sequence, its last sequence and the timestamp of the preceding message."""
-
-    def add(self, first_seq: int, data: bytes) -> None:
-        """Add the intact block `data` to the channel's totals, and record any missing sequences before it as a gap."""
-        messages = block.split(data)
-        end = first_seq + len(messages)
-        if end > self.next_seq:
-            self.reach(first_seq)
-            self.size += sum(map(len, messages[self.next_seq - first_seq :]))
-            self.next_seq = end
-        self.last_timestamp_ns = message.timestamp_ns(messages[-1])
-
-    def reach(self, seq: int) -> None:
-        """Advance the scan to `seq`, recording any unseen sequences before it as lost."""
-        if seq > self.next_seq:
-            self.lost.append((self.next_seq, seq - 1, self.last_timestamp_ns))
-            self.next_seq = seq
-
-
 def _repair_messages(
     environment: Environment,
     transaction: "lmdb.Transaction[bytes]",
@@ -221,22 +183,31 @@ def _repair_messages(
     on_loss: OnLoss,
     on_read: Callable[[int], None],
 ) -> None:
-    """Delete damaged blocks and blocks of unknown channels, and fill the gaps with placeholders."""
+    """Delete damaged blocks and blocks of unknown channels, fill the gaps with placeholders, and recount the sizes."""
     database = environment.databases[layout.MESSAGES]
-    found = {number: _Messages(channel.first_seq) for number, channel in state.channels_by_id.items()}
+    channels = state.channels_by_id
+    sizes = dict.fromkeys(channels, 0)
+    spans = []
+    times_ns: dict[placement.Place, int] = {}
     dropped_keys = []
-    for key, value in (cursor := transaction.cursor(database)):
+    cursor = transaction.cursor(database)
+    for key, value in cursor:
         on_read(len(value))
         channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
         try:
             data = decode_block(key, value, environment.data_path, environment.keyring)
-            check_place(cursor, data, state.channels_by_id[channel_id].name if channel_id in found else "")
+            placement.check_place(cursor, data, channels[channel_id].name if channel_id in channels else "")
         except CorruptionError as error:
             on_loss(f"dropped messages that cannot be read: {error}")
             dropped_keys.append(key)
             continue
-        if channel_id in found:
-            found[channel_id].add(first_seq, data)
+        if channel_id in channels:
+            messages = block.split(data)
+            span = placement.span(key, data)
+            spans.append(span)
+            times_ns[span.end] = message.timestamp_ns(messages[-1])
+            removed = max(channels[channel_id].first_seq - first_seq, 0)
+            sizes[channel_id] += sum(map(len, messages[removed:]))
         else:
             last_seq = first_seq + block.count(data) - 1
             on_loss(
@@ -245,21 +216,18 @@ def _repair_messages(
             dropped_keys.append(key)
     for key in dropped_keys:
         transaction.delete(key, db=database)
-    for channel_id, messages in found.items():
-        channel = state.channels_by_id[channel_id]
-        messages.reach(channel.last_seq + 1)
-        if not messages.lost:
-            continue
-        for first_seq, last_seq, time_ns in messages.lost:
-            on_loss(f"messages {first_seq} to {last_seq} of channel {channel.name} are lost")
-            for key, data in _placeholders(channel, first_seq, last_seq, time_ns):
-                transaction.put(key, data, db=database)
-                messages.size += block.message_bytes(data)
-        channel.total_bytes = messages.size
-        key = layout.ID_KEY.pack(channel.channel_id)
-        transaction.put(
-            key, records.seal(key, records.encode_channel(channel)), db=environment.databases[layout.CHANNELS]
-        )
+    for channel, seqs in placement.gaps(spans, channels):
+        on_loss(f"messages {seqs[0]} to {seqs[-1]} of channel {channel.name} are lost")
+        time_ns = times_ns.get((channel.channel_id, seqs.start), 0)
+        for key, data in _placeholders(channel, seqs[0], seqs[-1], time_ns):
+            transaction.put(key, data, db=database)
+            sizes[channel.channel_id] += block.message_bytes(data)
+    for channel_id, channel in channels.items():
+        channel.total_bytes = sizes[channel_id]
+        key = layout.ID_KEY.pack(channel_id)
+        record = records.seal(key, records.encode_channel(channel))
+        if record != transaction.get(key, db=environment.databases[layout.CHANNELS]):
+            transaction.put(key, record, db=environment.databases[layout.CHANNELS])
 
 
 def _placeholders(channel: Channel, first_seq: int, last_seq: int, time_ns: int) -> Iterator[tuple[bytes, bytes]]:

@@ -17,7 +17,7 @@ import lmdb
 from store.errors import CorruptionError, StoreError
 from store.files.system import open_file, set_direct
 from store.files.volume import wait_until_thawed
-from store.lmdb import layout, records, stored
+from store.lmdb import layout, placement, records, stored
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.pages import FREE_LIST, Pages
 from store.lmdb.structure import check_structure
@@ -33,7 +33,6 @@ _TREES: Final = (*layout.DATABASES, FREE_LIST)
 ACCOUNTING: Final = len(_TREES)
 """The last stage of a pass, which checks LMDB's counters, and that every page is either free or used once."""
 
-_END: Final = (2**64, 0)
 _DAMAGE_CODES: Final = (errno.EIO, errno.ENOENT, errno.EBADMSG)
 
 
@@ -117,13 +116,12 @@ def _check_records(environment: Environment, pages: Pages, position: Position) -
 def _check_blocks(environment: Environment, pages: Pages, position: Position) -> Step:
     """Verify blocks, and that they hold each message that the channels' records promise exactly once."""
     path = environment.data_path
-    start = layout.MESSAGE_KEY.unpack(position.key) if position.key else (0, 0)
+    start = layout.MESSAGE_KEY.unpack(position.key) if position.key else placement.START
     last_seqs = {start[0]: position.last_seq} if position.last_seq else {}
-    end = (0, 0)
+    end = placement.START
     for count, node in enumerate(pages.nodes(layout.MESSAGES, position.key)):
         place = channel_id, seq = layout.MESSAGE_KEY.unpack(node.key)
-        if place < end:
-            raise CorruptionError(f"{path}, channel {channel_id}, sequence {seq}", "one block", "blocks that overlap")
+        placement.check_order(end, place, path)
         if place > max(start, end) and (missing := _find_missing(pages, path, max(start, end), place)):
             return missing
         if channel_id not in last_seqs:
@@ -140,8 +138,8 @@ def _check_blocks(environment: Environment, pages: Pages, position: Position) ->
             if step.following.key > position.key:  # otherwise it is the block that ended the previous step
                 return step
         else:
-            end = channel_id, seq + stored.count(value)
-    return _find_missing(pages, path, max(start, end), _END) or Step(Position(position.stage + 1))
+            end = placement.span(node.key, value).end
+    return _find_missing(pages, path, max(start, end), placement.END) or Step(Position(position.stage + 1))
 
 
 def _channel(pages: Pages, path: str, channel_id: int) -> Channel | None:
@@ -151,8 +149,8 @@ def _channel(pages: Pages, path: str, channel_id: int) -> Channel | None:
     return records.decode_channel(channel_id, records.unseal(key, pages.value(node), path))
 
 
-def _find_missing(pages: Pages, path: str, start: tuple[int, int], end: tuple[int, int]) -> Step | None:
-    """Report the first retained messages between two (channel ID, sequence) pairs, between which there is no block."""
+def _find_missing(pages: Pages, path: str, start: placement.Place, end: placement.Place) -> Step | None:
+    """Report the first retained messages between two places, between which there is no block."""
     for count, node in enumerate(pages.nodes(layout.CHANNELS, layout.ID_KEY.pack(start[0]))):
         (channel_id,) = layout.ID_KEY.unpack(node.key)
         if channel_id > end[0]:
@@ -160,9 +158,9 @@ def _find_missing(pages: Pages, path: str, start: tuple[int, int], end: tuple[in
         if count > STEP_RECORDS:
             return Step(Position.of_message(channel_id, 0))
         channel = records.decode_channel(channel_id, records.unseal(node.key, pages.value(node), path))
-        first, stop = max(start, (channel_id, channel.first_seq)), min(end, (channel_id, channel.last_seq + 1))
-        if first < stop:
-            return _damaged_messages(channel_id, channel, range(first[1], stop[1]), "missing")
+        seqs = placement.retained(channel, start, end)
+        if seqs:
+            return _damaged_messages(channel_id, channel, seqs, "missing")
     return None
 
 
