@@ -5,11 +5,16 @@ them, so committed data could be lost. A damaged cluster member is replaced with
 """
 
 import logging
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from raft.journal.identity import JournalIdentity
+import raft.errors
+from raft.journal.files import open_journal
+from raft.journal.identity import JournalIdentity, read_identity
+from raft.journal.reader import read_journal
 from raft.journal.repair import repair_identity, repair_journal
+from raft.journal.replay import ReplayedLog, Salvage
 from raft.journal.sealing import EntryCipher
 from server.errors import DataError
 from server.storage.damage_advice import REPLACE_ADVICE
@@ -17,9 +22,10 @@ from server.storage.location import JOURNAL_DIRECTORY
 from store.encryption.key_file import KEY_FILE, read_key_file
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
+from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
-from store.lmdb.environment import read_store_identity
-from store.lmdb.repair import repair_store
+from store.lmdb.environment import StoreIdentity, read_store_identity
+from store.lmdb.repair import NoSpaceError, repair_store
 
 logger = logging.getLogger(__name__)
 
@@ -33,12 +39,15 @@ REPEATED_TEXT: Final = "file store should not be opened consecutively with the T
 class Repair:
     """Repairs the data in `directory` before it is opened, if that is enabled. The methods block and read all data."""
 
-    def __init__(self, directory: Path, *, is_enabled: bool, operator_key: OperatorKey | None = None) -> None:
+    def __init__(
+        self, directory: Path, *, is_enabled: bool, operator_key: OperatorKey | None = None, fence: Fence = NO_FENCE
+    ) -> None:
         """Record on disk whether repair is enabled for this start. Raises DataError if it is enabled twice in a row."""
         self._operator_key = operator_key
         self._applied: tuple[int, int] | None = None
         self.is_enabled = is_enabled
         self._directory = directory
+        self._fence = fence
         marker = directory / MARKER_FILE
         if not is_enabled:
             if marker.exists():
@@ -56,8 +65,13 @@ class Repair:
             return
         if was_clustered:
             raise DataError(f'"{self._directory}" belongs to a clustered node: {REPLACE_ADVICE}')
-        self._applied = repair_store(store_directory, self._operator_key)
-        if (stored := read_store_identity(store_directory)) is not None:
+        known = identity_in_journal(self._directory / JOURNAL_DIRECTORY)
+        try:
+            self._applied = repair_store(store_directory, self._operator_key, identity=known, fence=self._fence)
+        except NoSpaceError:
+            self._fence.remove(self._directory / MARKER_FILE)  # nothing was dropped, so the operator may try again
+            raise
+        if (stored := read_store_identity(store_directory, self._fence)) is not None:
             identity = JournalIdentity(
                 cluster_id=stored.cluster_id, node_id=stored.node_id, incarnation=stored.incarnation
             )
@@ -83,3 +97,57 @@ class Repair:
         """
         if self._applied is not None:
             repair_journal(journal_directory, *self._applied, cipher)
+            self._rewind_journal(journal_directory, *self._applied, cipher)
+
+    def _rewind_journal(self, directory: Path, index: int, term: int, cipher: EntryCipher | None) -> None:
+        """Make the journal continue from the store's last entry, if it has trimmed entries that the store lacks."""
+        identity = read_identity(directory)
+        if identity is None:
+            return
+        salvage = Salvage(identity.incarnation, index, term)
+        log = read_trimmed(directory, cipher, read_journal(directory, cipher).log, salvage)
+        if not salvage.losses or not index:
+            return
+        entries = salvage.unapplied(log)
+        for loss in salvage.losses:
+            logger.error("%s", loss)
+        journal = open_journal(
+            directory,
+            cluster_id=identity.cluster_id,
+            node_id=identity.node_id,
+            new_incarnation=identity.incarnation,
+            cipher=cipher,
+            fence=self._fence,
+        )
+        with closing(journal.files):
+            journal.log.reset(index, term, term)
+            for entry in entries:
+                journal.log.add(*entry)
+            group = journal.log.take()
+            assert group is not None
+            journal.files.write(group)
+
+
+def identity_in_journal(directory: Path) -> StoreIdentity | None:
+    """Return the identity that the journal in `directory` shares with its store, if that is readable."""
+    with suppress(raft.errors.CorruptionError):
+        found = read_identity(directory)
+        if found is not None:
+            return StoreIdentity(found.cluster_id, found.node_id, found.incarnation)
+    return None
+
+
+def read_trimmed(directory: Path, cipher: EntryCipher | None, log: ReplayedLog, salvage: Salvage) -> ReplayedLog:
+    """Return `log`, or read it again with its trimmed entries if the store needs them.
+
+    A store that has lost its last commit needs them. They stay in their segment until all of it is trimmed.
+    """
+    first = salvage.applied_index + 1
+    if log.start_index <= first:
+        return log
+    # A salvage ignores trims once it has a loss.
+    salvage.losses.append(f"the store lacks entries {first} to {log.start_index - 1}: searching the journal for them")
+    log = read_journal(directory, cipher, salvage=salvage).log
+    if not log.start_index <= first < log.next_index:
+        salvage.losses.append(f"the changes from entry {first} on are lost, and their sequences will be used again")
+    return log

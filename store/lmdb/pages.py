@@ -24,15 +24,21 @@ FREE_LIST: Final = b""
 _HEADER: Final = struct.Struct("=Q2xHHH")
 """Page number, flags, and the bounds of the unused space. In an overflow page, the last two hold a number of pages."""
 
-_META: Final = struct.Struct("=II56xQ40xQ8xQ")
-"""Magic number, data format, root of the free list, root of the main database, and transaction ID."""
+HEADER_BYTES: Final = _HEADER.size
+META_PAGES: Final = 2
+
+_META: Final = struct.Struct("=II16x48s48sQQ")
+"""Magic number, data format, the records of the free list and the main database, last page, and transaction ID."""
+
+DATABASE_RECORD: Final = struct.Struct("=6xH24xQQ")
+"""The depth of a database's tree, its number of records, and its root page."""
 
 _NODE: Final = struct.Struct("=IHH")
 """Data size, flags and key size. In a branch page, the first two hold the child's page number."""
 
 _NUMBER: Final = struct.Struct("=Q")
 _MAGIC: Final = 0xBEEFC0DE
-_NO_PAGE: Final = 2**64 - 1
+NO_PAGE: Final = 2**64 - 1
 _BRANCH, _LEAF, _OVERFLOW, _META_PAGE = 1, 2, 4, 8
 _DATA_IN_OVERFLOW, _DATABASE = 1, 2
 _DEPTH_MAX: Final = 32
@@ -48,70 +54,71 @@ class Node(NamedTuple):
     data: bytes
 
 
-class Pages:
-    """The newest commit in `file`. The methods raise CorruptionError, one of `records.DECODE_ERRORS`, or OSError.
+class Commit(NamedTuple):
+    """The content of a meta page. `free_list` and `main` are each a `DATABASE_RECORD`."""
 
-    The caller must hold the read transaction `transaction_id`, which keeps LMDB from reusing the commit's pages.
-    """
+    transaction_id: int
+    free_list: bytes
+    main: bytes
+    last_page: int
+    page_bytes: int
 
-    def __init__(self, file: FileIO, path: str, page_bytes: int, transaction_id: int) -> None:
+
+class PageFile:
+    """The single pages of `file`. The methods raise CorruptionError, one of `records.DECODE_ERRORS`, or OSError."""
+
+    def __init__(self, file: FileIO, path: str, page_bytes: int) -> None:
+        self.path = path
+        self.page_bytes = page_bytes
         self.read_bytes = self._file_bytes = 0
-        self._file, self._path, self._page_bytes = file, path, page_bytes
+        self._file = file
         self._buffer = memoryview(mmap.mmap(-1, _READ_MAX_BYTES))  # direct I/O needs aligned memory
-        self._parsed: dict[int, tuple[bool, list[Node]]] = {}
-        newest, free_root, main_root = max(map(self._meta, (0, 1)))
-        if newest < transaction_id:
-            raise CorruptionError(path, f"commit {transaction_id}", f"commit {newest}")
-        databases = self._walk(main_root, b"", is_free_list=False)
-        self._roots = {node.key: _NUMBER.unpack(node.data[-_NUMBER.size :])[0] for node in databases}
-        self._roots[FREE_LIST] = free_root
 
-    def nodes(self, name: bytes, start: bytes) -> Iterator[Node]:
-        """Yield the records of a database in order, from the last one at or before `start` in that key's page."""
-        if name not in self._roots:
-            raise CorruptionError(self._path, f"a database {name.decode()}", "none")
-        if self._roots[name] != _NO_PAGE:
-            yield from self._walk(self._roots[name], start, is_free_list=name == FREE_LIST)
+    def page_count(self) -> int:
+        return self._file.seek(0, os.SEEK_END) // self.page_bytes
+
+    def pages_for(self, size: int) -> int:
+        """Return the number of overflow pages that a value of `size` bytes needs."""
+        return -(-(_HEADER.size + size) // self.page_bytes)
 
     def value(self, node: Node) -> bytes:
         if not node.page:
             return node.data
-        size = _HEADER.size + node.size
-        parts = [self._read(node.page, min(size, _READ_MAX_BYTES))]
-        number, flags, low, high = _HEADER.unpack_from(parts[0])
-        if (number, flags, high << 16 | low) != (node.page, _OVERFLOW, -(-size // self._page_bytes)):
+        parts = self._overflow_parts(node.page, node.size)
+        first = next(parts)
+        if _overflow_length(node.page, first) != self.pages_for(node.size):
             raise self._damaged(node.page, f"the start of a value of {node.size} bytes")
-        for offset in range(_READ_MAX_BYTES, size, _READ_MAX_BYTES):
-            parts += [self._read(node.page + offset // self._page_bytes, min(size - offset, _READ_MAX_BYTES))]
-        return b"".join(parts)[_HEADER.size :]
+        return b"".join([first, *parts])[_HEADER.size :]
 
-    def _meta(self, page: int) -> tuple[int, int, int]:
-        data = self._read(page, self._page_bytes)
-        magic, version, free_root, main_root, transaction_id = _META.unpack_from(data, _HEADER.size)
+    def overflow_data(self, page: int, size: int) -> bytes:
+        """Return the value that begins in `page`, without checking that page's header."""
+        return b"".join(self._overflow_parts(page, size))[_HEADER.size :]
+
+    def overflow_length(self, page: int) -> int:
+        """Return the number of pages of the value that begins in `page`, or 0 if none does or the page is damaged."""
+        try:
+            return _overflow_length(page, self.read(page, _HEADER.size))
+        except CorruptionError:
+            return 0
+
+    def _overflow_parts(self, page: int, size: int) -> Iterator[bytes]:
+        end = _HEADER.size + size
+        for offset in range(0, end, _READ_MAX_BYTES):
+            yield self.read(page + offset // self.page_bytes, min(end - offset, _READ_MAX_BYTES))
+
+    def commit(self, page: int) -> Commit:
+        data = self.read(page, self.page_bytes)
+        magic, version, free_list, main, last_page, transaction_id = _META.unpack_from(data, _HEADER.size)
         if magic != _MAGIC and _MAGIC in struct.unpack_from("=8I", data):
-            raise StoreError(f"{self._path} has the page layout of another build of LMDB")
+            raise StoreError(f"{self.path} has the page layout of another build of LMDB")
         if (*_HEADER.unpack_from(data)[:2], magic, version) != (page, _META_PAGE, _MAGIC, 1):
             raise self._damaged(page, "a meta page")
-        return transaction_id, free_root, main_root
+        (page_bytes,) = struct.unpack_from("=I", free_list)
+        return Commit(transaction_id, free_list, main, last_page, page_bytes)
 
-    def _walk(
-        self, page: int, start: bytes, low: bytes = b"", high: bytes = b"", depth: int = 0, *, is_free_list: bool
-    ) -> Iterator[Node]:
-        """Yield the records below `page`, whose keys must be at least `low`, and below `high` unless that is empty."""
-        if page not in self._parsed:
-            self._parsed[page] = self._parse(page, is_free_list=is_free_list)
-        is_leaf, nodes = self._parsed[page]
-        if depth > _DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
-            raise self._damaged(page, "keys within the range of its parent")
-        for at in range(max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0), len(nodes)):
-            if is_leaf:
-                yield nodes[at]
-            else:
-                bounds = max(nodes[at].key, low), nodes[at + 1].key if at + 1 < len(nodes) else high
-                yield from self._walk(nodes[at].page, start, *bounds, depth + 1, is_free_list=is_free_list)
-
-    def _parse(self, page: int, *, is_free_list: bool) -> tuple[bool, list[Node]]:
-        data = self._read(page, self._page_bytes)
+    def parse(self, page: int, *, is_free_list: bool) -> tuple[bool, list[Node]]:
+        """Return whether a page of a tree is a leaf, and its items."""
+        data = self.read(page, self.page_bytes)
         number, kind, lower, upper = _HEADER.unpack_from(data)
         if number != page or kind not in (_BRANCH, _LEAF) or not _HEADER.size < lower <= upper:
             raise self._damaged(page, "a branch or a leaf")
@@ -135,14 +142,14 @@ class Pages:
             raise self._damaged(page, "ordered records that fill the used space")
         return kind == _LEAF, nodes
 
-    def _read(self, page: int, size: int) -> bytes:
-        offset = page * self._page_bytes
+    def read(self, page: int, size: int) -> bytes:
+        offset = page * self.page_bytes
         if offset + size > self._file_bytes:
             self._file_bytes = self._file.seek(0, os.SEEK_END)
         if offset + size > self._file_bytes:
-            raise CorruptionError(self._path, f"page {page}", f"a file of {self._file_bytes} bytes")
+            raise CorruptionError(self.path, f"page {page}", f"a file of {self._file_bytes} bytes")
         self._file.seek(offset)
-        whole_pages = self._buffer[: size + -size % self._page_bytes]
+        whole_pages = self._buffer[: size + -size % self.page_bytes]
         try:
             count = self._file.readinto(whole_pages) or 0
         except OSError as error:
@@ -154,4 +161,53 @@ class Pages:
         return bytes(self._buffer[: min(size, count)])
 
     def _damaged(self, page: int, expected: str) -> CorruptionError:
-        return CorruptionError(f"{self._path}, page {page}", expected, "other data")
+        return CorruptionError(f"{self.path}, page {page}", expected, "other data")
+
+
+class Pages(PageFile):
+    """The newest commit in `file`.
+
+    The caller must hold the read transaction `transaction_id`, which keeps LMDB from reusing the commit's pages.
+    """
+
+    def __init__(self, file: FileIO, path: str, page_bytes: int, transaction_id: int) -> None:
+        super().__init__(file, path, page_bytes)
+        self._parsed: dict[int, tuple[bool, list[Node]]] = {}
+        newest = max(map(self.commit, range(META_PAGES)))
+        if newest.transaction_id < transaction_id:
+            raise CorruptionError(path, f"commit {transaction_id}", f"commit {newest.transaction_id}")
+        databases = self._walk(_root(newest.main), b"", is_free_list=False)
+        self._roots = {node.key: _root(node.data) for node in databases}
+        self._roots[FREE_LIST] = _root(newest.free_list)
+
+    def nodes(self, name: bytes, start: bytes) -> Iterator[Node]:
+        """Yield the records of a database in order, from the last one at or before `start` in that key's page."""
+        if name not in self._roots:
+            raise CorruptionError(self.path, f"a database {name.decode()}", "none")
+        if self._roots[name] != NO_PAGE:
+            yield from self._walk(self._roots[name], start, is_free_list=name == FREE_LIST)
+
+    def _walk(
+        self, page: int, start: bytes, low: bytes = b"", high: bytes = b"", depth: int = 0, *, is_free_list: bool
+    ) -> Iterator[Node]:
+        """Yield the records below `page`, whose keys must be at least `low`, and below `high` unless that is empty."""
+        if page not in self._parsed:
+            self._parsed[page] = self.parse(page, is_free_list=is_free_list)
+        is_leaf, nodes = self._parsed[page]
+        if depth > _DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
+            raise self._damaged(page, "keys within the range of its parent")
+        for at in range(max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0), len(nodes)):
+            if is_leaf:
+                yield nodes[at]
+            else:
+                bounds = max(nodes[at].key, low), nodes[at + 1].key if at + 1 < len(nodes) else high
+                yield from self._walk(nodes[at].page, start, *bounds, depth + 1, is_free_list=is_free_list)
+
+
+def _root(record: bytes) -> int:
+    return int(DATABASE_RECORD.unpack(record)[-1])
+
+
+def _overflow_length(page: int, data: bytes) -> int:
+    number, flags, low, high = _HEADER.unpack_from(data)
+    return int(high << 16 | low) if (number, flags) == (page, _OVERFLOW) else 0

@@ -6,34 +6,48 @@ match the Raft log.
 Lost messages are replaced by placeholders, which are never delivered, so that all other messages keep their sequences.
 If a client or subscription record is lost, all clients are closed as if their heartbeats had timed out: each client
 learns that it must reconnect, and durables resume at their positions. A damaged channel record is rebuilt from the
-channel's messages. Damage to LMDB's own page structure cannot be repaired.
+channel's messages.
+
+If LMDB cannot use the file, its readable records are first copied to a new file (`store.lmdb.salvage`). The copy is
+repaired and then replaces the file in one rename, so a crash or a failure leaves the damaged file unchanged.
 """
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from store.constants import BLOCK_MAX_BYTES
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries import block, message
 from store.entries.operations import CloseClient, Limits
-from store.errors import CorruptionError
+from store.errors import CorruptionError, EncryptionKeyError, FormatVersionError, StoreError
+from store.files.fence import NO_FENCE, Fence
+from store.files.volume import read_volume
 from store.lmdb import layout, placement, records
-from store.lmdb.batch import collect
+from store.lmdb.batch import REMOVED, collect
 from store.lmdb.environment import (
+    COMPACT_FILE,
+    COMPACT_LOCK_FILE,
     DATA_FILE,
     Environment,
+    StoreIdentity,
     decode_block,
     environment_of,
     extend_if_short,
+    meta_content,
     open_handle,
+    remove_compact_files,
     translate_errors,
 )
 from store.lmdb.load import load
+from store.lmdb.orphans import restore_orphans
+from store.lmdb.salvage import OnLoss, copy_records, open_damaged, read_chunks, survey_file
+from store.lmdb.snapshot import replace_store_files
 from store.lmdb.structure import check_structure
+from store.lmdb.survey import Survey
 from store.machine import clients, queue_groups
 from store.machine.channel_parts import note_all_changed
 from store.machine.state import Channel, State
@@ -43,7 +57,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-OnLoss = Callable[[str], None]
+SPARE_BYTES: Final = 1024 * 1024
+"""The disk space that a copy needs for its first commits. It gets a tenth of its own size in addition."""
+
+
+class NoSpaceError(StoreError):
+    """The volume has no room for a copy of the readable data. The store is unchanged."""
 
 
 def repair_store(
@@ -51,30 +70,108 @@ def repair_store(
     operator_key: OperatorKey | None = None,
     on_loss: OnLoss = logger.error,
     on_read: Callable[[int], None] = lambda _size: None,
+    *,
+    identity: StoreIdentity | None = None,
+    fence: Fence = NO_FENCE,
 ) -> tuple[int, int] | None:
     """Repair the store in `directory`. Return the index and term of its last entry, or None if there is no store.
 
     This reads the whole store. `operator_key` decrypts an encrypted store. `on_loss` receives a description of each
     loss before the data is dropped, so that an interrupted repair conceals none. `on_read` receives the size of each
-    block of messages that is checked.
+    block of messages that is checked. `identity` is the journal's, and is used if the store has lost its own.
+
+    The store may end with an earlier entry than before, which the journal may have trimmed.
 
     Raises CorruptionError if the store cannot be repaired, or EncryptionKeyError, FormatVersionError or StoreError.
     """
     path = directory / DATA_FILE
     if not path.exists() or not path.stat().st_size:
         return None
-    with translate_errors(str(path)):
-        with open_handle(directory, is_read_only=True) as handle, extend_if_short(handle, path):
+
+    def opened(handle: "lmdb.Environment") -> Environment:
+        return environment_of(handle, str(path), lambda keys: stored_keyring(keys, operator_key), is_synced=True)
+
+    damage = _find_file_damage(path, fence)
+    if damage is None:
+        with translate_errors(str(path)), open_handle(directory) as handle:
+            fence.hold_all(path)
+            return _repair(opened(handle), on_loss, on_read) if handle.stat()["entries"] else None
+    with translate_errors(str(path)), _replacing(directory, fence) as handle, open_damaged(path) as file:
+        survey = survey_file(file, str(path), on_loss)
+        if survey is None:
+            raise damage
+        _check_space(survey, directory)
+        on_loss(f"copying the readable data to a new file: {damage}")
+        has_lost_records = copy_records(survey, handle, identity, on_loss)
+        environment = opened(handle)
+        try:
+            return _repair(environment, on_loss, on_read, survey, has_lost_records=has_lost_records)
+        except EncryptionKeyError as error:
+            raise CorruptionError(str(path), "the data keys of its encrypted messages", "none") from error
+
+
+def _find_file_damage(path: Path, fence: Fence) -> StoreError | None:
+    """Return the reason why the file cannot be repaired in place, if there is one."""
+    bad_sectors: list[str] = []
+    for _ in read_chunks(path, bad_sectors.append):
+        if bad_sectors:  # LMDB's memory map would crash the process there
+            return CorruptionError(str(path), "a readable file", f"that {bad_sectors[0]}")
+    try:
+        with (
+            translate_errors(str(path)),
+            open_handle(path, is_read_only=True) as handle,
+            extend_if_short(handle, path, fence),
+        ):
             check_structure(path)
-        with open_handle(directory) as handle:
-            if handle.stat()["entries"] == 0:
-                return None
-            opened = environment_of(handle, str(path), lambda keys: stored_keyring(keys, operator_key), is_synced=True)
-            return _repair(opened, on_loss, on_read)
+            if handle.stat()["entries"]:
+                meta = environment_of(handle, str(path), lambda _: None, is_synced=False).databases[layout.META]
+                with handle.begin() as transaction:
+                    for key in (layout.APPLIED_KEY, layout.CLUSTER_KEY):
+                        meta_content(transaction, meta, key, str(path))
+    except FormatVersionError:
+        raise
+    except StoreError as error:
+        return error
+    return None
 
 
-def _repair(environment: Environment, on_loss: OnLoss, on_read: Callable[[int], None]) -> tuple[int, int]:
-    rebuilt = _restore_channels(environment, on_loss)
+@contextmanager
+def _replacing(directory: Path, fence: Fence) -> Iterator["lmdb.Environment"]:
+    """Yield a new file, which replaces the data file unless the block raises. Any start removes it after a crash."""
+    workspace = fence.workspace(directory)
+    remove_compact_files(workspace)
+    try:
+        with open_handle(workspace / COMPACT_FILE) as handle:
+            fence.hold_all(workspace / COMPACT_FILE)
+            yield handle
+        replace_store_files(workspace / COMPACT_FILE, workspace / COMPACT_LOCK_FILE, directory, fence)
+    finally:
+        remove_compact_files(workspace)
+
+
+def _check_space(survey: Survey, directory: Path) -> None:
+    needed = survey.page_count * survey.file.page_bytes * 11 // 10 + SPARE_BYTES
+    free = read_volume(directory).free_bytes
+    if free < needed:
+        raise NoSpaceError(
+            f"repairing {survey.file.path} needs {needed} bytes of free disk space, found {free}: enlarge the volume,"
+            " or write a backup to another one with stan-admin backup --survivor"
+        )
+
+
+def _repair(
+    environment: Environment,
+    on_loss: OnLoss,
+    on_read: Callable[[int], None],
+    survey: Survey | None = None,
+    *,
+    has_lost_records: bool = False,
+) -> tuple[int, int]:
+    """Repair the records. If `environment` is a copy, `survey` describes its source."""
+    vanished = 0
+    if survey is not None:
+        vanished = survey.tables[layout.CHANNELS].expected - survey.tables[layout.CHANNELS].found
+    rebuilt = _restore_channels(environment, on_loss, vanished)
     damages: list[CorruptionError] = []
     state, index, term = load(environment, damages.append)
     # An intact record is left alone, because the journal's next message follows its last sequence.
@@ -82,10 +179,12 @@ def _repair(environment: Environment, on_loss: OnLoss, on_read: Callable[[int], 
         _extend_to_subscribers(state, state.channels_by_id[channel_id])
     for damage in damages:
         on_loss(f"dropped a record that cannot be used: {damage}")
-    if damages:
+    if damages or has_lost_records:
         on_loss("all clients are closed and must connect again: the dropped records may include subscriptions")
         _close_clients(state)
         _write_records(environment, state, index, term)
+    if survey is not None:
+        restore_orphans(survey, environment, state)
     with environment.handle.begin(write=True) as transaction:
         _repair_messages(environment, transaction, state, on_loss, on_read)
     return index, term
@@ -101,11 +200,11 @@ def _extend_to_subscribers(state: State, channel: Channel) -> None:
         channel.last_seq = max(channel.last_seq, group.holders.last, group.maybe_sent_to)
 
 
-def _restore_channels(environment: Environment, on_loss: OnLoss) -> set[int]:
+def _restore_channels(environment: Environment, on_loss: OnLoss, vanished: int) -> set[int]:
     """Rebuild each damaged channel record for which a readable message provides the channel's name.
 
     This runs first, because a channel's subscriptions and messages cannot be loaded without its record. Returns the IDs
-    of the damaged records.
+    of the damaged records. `vanished` is the number of records that were in lost pages.
     """
     database = environment.databases[layout.CHANNELS]
     with environment.handle.begin(write=True) as transaction:
@@ -115,14 +214,27 @@ def _restore_channels(environment: Environment, on_loss: OnLoss) -> set[int]:
                 records.unseal(key, record, environment.data_path)
             except CorruptionError as error:
                 damaged[key] = error
+        lost = vanished + len(damaged)
+        if vanished:
+            for block_key in transaction.cursor(environment.databases[layout.MESSAGES]).iternext(values=False):
+                key = block_key[: layout.ID_KEY.size]
+                if transaction.get(key, db=database) is None:
+                    damaged[key] = CorruptionError(environment.data_path, "the channel's record", "none")
         for key, damage in damaged.items():
             channel = _rebuild_channel(environment, transaction, *layout.ID_KEY.unpack(key))
             if channel is not None:
                 transaction.put(key, records.seal(key, records.encode_channel(channel)), db=database)
                 on_loss(
                     f"rebuilt the record of channel {channel.name} from its messages {channel.first_seq} to"
-                    f" {channel.last_seq}, which may include messages that limits had removed: {damage}"
+                    f" {channel.last_seq}, which may include messages that limits had removed; if it had later"
+                    f" messages, they are lost and their sequences may be used again: {damage}"
                 )
+                lost -= 1
+        if lost > 0:
+            on_loss(
+                f"channels without a readable record or stored message are lost ({lost}), including any messages that"
+                " only the journal has: if they are created again, their sequences start at 1"
+            )
     return {layout.ID_KEY.unpack(key)[0] for key in damaged}
 
 
@@ -167,13 +279,26 @@ def _write_records(environment: Environment, state: State, index: int, term: int
         for name, items in collect(state, index, term).records.items():
             database = environment.databases[name]
             if name == layout.META:
-                for key in list(transaction.cursor(database).iternext(values=False)):
-                    if key not in layout.SINGLE_KEYS and not key.startswith(layout.ARCHIVED_KEY):
+                for key, record in list(transaction.cursor(database)):
+                    if not _is_kept(key, record, state):
                         transaction.delete(key, db=database)
             else:
                 transaction.drop(database, delete=False)
             for key, record in items:
-                transaction.put(key, record, db=database)
+                if record == REMOVED:
+                    transaction.delete(key, db=database)
+                else:
+                    transaction.put(key, record, db=database)
+
+
+def _is_kept(key: bytes, record: bytes, state: State) -> bool:
+    """Return whether a meta record is intact, and belongs to the whole store or to a channel that still exists."""
+    try:
+        records.unseal(key, record, "store")
+    except CorruptionError:
+        return False
+    channel_id = int.from_bytes(key[-layout.ID_KEY.size :])
+    return key in layout.SINGLE_KEYS or (not key.startswith(layout.CLOSED_KEY) and channel_id in state.channels_by_id)
 
 
 def _repair_messages(

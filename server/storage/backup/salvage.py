@@ -29,7 +29,8 @@ from server.errors import DataError
 from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
 from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
-from server.storage.phases import BeginPhase, copy_file, no_phases
+from server.storage.phases import BeginPhase, no_phases
+from server.storage.repair import identity_in_journal, read_trimmed
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring
@@ -40,6 +41,7 @@ from store.files.temporary import TemporaryDirectory
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.repair import repair_store
+from store.lmdb.salvage import read_chunks
 from store.machine.tail import Block
 from store.store import Callbacks, Store, open_store
 
@@ -120,9 +122,14 @@ def recovered_copy(
         copy = temporary / STORE_DIRECTORY
         copy.mkdir()
         size, losses = (paths.store / DATA_FILE).stat().st_size, list[str]()
-        copy_file(paths.store / DATA_FILE, copy / DATA_FILE, begin(f"Copying {paths.path}", size))
+        advance = begin(f"Copying {paths.path}", size)
+        with (copy / DATA_FILE).open("wb") as file:
+            for chunk in read_chunks(paths.store / DATA_FILE, losses.append):
+                advance(file.write(chunk))
+        advance = begin(f"Checking {paths.path}", size)
+        known = identity_in_journal(paths.journal)
         try:
-            position = repair_store(copy, operator_key, losses.append, begin(f"Checking {paths.path}", size))
+            position = repair_store(copy, operator_key, losses.append, advance, identity=known)
             identity = read_store_identity(copy)
         except CorruptionError as error:
             raise UnreadableStoreError(str(error).replace(str(copy), str(paths.store))) from error
@@ -211,8 +218,9 @@ def _read_journal(journal: Path, store: Path, salvage: Salvage, operator_key: Op
         losses.append(
             f'dropped the end of the journal in "{journal}": fsync was off, and a part never reached the disk'
         )
+    log = read_trimmed(journal, keyring, recovery.log, salvage)
     salvage.losses += losses
-    return recovery.log
+    return log
 
 
 def _apply(store: Store, entries: Sequence[LogEntry]) -> int:

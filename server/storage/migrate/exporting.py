@@ -102,6 +102,9 @@ def export_data(
                 unreadable.append(str(error))
         if not copies:
             raise DataError("; ".join(unreadable))
+        if any(copy.members for copy in copies):  # a node that has lost its cluster record cannot be compared
+            unreadable += [f'"{copy.source}": {loss}' for copy in copies if not copy.members for loss in copy.losses]
+            copies = [copy for copy in copies if copy.members or not copy.losses]
         newest, losses, damaged = choose_node(copies, unreadable)
         store = stack.enter_context(open_copy(newest.directory, newest.identity, options.operator_key))
         losses += _stale_copies(store.state)

@@ -180,7 +180,7 @@ def test_intact_store_is_left_unchanged(directory, caplog):
     assert repair_store(directory) is None
 
 
-def test_store_with_damaged_lmdb_pages_is_refused_and_left_unchanged(directory):
+def test_store_without_a_readable_commit_is_refused_and_left_unchanged(directory):
     """O556."""
     data = directory / "store" / DATA_FILE
     content = bytearray(data.read_bytes())
@@ -192,11 +192,14 @@ def test_store_with_damaged_lmdb_pages_is_refused_and_left_unchanged(directory):
 
 
 @pytest.mark.parametrize("key", [layout.APPLIED_KEY, layout.CLUSTER_KEY, layout.IDENTITY_KEY])
-def test_store_with_damaged_meta_records_is_refused(directory, key):
+def test_store_with_a_damaged_meta_record_returns_to_its_previous_commit(directory, key):
     """O534, O556."""
     damage(directory, layout.META, key)
-    with pytest.raises(CorruptionError, match=DATA_FILE):
-        repair_store(directory / "store")
+    with pytest.raises(CorruptionError, match=DATA_FILE), opened(directory):
+        pass
+    repair_store(directory / "store")
+    with opened(directory) as (store, _):
+        assert read(store) == [*range(51, 501)]
 
 
 def test_damaged_extension_state_is_refused_until_repair_drops_it(directory, caplog):
