@@ -122,6 +122,7 @@ nav:
       - docs/design/architecture.md
       - docs/design/map.md
       - docs/design/delivery.md
+      - docs/design/damage.md
       - docs/design/cluster.md
       - docs/design/moves.md
       - docs/design/jetstream.md

@@ -431,6 +431,10 @@ class RaftNode:
     # ---- snapshots
 
     @property
+    def is_log_trimmed(self) -> bool:
+        return self._log.first_index > 1
+
+    @property
     def is_replacing_store(self) -> bool:
         return 0 < self._missing_up_to == self.last_applied
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from raft.messages import SNAPSHOT_ID_BYTES
 from store.files.system import open_file, read_at, start_writeback, sync_directory, sync_file, write_at
-from store.files.volume import check_free_space
+from store.files.volume import check_free_space, read_volume
 
 from .server import OpenSnapshot
 
@@ -35,6 +35,18 @@ WRITE_OUT_BYTES: Final = 4 * 1024 * 1024
 
 This shortens the fsync at the end of the transfer (measured with 400 MB: 12 ms instead of 150 ms).
 """
+
+RECEIVER_RESERVE_SHARE: Final = 0.125
+"""The share of its volume's reserve that a received snapshot must leave free."""
+
+
+def room_to_receive(directory: Path) -> int:
+    """Return the size of the largest snapshot that a node with this data directory accepts."""
+    try:
+        volume = read_volume(directory)
+    except OSError:
+        return 0
+    return volume.free_bytes - int(volume.reserve_bytes * RECEIVER_RESERVE_SHARE)
 
 
 class FileSnapshot:
@@ -160,7 +172,7 @@ class SnapshotFiles:
         Raises OSError, including when the snapshot would fill the disk (O604).
         """
         # A small reserve is enough, because little else is written until the snapshot is installed.
-        check_free_space(self._incoming, size, reserve_share=0.125)
+        check_free_space(self._incoming, size, reserve_share=RECEIVER_RESERVE_SHARE)
         return FileSink(self._incoming / str(next(self._numbers)))
 
 

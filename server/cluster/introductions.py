@@ -57,6 +57,8 @@ class Introduction:
     """Whether the cluster's data descends from an import of the original's."""
     origin: tuple[int, int] | None
     """The term and index up to which that import covered the original's Raft log, or None if that is unknown."""
+    is_log_trimmed: bool = False
+    """Whether a new member would need a snapshot from this node. Releases up to 0.8.0 do not report it."""
 
     @property
     def is_leader(self) -> bool:
@@ -151,6 +153,7 @@ class Introductions:
             newest_ns=self._newest_ns(),
             is_imported=state.former_subjects is not None,
             origin=None if state.origin is None else (state.origin.term, state.origin.index),
+            is_log_trimmed=self._node.is_log_trimmed,
         )
 
     def _on_poll(self, payload: bytes, reply: bytes) -> None:

@@ -25,15 +25,12 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions
 from server.runtime.timer import RepeatingTimer
-from server.storage.damaged_files import delete_set_aside
 from server.storage.opening import Data
 from store.entries.operations import FEATURE_LEVEL
 from store.files.directory import OWN_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
-
-IN_SYNC_POLL_S: Final = 0.1
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
@@ -70,8 +67,6 @@ class ClusterNode:
         self._ping_subject = ping_subject
         self._last_session = 0
         self._limits_digest = 0
-        self.on_rebuilt: Callable[[], None] = lambda: None
-        """Called when this node has caught up after it set its damaged files aside."""
         self.snapshots = Snapshots(data.store, data.directory, loop)
         self.link = RaftConnection(
             subjects=RaftSubjects(cluster_id, options.group),
@@ -194,19 +189,8 @@ class ClusterNode:
             )
             if bootstrap.is_member:
                 self._data.mark_joined()
-                if self._data.was_rebuilt:
-                    await self._finish_rebuild(self._node, self._data.directory)
         except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node
             self._on_fatal(error)
-
-    async def _finish_rebuild(self, node: RaftNode, directory: Path) -> None:
-        """Delete the damaged files once this member has everything that is committed. A snapshot was verified."""
-        assert self._data.journal_directory is not None
-        while not node.statistics().is_in_sync:  # noqa: ASYNC110  no event reports it
-            await asyncio.sleep(IN_SYNC_POLL_S)
-        assert node.configuration is not None
-        await asyncio.to_thread(delete_set_aside, directory, self._data.journal_directory, node.configuration)
-        self.on_rebuilt()
 
     def _received(self, payloads: list[bytes]) -> None:
         if self._node is not None:

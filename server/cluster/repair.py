@@ -27,6 +27,9 @@ FETCH, SCRUB, REPLY = b"f", b"s", b"r"
 MORE, LAST = b"+", b"."
 """The first byte of a successful reply, which says whether further chunks follow."""
 
+REMOVED: Final = b"-"
+"""The first byte of the reply for removed messages. The channel's first sequence follows."""
+
 OVERHEAD_BYTES: Final = 32 + HEADER.size + len(LAST)
 CHUNK_MAX_BYTES: Final = 256 * 1024
 TIMEOUT_S: Final = 2.0
@@ -58,24 +61,29 @@ class RepairLink:
         reply = await self._request(node_id, SCRUB)
         return reply[1:].decode(errors="replace") if reply else "it does not respond, or runs release 0.7.0 or earlier"
 
-    async def fetch(self, channel_id: int, seq: int, last: int) -> bytes:
-        """Return a verified block that begins with `seq` and ends by `last`, or nothing if no member supplies one."""
+    async def fetch(self, channel_id: int, seq: int, last: int) -> bytes | int:
+        """Return a verified block that begins with `seq` and ends by `last`, or b"" if no member supplies one.
+
+        If a member has removed that message, return the channel's first sequence there instead.
+        """
         tasks = [asyncio.create_task(self._fetch_from(node_id, channel_id, seq, last)) for node_id in self.others]
         try:
             for task in asyncio.as_completed(tasks):
-                if is_block_of(data := await task, seq, last):
-                    return data
+                found = await task
+                if isinstance(found, int) or is_block_of(found, seq, last):
+                    return found
             return b""
         finally:
             for unfinished in tasks:
                 unfinished.cancel()
 
-    async def _fetch_from(self, node_id: str, channel_id: int, seq: int, last: int) -> bytes:
-        data, reply = bytearray(), MORE
+    async def _fetch_from(self, node_id: str, channel_id: int, seq: int, last: int) -> bytes | int:
+        data = bytearray()
+        reply = MORE
         while reply.startswith(MORE):
             reply = await self._request(node_id, FETCH, (channel_id, seq, last, len(data)))
             data += reply[1:]
-        return bytes(data)
+        return int.from_bytes(reply[1:]) if reply.startswith(REMOVED) else bytes(data)
 
     async def _request(self, node_id: str, kind: bytes, numbers: tuple[int, ...] = (0, 0, 0, 0)) -> bytes:
         nonce = secrets.token_bytes(8)
@@ -108,7 +116,9 @@ class RepairLink:
 
     def _chunk(self, channel_id: int, seq: int, last: int, offset: int) -> bytes:
         channel = self._store.state.channels_by_id.get(channel_id)
-        if channel is not None and channel.first_seq <= seq <= min(last, channel.last_seq):
+        if channel is not None and seq < channel.first_seq:
+            return REMOVED + channel.first_seq.to_bytes(8)
+        if channel is not None and seq <= min(last, channel.last_seq):
             with suppress(StoreError):  # the store records its own damage, and the sender tries again
                 data = self._store.read_block(channel, seq, last)
                 end = offset + min(CHUNK_MAX_BYTES, self._link.connection.max_payload - OVERHEAD_BYTES)

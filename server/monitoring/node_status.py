@@ -60,6 +60,8 @@ class ScrubStatus:
     """The number of damaged places that were found between the end of the pass before it and that time."""
     is_running: bool = False
     is_overdue: bool = False
+    error: str = ""
+    """Why the store cannot be scrubbed, or "" if it can."""
     repairs: int = 0
     """The number of repairs since the process started."""
     recent_repair: str = ""
@@ -111,6 +113,8 @@ class NodeStatus:
     """The sequence of a message that this node has failed to read from its store, keyed by channel name."""
     damage: str = ""
     """Damage that this node has found in its files, and why it is not repaired yet; empty if none is known."""
+    set_aside: str = ""
+    """The directory with the node's damaged files, while it is being rebuilt."""
     scrub: ScrubStatus | None = None
     """None unless the node has an open file store."""
     space_shortage: str = ""

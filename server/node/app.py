@@ -34,7 +34,8 @@ from server.runtime import memory
 from server.runtime.background import start_in_thread
 from server.runtime.loop_timing import LoadMeter, TimedSelector
 from server.runtime.timer import RepeatingTimer
-from server.storage.damaged_files import DamagedNodeError, record_failure, recording_crashes
+from server.storage.crashes import record_failure, recording_crashes
+from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_relative_paths, check_shared_storage
 from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
@@ -216,10 +217,12 @@ class Server:
         try:
             return await self._open_data(self._reloader.options, lock)
         except DamagedNodeError as damage:
-            from server.node.rebuild import prepare_rebuild  # noqa: PLC0415  seldom needed
+            from server.node.rebuild import Rebuild  # noqa: PLC0415  seldom needed
 
             memory.resume_gc()
-            await prepare_rebuild(damage, nats, self._source)
+            assert self._reloader.options.cluster is not None
+            self._source.rebuild = Rebuild(damage, self._reloader.options.cluster)
+            await self._source.rebuild.run(nats, self.shutdown)
         return None if self.shutdown.is_requested else await self._open_data(self._reloader.options, lock)
 
     async def _open_data(self, options: Options, lock: StoreLock | None) -> Data:

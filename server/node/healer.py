@@ -1,29 +1,32 @@
 """Acts on the damage that scrubs and reads find in a running node's file store (O911, O912).
 
-While damage is known, the healer works in rounds. A round checks that the damage is still there, and fetches damaged
-messages from the other members. If that does not help, the node gives up leadership and replaces its store with a
-snapshot. A server that is not clustered only reports the damage.
+The healer works in rounds, and `server.node.healing` decides the stage of each. A server that is not clustered, or has
+no file store, only reports the damage until it is gone.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
-from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raft.node import RaftNode
+from raft.snapshot.files import room_to_receive
 from server.clock import now_ns
 from server.cluster.step_down import StepDown
 from server.config.model import Options
 from server.monitoring.node_status import ScrubStatus
+from server.node.healing import Cluster, Observation, Stage, State, next_state, obstacle
+from server.storage.damaged_files import delete_set_aside
+from server.storage.location import find_set_aside
 from server.storage.opening import Data
 from server.storage.scrubbing import Scrubber
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.scrub import ACCOUNTING, Damage, Position
 from store.lmdb.transaction import Patch
+from store.machine.state import Channel
 
 if TYPE_CHECKING:
     from server.cluster.node import ClusterNode
@@ -35,28 +38,9 @@ ROUND_S: Final = 1.0
 ROUND_PLACES: Final = 4
 """The number of known damaged places, and of unreadable messages, that one round examines."""
 
-FAILED_ROUNDS: Final = 2
-"""The rounds without a repair after which the store is replaced. One can fail merely because a member lags."""
-
+IN_SYNC_POLL_S: Final = 0.1
 PATCH_MAX_BYTES: Final = 1024 * 1024
 RECENT_NS: Final = 24 * 3600 * 10**9
-
-
-def obstacle(
-    own: str, leader: str, members: Collection[str], up: Collection[str], facts: "Mapping[str, NodeFacts]"
-) -> str:
-    """Return why node `own` must not replace its store with a snapshot from `leader`, or "" if it may. Pure."""
-    if 2 * len(set(up).intersection(members) - {own}) <= len(members):
-        return "the other nodes have no quorum without it"
-    if leader in ("", own):
-        return "no other node is the leader"
-    if leader not in facts or facts[leader].damage:
-        return f'the leader "{leader}" is not known to be intact'
-    source = facts[leader].snapshot_space
-    for name in (own, leader):
-        if source and name in facts and (space := facts[name].snapshot_space) and space.room_bytes < source.size_bytes:
-            return f'node "{name}" has no disk space for a snapshot'
-    return ""
 
 
 class Healer:
@@ -71,7 +55,15 @@ class Healer:
         step_down: StepDown,
         on_fatal: Callable[[BaseException], None],
     ) -> None:
+        self.state = State()
+        self.set_aside = ""
+        """The directory with this node's damaged files, until it has been rebuilt."""
+        if data.was_rebuilt and data.directory is not None:
+            self.set_aside = ", ".join(map(str, find_set_aside(data.directory)))
+        self._data = data
         self._store = data.store
+        self._examined = data.store.state
+        """The store's state in the last round. Installing a snapshot replaces that object."""
         self._raft = raft
         self._step_down = step_down
         self._on_fatal = on_fatal
@@ -79,7 +71,6 @@ class Healer:
         self._tasks: set[asyncio.Task[None]] = set()
         self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
         self._repairs = 0
-        self._outlook = ""
         self.scrubber: Scrubber | None = None
         if options.store == "FILE" and data.directory is not None:
             interval_ns = options.file.scrub_interval_ns
@@ -89,16 +80,18 @@ class Healer:
             from server.cluster.repair import RepairLink  # noqa: PLC0415  only clusters need it
 
             self._link = RepairLink(cluster.link, raft, cluster.secret, data.store, self._start_scrub)
-            cluster.on_rebuilt = lambda: self.record_repair("been rebuilt, because its files were damaged")
             if self.scrubber is not None:  # a member that rejects a snapshot does not say so, but requests another one
                 cluster.snapshots.on_create = self.scrubber.request
 
     def start(self, facts: "Callable[[], Mapping[str, NodeFacts]]") -> None:
         """Start the background work. `facts` returns the current status of each node, by node ID."""
         self._facts = facts
+        self._store.on_damage = self._found.set
+        self._spawn(self._run())
         if self.scrubber is not None:
             self._spawn(self.scrubber.run())
-            self._spawn(self._run(self.scrubber))
+            if self._data.has_crashed or self.scrubber.damages:
+                self.scrubber.request(from_start=self._data.has_crashed)
 
     async def stop(self) -> None:
         if self._link is not None:
@@ -123,30 +116,43 @@ class Healer:
             found=history.found,
             is_running=self.scrubber.position is not None,
             is_overdue=self.scrubber.is_overdue,
+            error=self.scrubber.error,
             repairs=self._repairs,
             recent_repair=history.repair if now_ns() < history.repaired_ns + RECENT_NS else "",
         )
 
-    def notice_unreadable(self) -> None:
-        self._found.set()
+    @property
+    def _outlook(self) -> str:
+        if self.state.stage is Stage.REPLACING:
+            return "this node is replacing its store with a snapshot"
+        if self.state.stage is Stage.WAITING and self._can_replace:
+            return f"this node cannot replace its store yet, because {self.state.obstacle}"
+        return ""
 
-    def record_repair(self, text: str) -> None:
+    @property
+    def _can_replace(self) -> bool:
+        return self._link is not None and self.scrubber is not None
+
+    def _record_repair(self, text: str) -> None:
         """Log, count and remember a repair. `text` completes the words "this node has"."""
         logger.warning("this node has %s: its disk may be failing", text)
         self._repairs += 1
         self._raft.discard_snapshot()
         if self.scrubber is not None:
-            self.scrubber.history.repaired_ns, self.scrubber.history.repair = now_ns(), text
+            self.scrubber.history.repaired_ns = now_ns()
+            self.scrubber.history.repair = text
             self._spawn(self.scrubber.save())
 
     def scrub_all(self, done: Callable[[dict[str, str]], None]) -> None:
         """Start a pass on every member. `done` receives why each has not started one, or "", by node ID."""
 
         async def request() -> None:
-            if (link := self._link) is None:
+            link = self._link
+            if link is None:
                 done({"": self._start_scrub()})
                 return
-            own, others = {self._raft.member.node_id: self._start_scrub()}, link.others
+            own = {self._raft.member.node_id: self._start_scrub()}
+            others = link.others
             done(own | dict(zip(others, await asyncio.gather(*map(link.request_scrub, others)), strict=True)))
 
         self._spawn(request())
@@ -160,92 +166,156 @@ class Healer:
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
-            if not task.cancelled() and (error := task.exception()) is not None:
+            error = None if task.cancelled() else task.exception()
+            if error is not None:
                 self._on_fatal(error)
 
-        self._tasks.add(task := asyncio.create_task(work))
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
         task.add_done_callback(ended)
 
-    async def _run(self, scrubber: Scrubber) -> None:
-        while True:
-            if scrubber.damages or self._store.unreadable:
-                scrubber.request()  # damage seldom comes alone
-                await self._heal(scrubber)
-                self._outlook = ""
-                self._raft.keep_store()
-                self._step_down.reset_backoff()
-            self._found.clear()
-            await self._found.wait()
+    # ---- the rounds
 
-    async def _heal(self, scrubber: Scrubber) -> None:
-        state, failures = self._store.state, 0
-        while scrubber.damages or self._store.unreadable or state is not self._store.state:
-            if state is not self._store.state:
-                state, failures, self._outlook = self._store.state, 0, ""
-                scrubber.damages.clear()
-                self.record_repair("replaced its damaged store with a snapshot")
-                scrubber.request(from_start=True)
-            elif not self._raft.is_replacing_store and await self._repair_some(scrubber):
-                failures = 0
-            elif state is self._store.state and (scrubber.damages or self._store.unreadable):
-                failures += 1
-                if failures >= FAILED_ROUNDS and self._link is not None:
-                    self._replace_store()
-                await asyncio.sleep(ROUND_S)
+    async def _run(self) -> None:
+        has_repaired = False
+        while True:
+            has_repaired |= self._notice_snapshot()
+            seen = self._observe(has_repaired=has_repaired)
+            self._enter(next_state(self.state, seen))
+            has_repaired = await self._round(seen)
+
+    def _notice_snapshot(self) -> bool:
+        """Return whether a snapshot has replaced a damaged store since the last round."""
+        is_replaced = self._examined is not self._store.state
+        self._examined = self._store.state
+        if not is_replaced or self.scrubber is None or self.state.stage in (Stage.INTACT, Stage.REBUILDING):
+            return False
+        self.scrubber.damages.clear()
+        self._record_repair("replaced its damaged store with a snapshot")
+        self.scrubber.request(from_start=True)
+        return True
+
+    def _observe(self, *, has_repaired: bool) -> Observation:
+        self._store.recheck_unreadable()
+        if not (self._store.unreadable or (self.scrubber is not None and self.scrubber.damages)):
+            return Observation(has_set_aside=bool(self.set_aside))
+        if not self._can_replace:
+            return Observation(is_damaged=True, has_repaired=has_repaired, obstacle="it has no replicated file store")
+        assert self._data.directory is not None
+        raft = self._raft
+        facts = self._facts()
+        statistics = raft.statistics()
+        up = [member.node_id for member in raft.up_members()]
+        cluster = Cluster(statistics.leader_id or "", statistics.members, up, facts)
+        ready = [name for name in self._step_down.candidates() if name in facts and not facts[name].unready]
+        room_bytes = None if raft.is_replacing_store else room_to_receive(self._data.directory)
+        return Observation(
+            is_damaged=True,
+            has_repaired=has_repaired,
+            successor=ready[0] if ready and raft.is_serving else "",
+            obstacle=obstacle(raft.member.node_id, cluster, room_bytes),
+        )
+
+    def _enter(self, state: State) -> None:
+        former = self.state.stage
+        outlook = self._outlook
+        self.state = state
+        if self._outlook not in ("", outlook):
+            logger.warning("%s", self._outlook)
+        if state.stage is Stage.REPLACING:
+            self._raft.replace_store()
+        elif former is Stage.REPLACING:
+            self._raft.keep_store()
+        if state.stage is Stage.INTACT and former is not Stage.INTACT and self._can_replace:
+            self._step_down.reset_backoff()
+
+    async def _round(self, seen: Observation) -> bool:
+        """Do the work of the current stage, and return whether it has repaired anything."""
+        stage = self.state.stage
+        if stage is Stage.INTACT:
+            await self._wait_for_damage()
+            return False
+        if stage is Stage.REBUILDING:
+            await self._finish_rebuild()
+            return False
+        if stage is Stage.STEPPING_DOWN:
+            self._step_down.begin("this node's store is damaged", seen.successor)
+        if stage is Stage.REPAIRING and self.state.failures:
+            await asyncio.sleep(ROUND_S)
+        if self.scrubber is not None and stage is not Stage.REPLACING and await self._repair_some(self.scrubber):
+            return True
+        if stage is not Stage.REPAIRING:
+            await asyncio.sleep(ROUND_S)
+        return False
+
+    async def _wait_for_damage(self) -> None:
+        self._found.clear()
+        await self._found.wait()
+        if self.scrubber is not None:
+            self.scrubber.request()  # damage seldom comes alone
+
+    async def _finish_rebuild(self) -> None:
+        """Delete the damaged files if this member has everything that is committed. A snapshot was verified."""
+        data = self._data
+        configuration = self._raft.configuration
+        statistics = self._raft.statistics()
+        if configuration is None or not (data.has_joined and statistics.is_member and statistics.is_in_sync):
+            await asyncio.sleep(IN_SYNC_POLL_S)
+            return
+        assert data.directory is not None
+        assert data.journal_directory is not None
+        await asyncio.to_thread(delete_set_aside, data.directory, data.journal_directory, configuration)
+        self.set_aside = ""
+        self._record_repair("been rebuilt, because its files were damaged")
+
+    # ---- repairing messages
 
     async def _repair_some(self, scrubber: Scrubber) -> bool:
-        """Check some of the known damage again, and return whether any of it was repaired."""
+        """Check some of the known damage again, and return whether any of it is gone."""
+        known = set(scrubber.damages)
         has_repaired = False
         positions = [Position.of_message(*place) for place in islice(self._store.unreadable.items(), ROUND_PLACES)]
         positions += islice((place for place in scrubber.damages if place.stage != ACCOUNTING), ROUND_PLACES)
-        for damage in {(await scrubber.check(position)).damage for position in positions}:
+        for damage in dict.fromkeys([(await scrubber.check(position)).damage for position in positions]):
             if damage is not None and damage.seqs and await self._patch(damage):
                 # A disk that does not keep the repair must not keep this loop busy.
                 has_repaired |= (await scrubber.check(damage.position)).damage != damage
-        self._store.recheck_unreadable()
-        return has_repaired
+        return has_repaired or scrubber.damages.keys() < known  # a limit may have removed some
 
     async def _patch(self, damage: Damage) -> bool:
-        if self._link is None:
+        channel = self._store.state.channels_by_id.get(damage.channel_id)
+        blocks = [] if channel is None else await self._fetch(channel, damage.seqs)
+        if blocks is None or self._examined is not self._store.state:
             return False
-        state, seqs, blocks, size = self._store.state, damage.seqs, [], 0
-        channel = state.channels_by_id.get(damage.channel_id)
-        seq = seqs.start
-        while channel is not None and size < PATCH_MAX_BYTES:
-            seq, last = max(seq, channel.first_seq), min(seqs[-1], channel.last_seq)
-            if seq > last:
-                break
-            if not (data := await self._link.fetch(damage.channel_id, seq, last)) or state is not self._store.state:
-                return False
-            blocks.append((seq, data))
-            seq, size = seq + block.count(data), size + len(data)
         written: Future[bool] = Future()
         written.set_running_or_notify_cancel()  # the writer sets the result even if this task is cancelled
-        self._store.patch(Patch(damage.channel_id, seqs, blocks, written.set_result))
+        self._store.patch(Patch(damage.channel_id, damage.seqs, blocks, written.set_result))
         if not await asyncio.wrap_future(written):
-            return False
+            return not blocks  # the removal itself may have deleted the block
         if channel is not None and blocks:
-            self.record_repair(f'repaired the damaged messages {blocks[0][0]} to {seq - 1} of channel "{channel.name}"')
+            last = blocks[-1][0] + block.count(blocks[-1][1]) - 1
+            self._record_repair(f'repaired the damaged messages {blocks[0][0]} to {last} of channel "{channel.name}"')
         else:
-            self.record_repair("removed a damaged block that it did not need")
+            self._record_repair("removed a damaged block that it did not need")
         return True
 
-    def _replace_store(self) -> None:
-        """Take the next step towards a snapshot, or go back to the damaged store if no intact leader can supply one."""
-        raft, facts = self._raft, self._facts()
-        statistics = raft.statistics()
-        intact = [name for name in self._step_down.candidates() if name in facts and not facts[name].unready]
-        if raft.is_serving and intact:
-            self._step_down.begin("this node's store is damaged", intact[0])
-        if raft.is_replacing_store:  # the snapshot itself is using the space
-            facts = {name: replace(node, snapshot_space=None) for name, node in facts.items()}
-        up = [member.node_id for member in raft.up_members()]
-        if reason := obstacle(raft.member.node_id, statistics.leader_id or "", statistics.members, up, facts):
-            raft.keep_store()
-            outlook = f"this node cannot replace its store yet, because {reason}"
-        else:
-            raft.replace_store()
-            outlook = "this node is replacing its store with a snapshot"
-        if outlook != self._outlook:
-            self._outlook = outlook
-            logger.warning("%s", outlook)
+    async def _fetch(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
+        """Return blocks with the first retained messages of `seqs`, or None if no member supplies them."""
+        blocks: list[tuple[int, bytes]] = []
+        size = 0
+        seq = seqs.start
+        while size < PATCH_MAX_BYTES:
+            seq = max(seq, channel.first_seq)
+            last = min(seqs[-1], channel.last_seq)
+            if seq > last:
+                break
+            found = b"" if self._link is None else await self._link.fetch(channel.channel_id, seq, last)
+            if not found or channel is not self._store.state.channels_by_id.get(channel.channel_id):
+                return None
+            if isinstance(found, int):  # `max_bytes` can end among the damaged messages, whose sizes this node lacks
+                self._store.remove_before(channel, min(found, last + 1))
+            else:
+                blocks.append((seq, found))
+                seq += block.count(found)
+                size += len(found)
+        return blocks

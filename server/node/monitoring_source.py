@@ -47,6 +47,7 @@ from store.store import Store
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
     from server.extensions.moves.service import RunningMove
+    from server.node.rebuild import Rebuild
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
 
@@ -72,9 +73,7 @@ class NodeMonitoringSource:
 
     Such a node is ready, like an FT standby, because a rolling update would otherwise never replace the next one.
     """
-    damage: str = ""
-    """Why this node cannot open its data, while it waits for the other nodes to rebuild it."""
-    damaged_node_id: str = ""
+    rebuild: "Rebuild | None" = None
     data: Data | None = None
     raft: RaftNode | None = None
     healer: Healer | None = None
@@ -156,11 +155,13 @@ class NodeMonitoringSource:
         is_clustered = self.options().cluster is not None
         needs_raft = is_clustered and self.takeover is None
         waiting_role = "" if self.takeover is None else ROLES[Role.FOLLOWER]  # the former chart's probe needs a role
+        healing = self.healer or self.rebuild
+        damaged_id = "" if self.rebuild is None else self.rebuild.node_id
         return NodeStatus(
             server_id=self.server_id,
             state=self._state(is_clustered=is_clustered),
             role=ROLES[raft.role] if is_clustered and raft is not None else waiting_role,
-            node_id=self.data.node_id if is_clustered and self.data is not None else self.damaged_node_id,
+            node_id=self.data.node_id if is_clustered and self.data is not None else damaged_id,
             started_ns=self.started_ns,
             is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,
             is_recovered=self.data is not None,
@@ -180,7 +181,8 @@ class NodeMonitoringSource:
             snapshot_status="" if raft is None else raft.snapshot_status,
             store_error="" if self.data is None else self.data.store.write_error,
             unreadable=self._unreadable(),
-            damage=self.damage if self.healer is None else self.healer.damage,
+            damage="" if healing is None else healing.damage,
+            set_aside="" if self.healer is None else self.healer.set_aside,
             scrub=None if self.healer is None else self.healer.status(),
             space_shortage="" if self.router is None else self.router.shortage,
             is_backlog_full=broker is not None and broker.publish_gate.is_full,
@@ -286,10 +288,6 @@ class NodeMonitoringSource:
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
-        if (store := self.store()) is not None:
-            store.recheck_unreadable()
-            if store.unreadable and self.healer is not None:
-                self.healer.notice_unreadable()
 
 
 def _delivery(broker: Components) -> DeliveryStatistics:

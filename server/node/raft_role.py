@@ -298,8 +298,7 @@ class RaftRole:
                 self._exchange.send_again_soon()  # requests during the suspension went unanswered
 
     def _on_unreadable(self, error: CorruptionError) -> None:
-        """Handle a corrupt stored message: repair it or step down in a cluster, or else log recovery advice once."""
-        self.healer.notice_unreadable()
+        """Handle a corrupt stored message: step down if the healer cannot repair it, or log recovery advice once."""
         if self._cluster is not None:
             if self.healer.scrubber is None:
                 self.step_down.begin()

@@ -7,66 +7,118 @@ disk. Until then its files stay in place, because they may hold the only copy of
 
 import asyncio
 import logging
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final
 
 from raft.peers.links import SILENCE_S
+from raft.snapshot.files import room_to_receive
+from server.clock import monotonic_ns
 from server.cluster.introductions import POLL_ALL, Introduction, parse_introduction
 from server.cluster.subjects import RaftSubjects, verified
+from server.config.cluster import ClusterOptions
 from server.config.units import quote
-from server.nats.link import new_inbox
-from server.node.monitoring_source import NodeMonitoringSource
+from server.monitoring.node_status import UNREADABLE
+from server.monitoring.status.facts import NodeFacts, Report
+from server.monitoring.status.reports import Reports
+from server.nats.link import Link, new_inbox
+from server.node.healing import NO_LEADER, Cluster, Observation, Stage, State, next_state, obstacle
 from server.node.nats_access import NatsAccess
+from server.node.shutdown import Shutdown
 from server.runtime.background import start_in_thread
 from server.storage.damaged_files import DamagedNodeError, set_aside
+from server.version import VERSION
 
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 0.25
+ANSWER_CURRENT_NS: Final = 3 * 10**9
+"""The time for which a node counts as running after it has answered a poll."""
 
 
-def can_rebuild(node_id: str, others: Collection[Introduction]) -> bool:
-    """Return whether `others` include a leader and a quorum of a cluster in which `node_id` is a further member."""
-    for leader in others:
-        present = {other.node_id for other in others if other.genesis == leader.genesis}.intersection(leader.members)
-        if leader.is_leader and node_id in set(leader.members) - present and 2 * len(present) > len(leader.members):
-            return True
-    return False
+def rebuild_obstacle(
+    own: str, others: Collection[Introduction], facts: Mapping[str, NodeFacts], room_bytes: int
+) -> str:
+    """Return why `others` cannot rebuild node `own`, or "" if they can. Pure."""
+    reasons = []
+    for leader in (other for other in others if other.is_leader):
+        up = {other.node_id for other in others if other.genesis == leader.genesis}
+        if own not in leader.members:
+            reasons.append("it is not a member of the cluster")
+        elif own in up:
+            reasons.append("another node has its ID")
+        else:
+            cluster = Cluster(leader.node_id, leader.members, up, facts, needs_snapshot=leader.is_log_trimmed)
+            reasons.append(obstacle(own, cluster, room_bytes))
+    return min(reasons, default=NO_LEADER)
 
 
-async def prepare_rebuild(damage: DamagedNodeError, nats: NatsAccess, status: NodeMonitoringSource) -> None:
-    """Set the damaged files aside once the other members have a quorum. Return early at a shutdown."""
-    cluster = status.options().cluster
-    assert cluster is not None
-    record, secret = damage.record, cluster.secret.get_secret_value().encode()
-    subjects, inbox, found = RaftSubjects(record.cluster_id, cluster.group), new_inbox(), asyncio.Event()
-    others: dict[str, Introduction] = {}
-    status.damaged_node_id = record.node_id
-    status.damage = (
-        f"{damage}; this node does not vote, and waits for a quorum of the other members to rebuild it. If there is"
-        " none, see `stan-admin manual damage`"
-    )
-    logger.error("%s", status.damage)
+class Rebuild:
+    """Runs the stage LOCKED_OUT of `server.node.healing`."""
 
-    def on_answer(payload: bytes, _reply: bytes) -> None:
-        if (other := parse_introduction(verified(secret, inbox.encode(), payload))) is not None:
-            others[other.node_id] = other
-        if can_rebuild(record.node_id, others.values()):
-            found.set()
+    def __init__(self, error: DamagedNodeError, cluster: ClusterOptions) -> None:
+        self.node_id = error.record.node_id
+        self.state = State(Stage.LOCKED_OUT)
+        self._error = error
+        self._secret = cluster.secret.get_secret_value().encode()
+        self._subjects = RaftSubjects(error.record.cluster_id, cluster.group)
+        self._inbox = new_inbox()
+        self._reports = Reports(self._secret, self._subjects.reports)
+        self._answers: dict[str, tuple[int, Introduction]] = {}
 
-    async with nats.temporary_link() as link:
-        link.listen(inbox, on_answer)
-        # This shows an empty node with --cluster_bootstrap that a cluster exists (O620).
-        link.listen(subjects.join, lambda _payload, _reply: None)
-        await asyncio.sleep(SILENCE_S)  # the others would mistake an earlier join for a second process with this ID
-        while not found.is_set():
-            if status.shutdown.is_requested:
-                return
-            link.publish(subjects.takeover, POLL_ALL, inbox)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(found.wait(), POLL_INTERVAL_S)
-    place = await asyncio.wrap_future(start_in_thread(partial(set_aside, damage.directory, record)))
-    logger.warning("rebuilding this node from the leader: its damaged files are in %s meanwhile", quote(str(place)))
-    status.damage = ""
+    @property
+    def damage(self) -> str:
+        """The damage and what the node waits for, or "" once the files have been set aside."""
+        if self.state.stage is not Stage.LOCKED_OUT:
+            return ""
+        reason = self.state.obstacle and f" They cannot yet, because {self.state.obstacle}."
+        return (
+            f"{self._error}; this node does not vote, and waits for a quorum of the other members to rebuild it."
+            f"{reason} See `stan-admin manual damage`"
+        )
+
+    async def run(self, nats: NatsAccess, shutdown: Shutdown) -> None:
+        """Set the damaged files aside once the other members can replace them. Return early at a shutdown."""
+        logger.error("%s", self.damage)
+        async with nats.temporary_link() as link:
+            link.listen(self._inbox, self._on_answer)
+            link.listen(self._subjects.reports, self._on_report)
+            # This shows an empty node with --cluster_bootstrap that a cluster exists (O620).
+            link.listen(self._subjects.join, lambda _payload, _reply: None)
+            await asyncio.sleep(SILENCE_S)  # the others would mistake an earlier join for a second process with this ID
+            while self.state.stage is Stage.LOCKED_OUT:
+                self._poll(link)
+                await asyncio.sleep(POLL_INTERVAL_S)
+                if shutdown.is_requested:
+                    return
+                state = next_state(self.state, self._observe())
+                if state.obstacle not in ("", self.state.obstacle):
+                    logger.warning("this node cannot be rebuilt yet, because %s", state.obstacle)
+                self.state = state
+        moving = start_in_thread(partial(set_aside, self._error.directory, self._error.record))
+        place = await asyncio.wrap_future(moving)
+        logger.warning("rebuilding this node from the leader: its damaged files are in %s meanwhile", quote(str(place)))
+
+    def _poll(self, link: Link) -> None:
+        """Ask the other nodes to introduce themselves, and report to them why this node is absent."""
+        link.publish(self._subjects.takeover, POLL_ALL, self._inbox)
+        damage = f"{UNREADABLE}: {self.damage}"
+        own = NodeFacts(id=self.node_id, version=VERSION, unready=damage, damage=damage, is_member=False)
+        message = self._reports.encode(Report(own, None), link.connection.max_payload)
+        if message is not None:
+            link.publish(self._subjects.reports, message)
+
+    def _on_answer(self, payload: bytes, _reply: bytes) -> None:
+        other = parse_introduction(verified(self._secret, self._inbox.encode(), payload))
+        if other is not None:
+            self._answers[other.node_id] = (monotonic_ns(), other)
+
+    def _on_report(self, payload: bytes, _reply: bytes) -> None:
+        self._reports.receive(payload, monotonic_ns())
+
+    def _observe(self) -> Observation:
+        now_ns = monotonic_ns()
+        others = [other for heard_ns, other in self._answers.values() if now_ns < heard_ns + ANSWER_CURRENT_NS]
+        facts = {name: report.node for name, report in self._reports.current(now_ns).items()}
+        room_bytes = room_to_receive(self._error.directory)
+        return Observation(is_open=False, obstacle=rebuild_obstacle(self.node_id, others, facts, room_bytes))

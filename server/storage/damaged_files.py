@@ -3,22 +3,15 @@
 The store moves to `damaged.N` in the data directory. The journal may be on another volume, so it moves to a directory
 of that name beside its files. With its own cluster record, `damaged.N` is a data directory that the tools can read. It
 is called `damaged.tmp` until all files have moved, so a node never starts on a part of them.
-
-LMDB has no checksums for its pages, and a damaged one can crash the process. A crash is therefore recorded in a file,
-and the next start verifies the whole store before it trusts LMDB again.
 """
 
-import faulthandler
 import logging
 import shutil
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Final
-
-import lmdb
 
 from raft.consensus.history_check import applied_entries
 from raft.history import first_lacking
@@ -30,17 +23,15 @@ from server.config.model import Options
 from server.errors import DataError
 from server.storage.location import DIVERGED_FILE, ClusterRecord, find_set_aside, write_record
 from store.encryption.key_file import KEY_FILE
-from store.errors import CorruptionError, StoreError, WriteError
+from store.errors import CorruptionError, StoreError
 from store.files.directory import STORE_DIRECTORY, DataDirectory, own_directory
 from store.files.system import sync_directory
 from store.lmdb import layout, records
-from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE, read_meta
 from store.lmdb.structure import check_structure
 
 logger = logging.getLogger(__name__)
 
-CRASH_FILE: Final = "crash.txt"
 UNFINISHED_DIRECTORY: Final = "damaged.tmp"
 
 
@@ -53,42 +44,15 @@ class DamagedNodeError(DataError):
         self.record = record
 
 
-def check_earlier_run(directory: Path) -> None:
-    """Raise CorruptionError if the last run was setting its files aside, or has crashed on a damaged store."""
-    crash_file, data_file = directory / CRASH_FILE, directory / STORE_DIRECTORY / DATA_FILE
+def check_complete(directory: Path) -> None:
+    """Raise CorruptionError if the last run was setting its files aside."""
     if (directory / UNFINISHED_DIRECTORY).exists():
         raise CorruptionError(str(directory), "a journal and a store", f"a part of them in {UNFINISHED_DIRECTORY}")
-    if crash_file.exists() and (report := crash_file.read_text(errors="replace")):
-        logger.warning("verifying the store, because the last run ended with: %s", report.splitlines()[0])
-        if data_file.exists() and data_file.stat().st_size:
-            check_file(data_file)
-        crash_file.write_text("")
 
 
 def rebuildable_directory(options: Options) -> Path | None:
     """Return the data directory of a cluster node with a file store. Other servers cannot be rebuilt."""
     return own_directory(Path(options.dir)) if options.cluster is not None and options.store == "FILE" else None
-
-
-@contextmanager
-def recording_crashes(options: Options) -> Iterator[None]:
-    """Have a signal such as SIGSEGV or SIGBUS write a report to the crash file, if the node has a store."""
-    with ExitStack() as stack:
-        with suppress(OSError):  # a node must be able to start on a full disk
-            if (directory := rebuildable_directory(options)) and (directory / STORE_DIRECTORY).is_dir():
-                faulthandler.enable(stack.enter_context((directory / CRASH_FILE).open("a")), all_threads=False)
-                stack.callback(faulthandler.disable)
-        yield
-
-
-def record_failure(options: Options, error: BaseException | None) -> None:
-    """Write a fatal error to the crash file if a damaged store may have caused it."""
-    cause = error.reason if isinstance(error, WriteError) else error
-    if isinstance(cause, StoreError) and isinstance(cause.__cause__, lmdb.Error):
-        cause = cause.__cause__
-    if isinstance(cause, CorruptionError | lmdb.Error) and (directory := rebuildable_directory(options)):
-        with suppress(OSError):  # the next run then fails in the same way
-            (directory / CRASH_FILE).write_text(f"{error}\n", errors="replace")
 
 
 def set_aside(directory: Path, record: ClusterRecord) -> Path:

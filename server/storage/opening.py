@@ -25,7 +25,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from server.runtime.timer import RepeatingTimer
-from server.storage import damaged_files
+from server.storage import crashes, damaged_files
 from server.storage.archiving import Archiving
 from server.storage.damage_advice import is_damage
 from server.storage.damaged_files import DamagedNodeError
@@ -86,6 +86,8 @@ class Data:
     """Whether an earlier run found that this node's history differs from the quorum's."""
     was_rebuilt: bool = False
     """Whether this data replaces damaged files, which were still set aside when it was opened."""
+    has_crashed: bool = False
+    """Whether the last run ended with a signal or an error that a damaged store can cause."""
     archiving: Archiving | None = None
     """The archiving of messages that limits remove, or None if no archive script is in use."""
 
@@ -147,7 +149,6 @@ def open_data(
     try:
         data = _open(options, loop, Callbacks(post, on_durable, on_fatal), operator_key, lock)
     except (RaftError, StoreError) as error:
-        damaged_files.record_failure(options, error)
         if (damage := _as_rebuildable(error, options)) is not None:
             raise damage from error
         raise
@@ -250,7 +251,9 @@ def _open_files(
         directory = _claim(data_path, lock, undo, is_clustered=options.cluster is not None)
         fence = directory.fence
         check_files(directory.store_path)
-        damaged_files.check_earlier_run(directory.path)
+        damaged_files.check_complete(directory.path)
+        has_crashed = crashes.check_earlier_run(directory.path, is_clustered=options.cluster is not None)
+        undo.push(lambda _kind, error, _traceback: crashes.check_after(directory.path, error))
         repair = Repair(
             directory.path, is_enabled=tables is None and options.file.truncate_bad_eof, operator_key=operator_key
         )
@@ -310,6 +313,7 @@ def _open_files(
         has_joined=location.has_joined,
         is_diverged=options.cluster is not None and (location.journal_directory / DIVERGED_FILE).exists(),
         archiving=archiving,
+        has_crashed=has_crashed,
         was_rebuilt=options.cluster is not None and bool(find_set_aside(directory.path)),
     )
     try:

@@ -66,6 +66,8 @@ class Scrubber:
         self.damages: dict[Position, Damage] = {}
         self.position: Position | None = None
         """The place at which the current pass continues, or None between passes."""
+        self.error = ""
+        """Why the last step could not verify anything, or "" if it could."""
         self._store = store
         self._path = directory / STATE_FILE
         self._interval_ns = interval_ns
@@ -107,23 +109,32 @@ class Scrubber:
         self._thread.shutdown(wait=False)
 
     async def check(self, position: Position) -> Step:
-        """Verify one step from `position`, and update `damages`."""
-        count, state = 0, self._store.state
+        """Verify one step from `position`, and update `damages` and `error`."""
+        count = 0
+        state = self._store.state
         while True:
             try:
                 step = await asyncio.wrap_future(self._thread.submit(self._step, position))
             except (StoreError, OSError) as error:
-                logger.warning("cannot scrub the store, will try again: %s", error)
-                await asyncio.sleep(RETRY_S)
-                continue
+                if str(error) != self.error:
+                    logger.warning("cannot scrub the store, will try again: %s", error)
+                self.error = str(error)
+                return Step(position, self.damages.get(position))
+            self.error = ""
+            count += 1
             if step is None or state is not self._store.state:  # the data file was replaced
-                count, state = 0, self._store.state
-            elif step.damage is None or step.damage.position in self.damages or (count := count + 1) == CONFIRMATIONS:
+                count = 0
+                state = self._store.state
+            elif step.damage is None or step.damage.position in self.damages or count == CONFIRMATIONS:
                 break
             await asyncio.sleep(REPEAT_S)
+        await self._record(position, step.damage)
+        return step
+
+    async def _record(self, position: Position, damage: Damage | None) -> None:
         known = set(self.damages)
         self.damages.pop(position, None)
-        if (damage := step.damage) is not None:
+        if damage is not None:
             if damage.position not in known:
                 self.history.found_since += 1
             if len(self.damages) < DAMAGES_MAX:
@@ -133,7 +144,6 @@ class Scrubber:
                     self._on_damage()
         if known != self.damages.keys():
             await self.save()
-        return step
 
     async def save(self) -> None:
         def encode(position: Position) -> tuple[int, str, int]:
@@ -157,6 +167,9 @@ class Scrubber:
         saved_s = loop.time()
         while (position := self.position) is not None and position.stage <= ACCOUNTING:
             step = await self.check(position)
+            if self.error:
+                await self._wait(RETRY_S)
+                continue
             if self.position is position:  # otherwise a request has restarted the pass
                 self.position = step.following
             if loop.time() >= saved_s + SAVE_INTERVAL_S:

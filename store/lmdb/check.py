@@ -59,7 +59,11 @@ def check_records(path: Path) -> None:
     """Verify the data file at `path` as `check_file` does, except for its blocks of messages."""
     check_structure(path)
     with translate_errors(str(path)), open_handle(path, is_read_only=True) as handle:
-        load(environment_of(handle, str(path), lambda _: None, is_synced=False))
+        environment = environment_of(handle, str(path), lambda _: None, is_synced=False)
+        load(environment)
+        with handle.begin(buffers=True) as transaction:
+            for key in transaction.cursor(environment.databases[layout.MESSAGES]).iternext(values=False):
+                layout.MESSAGE_KEY.unpack(key)  # a key of another length fails the writer
 
 
 def check_blocks(environment: Environment, state: State) -> None:

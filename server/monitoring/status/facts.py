@@ -35,7 +35,10 @@ class NodeFacts:
     """A message that names the damage in the node's store; empty if it has found none."""
     recent_repair: str = ""
     """A description of the node's last repair of its data, if that was within a day."""
+    set_aside: str = ""
+    """The directory with the node's damaged files, while it is being rebuilt."""
     is_scrub_overdue: bool = False
+    scrub_error: str = ""
     shortage: str = ""
     """A message that names the nearly full disk or store and the consequence; empty if there is enough space."""
     stream_advice: str = ""

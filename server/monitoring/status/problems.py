@@ -242,26 +242,40 @@ def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
     if node.damage:
         advice = "Restore a backup, or drop the unreadable messages: `stan-admin manual repair damaged-data`"
         if node.id:
-            advice = "If this persists, recover from an intact member: `stan-admin manual damage if-it-does-not-heal`"
+            advice = "If this persists, see `stan-admin manual damage if-it-does-not-heal`"
         yield _at_node(node.id, "store_unreadable", ERROR, node.damage, advice)
     if node.recent_repair:
         advice = "Its disk may be failing, so check or replace it: `stan-admin manual damage`"
         yield _at_node(node.id, "store_repaired", WARNING, f"it has {node.recent_repair}", advice)
-    if node.is_scrub_overdue:
+    if node.is_scrub_overdue or node.scrub_error:
         text = "its store has not been checked completely for two scrub intervals"
+        if node.scrub_error:
+            text = f"its store cannot be scrubbed: {node.scrub_error}"
         yield _at_node(node.id, "scrub_overdue", UNKNOWN, text, "See its log, and `stan-admin manual damage`")
     if node.is_diverged:
         text = "its history differs from the quorum's, and it may have acknowledged messages that the cluster lacks"
         advice = "Save its data, then start it with empty directories: `stan-admin manual repair a-diverged-node`"
         yield _at_node(node.id, "diverged", ERROR, text, advice)
     elif node.unready not in ("", node.damage):
-        yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
+        advice = _rebuild_advice(node) if node.set_aside else "If this persists, see its log"
+        yield _at_node(node.id, "not_ready", ERROR, node.unready, advice)
+
+
+def _rebuild_advice(node: NodeFacts) -> str:
+    return (
+        f"It is being rebuilt, and its damaged files are in {quote(node.set_aside)}. If it lacks space, enlarge its"
+        " volume, or replace it with an empty one: `stan-admin manual damage if-it-does-not-heal`"
+    )
 
 
 def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
     yield from _of_readiness(node)
     space = node.snapshot_space
-    if space is not None and not node.shortage and space.size_bytes > SNAPSHOT_SHARE_MAX * space.room_bytes:
+    if (
+        space is not None
+        and not (node.shortage or node.damage)
+        and space.size_bytes > SNAPSHOT_SHARE_MAX * space.room_bytes
+    ):
         verdict = "does not fit" if space.size_bytes > space.room_bytes else "will soon not fit"
         text = (
             f"a snapshot {verdict} on its disk: it needs {space.size_bytes >> 20} MiB, and {space.room_bytes >> 20} MiB"
@@ -296,6 +310,8 @@ def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
 
 
 def _space_advice(node: NodeFacts, text: str, connection: Sequence[str]) -> str:
+    if node.set_aside:
+        return _rebuild_advice(node)
     if node.stream_advice and node.stream_advice in text:
         return _SHRINK_STREAMS
     purge = command("channels purge", ("CHANNEL",), ("--keep=1000", *connection))

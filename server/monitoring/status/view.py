@@ -100,6 +100,8 @@ class StatusView:
             damage=damage(status),
             recent_repair="" if status.scrub is None else status.scrub.recent_repair,
             is_scrub_overdue=status.scrub is not None and status.scrub.is_overdue,
+            scrub_error="" if status.scrub is None else status.scrub.error,
+            set_aside=status.set_aside,
             shortage=status.space_shortage,
             stream_advice="" if internals.storage is None else describe_streams(internals.storage.stream_sizes),
             is_backlog_full=status.is_backlog_full,

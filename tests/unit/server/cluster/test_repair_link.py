@@ -46,6 +46,8 @@ async def test_only_members_with_one_history_and_secret_exchange_messages(other,
         assert await link.fetch(1, 3, 15) == (b"" if other else block.encode(messages(3, 8)))
         assert await link.fetch(1, 21, 22) == await link.fetch(2, 1, 1) == b""
         assert bool(await link.request_scrub("b")) == bool(other)
+        store.remove_before(store.state.channels["foo"], 7)
+        assert await link.fetch(1, 3, 15) == (b"" if other else 7)
 
 
 def test_only_the_requested_messages_or_placeholders_are_accepted():

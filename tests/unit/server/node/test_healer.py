@@ -1,26 +1,69 @@
-"""When a damaged node may replace its store."""
+"""The healer of a server without other members, on a real store."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+import pytest_asyncio
 
-from server.monitoring.node_status import SnapshotSpace
-from server.monitoring.status.facts import NodeFacts
-from server.node.healer import obstacle
+from server.node.healer import Healer
+from server.node.healing import Stage
+from store.entries.operations import Expire
+from store.errors import StoreError
+from store.lmdb.check import check_file
+from tests.unit.store.damaged_pair import COUNT, Pair
+
+pytestmark = pytest.mark.asyncio
 
 
-@pytest.mark.parametrize(
-    ("leader", "up", "of_b", "reason"),
-    [
-        ("b", "bc", {"snapshot_space": SnapshotSpace(5, 5)}, ""),
-        ("b", "bx", {}, "the other nodes have no quorum without it"),
-        ("a", "bc", {}, "no other node is the leader"),
-        ("", "bc", {}, "no other node is the leader"),
-        ("c", "bc", {}, 'the leader "c" is not known to be intact'),
-        ("b", "bc", {"damage": "a page"}, 'the leader "b" is not known to be intact'),
-        ("b", "bc", {"snapshot_space": SnapshotSpace(5, 4)}, 'node "b" has no disk space for a snapshot'),
-        ("b", "bc", {"snapshot_space": SnapshotSpace(10, 10)}, 'node "a" has no disk space for a snapshot'),
-    ],
-)
-def test_replacement_needs_a_quorum_an_intact_leader_and_space(leader, up, of_b, reason):
-    """O912."""
-    own = NodeFacts(id="a", version="1", snapshot_space=SnapshotSpace(1, 9))
-    assert obstacle("a", leader, "abc", up, {"a": own, "b": NodeFacts(id="b", version="1", **of_b)}) == reason
+@pytest.fixture
+def pair(tmp_path):
+    pair = Pair(tmp_path)
+    pair.damage(21, COUNT + 2)  # the block now claims messages that no removal reaches
+    yield pair
+    pair.store.close()
+
+
+@pytest_asyncio.fixture
+async def healer(pair, tmp_path, monkeypatch):
+    monkeypatch.setattr("server.node.healer.ROUND_S", 0.001)
+    monkeypatch.setattr("server.storage.scrubbing.PAUSE_MAX_S", 0)
+    data = SimpleNamespace(store=pair.store, directory=tmp_path, was_rebuilt=False, has_crashed=False)
+    options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0))
+    healer = Healer(data, options, Mock(spec=["discard_snapshot"]), None, Mock(spec=[]), pair.host.fatal.append)
+    healer.start(dict)
+    yield healer
+    await healer.stop()
+    await healer.scrubber.close()
+
+
+async def reach(pair, healer, stage):
+    async with asyncio.timeout(30):
+        while healer.state.stage is not stage:
+            pair.host.run_ready()
+            assert not pair.host.fatal
+            await asyncio.sleep(0.001)
+
+
+async def test_damage_that_a_removal_finds_is_reported_until_a_purge_passes_it(pair, healer):
+    """O960."""
+    pair.apply(Expire(1, 25))
+    await reach(pair, healer, Stage.WAITING)
+    assert healer.damage.startswith('messages 21 to 30 of channel "foo" are damaged')
+    pair.apply(Expire(1, 31))
+    await reach(pair, healer, Stage.INTACT)
+    assert healer.damage == ""
+    await healer.stop()
+    pair.store.close()
+    assert check_file(pair.file).state.channels["foo"].total_bytes == pair.expected.total_bytes
+
+
+async def test_store_that_cannot_be_scrubbed_is_reported_and_does_not_block_the_healer(pair, healer, monkeypatch):
+    """O913."""
+    monkeypatch.setattr(pair.store, "scrub", Mock(side_effect=StoreError("another layout")))
+    pair.apply(Expire(1, 25))
+    await reach(pair, healer, Stage.WAITING)
+    pair.apply(Expire(1, 31))
+    await reach(pair, healer, Stage.INTACT)
+    assert healer.status().error == "another layout"

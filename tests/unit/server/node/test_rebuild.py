@@ -3,7 +3,7 @@
 import pytest
 
 from server.cluster.introductions import Introduction
-from server.node.rebuild import can_rebuild
+from server.node.rebuild import rebuild_obstacle
 
 
 def node(node_id, *, members="abc", genesis="one"):
@@ -28,4 +28,4 @@ def node(node_id, *, members="abc", genesis="one"):
 )
 def test_rebuild_needs_a_leader_and_a_quorum_without_this_node(others, expected):
     """O930."""
-    assert can_rebuild("a", others) is expected
+    assert (rebuild_obstacle("a", others, {}, 1) == "") is expected

@@ -9,6 +9,7 @@ import shutil
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -34,7 +35,7 @@ from server.storage.location import (
 from server.storage.opening import open_data
 from store.errors import IdentityError
 from store.files.directory import STOP_FILE, STORE_DIRECTORY
-from tests.unit.store.builders import configuration, no_op
+from tests.unit.store.builders import SETUP, configuration, log_entry, no_op
 
 GENESIS = bytes(16)
 OTHER = Member("other", "f" * 32)
@@ -492,3 +493,22 @@ def test_diverged_node_is_not_rebuilt(refusal, damaged):
     """O930: no other node has its messages."""
     (damaged.journal_directory / "diverged").touch()
     assert "identity.json" in refusal(error=raft.errors.CorruptionError)
+
+
+@pytest.mark.slow
+def test_any_garbage_page_either_is_harmless_or_starts_a_rebuild(opened):
+    """O931."""
+    with closing(opened()) as data:
+        commit(data, [me(data), OTHER])
+        data.store.apply([log_entry(data.store.last_applied()[0] + 1, SETUP)])
+    file = Path("data/store/data.mdb")
+    intact = file.read_bytes()
+    rebuilds = 0
+    for start in range(0, len(intact), 4096):
+        file.write_bytes(intact[:start] + Random(1).randbytes(4096) + intact[start + 4096 :])
+        try:
+            with closing(opened()) as data:
+                assert list(data.store.state.channels) == ["foo"]
+        except DamagedNodeError:
+            rebuilds += 1
+    assert rebuilds >= 5

@@ -1,89 +1,16 @@
 """Limits and purges that reach damaged blocks (O960). A damaged store is compared with an intact one."""
 
-from pathlib import Path
 from random import Random
 
 import pytest
 
-from store.encryption.ciphers import Cipher
-from store.encryption.operator_key import OperatorKey
 from store.entries.operations import DeleteChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError
-from store.lmdb import layout
 from store.lmdb.check import check_file
-from store.lmdb.environment import open_handle
 from store.lmdb.transaction import Patch
 from store.machine import recounts
-from store.store import Store
-from tests.unit.store.builders import SETUP, START_NS, Host, Machine, append, log_entry, messages
-
-PAGE = 4096
-COUNT, SEALED_COUNT, SIZES, PAYLOAD = 0, 4, 12, 3000
-"""Offsets in a stored block."""
-
-
-class Pair:
-    """A store on disk and a state in memory that apply the same entries. The channel has 12 blocks of 10 messages."""
-
-    def __init__(self, directory: Path, *, is_encrypted: bool = False) -> None:
-        self.file = directory / "store" / "data.mdb"
-        self._directory = directory
-        self._is_encrypted = is_encrypted
-        self.intact = Machine()
-        self.host = Host()
-        self.store = self._open()
-        self.apply(*SETUP)
-        for number in range(12):
-            self.publish(10, 1000 + number)
-
-    def _open(self) -> Store:
-        key = OperatorKey(b"key", cipher=Cipher.AES) if self._is_encrypted else None
-        return self.host.open(self._directory, operator_key=key, tail_max_bytes=0)
-
-    def restart(self) -> None:
-        self.store.close()
-        self.store = self._open()
-
-    def apply(self, *operations, blocks=()) -> None:
-        self.intact.apply(*operations, blocks=blocks)
-        self.store.apply([log_entry(self.intact.index, operations, blocks)])
-        self.store.flush()
-
-    def publish(self, count: int, size: int) -> None:
-        first = self.channel.last_seq + 1
-        operation, data = append(1, first, messages(first, count, size=size))
-        self.apply(operation, blocks=[data])
-
-    @property
-    def channel(self):
-        return self.store.state.channels["foo"]
-
-    @property
-    def expected(self):
-        return self.intact.state.channels["foo"]
-
-    def damage(self, seq: int, offset: int | None, bit: int = 0) -> None:
-        """Flip a bit of the block that begins with `seq`, or zero its first page if `offset` is None."""
-        self.store.close()
-        with open_handle(self.file, is_read_only=True) as handle:
-            table = handle.open_db(layout.MESSAGES, create=False)
-            with handle.begin() as transaction:
-                value = transaction.get(layout.MESSAGE_KEY.pack(1, seq), db=table)
-        data = bytearray(self.file.read_bytes())
-        start = data.index(value)
-        if offset is None:
-            start -= start % PAGE
-            data[start : start + PAGE] = bytes(PAGE)
-        else:
-            data[start + offset] ^= 1 << bit
-        self.file.write_bytes(data)
-        self.store = self._open()
-
-    def assert_converges(self) -> None:
-        self.store.resume_work()
-        self.host.run_until(lambda: not self.store.state.recounts)
-        assert self.channel.first_seq == self.expected.first_seq
-        assert self.channel.total_bytes == self.expected.total_bytes
+from tests.unit.store.builders import START_NS, messages
+from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SEALED_COUNT, SIZES, Pair
 
 
 @pytest.fixture(params=["plain", "encrypted"])
@@ -140,6 +67,7 @@ def test_channel_can_be_deleted_during_its_recount(pair, offset):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_damaged_store_never_removes_more_than_an_intact_one_and_ends_equal(pair, seed):
+    """O960."""
     random = Random(seed)
     for seq in random.sample(range(1, 111, 10), 3):
         pair.damage(seq, random.choice((COUNT, COUNT + 2, SEALED_COUNT, SIZES, PAYLOAD, None)), random.randrange(8))

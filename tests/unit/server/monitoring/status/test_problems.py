@@ -145,3 +145,15 @@ def test_repair_and_overdue_scrub_name_their_node():
     """O913."""
     repaired = replace(B, recent_repair="replaced its store", is_scrub_overdue=True)
     assert found(b=repaired) == [("store_repaired", 'node "b"'), ("scrub_overdue", 'node "b"')]
+
+
+def test_store_that_cannot_be_scrubbed_is_reported_at_once():
+    (problem,), _ = find_problems(Facts(own=replace(A, scrub_error="another layout"), leader=LeaderFacts()))
+    assert (problem.kind, problem.text) == ("scrub_overdue", "its store cannot be scrubbed: another layout")
+
+
+def test_stalled_rebuild_is_never_advised_to_purge():
+    stalled = replace(A, set_aside="data/damaged.1", unready="no space", shortage="the disk is full")
+    problems, _ = find_problems(Facts(own=stalled, leader=LeaderFacts()))
+    assert len(problems) == 2
+    assert all("data/damaged.1" in problem.advice and "purge" not in problem.advice for problem in problems)

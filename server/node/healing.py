@@ -1,0 +1,108 @@
+"""The stages of a node's recovery from damage, and the transitions between them (O912, O930). Pure.
+
+`rebuild.py` runs the stage in which the data cannot be opened, and `healer.py` runs the others. Both work in rounds,
+each of which ends with an observation. No stage is stored, because a start finds the same damage again.
+"""
+
+from collections.abc import Collection, Mapping
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from server.monitoring.status.facts import NodeFacts
+
+FAILED_ROUNDS: Final = 2
+"""The rounds without a repair after which the store is replaced. One can fail merely because a member lags."""
+
+NO_QUORUM: Final = "the other nodes have no quorum without it"
+NO_LEADER: Final = "no other node is the leader"
+
+
+class Stage(Enum):
+    """What a node does about damage."""
+
+    INTACT = auto()
+    REPAIRING = auto()
+    """It fetches damaged messages from any member."""
+    STEPPING_DOWN = auto()
+    """It transfers its leadership, because only a follower can install a snapshot. It continues to fetch."""
+    WAITING = auto()
+    """It needs a snapshot that it cannot get. It works with its damaged store, and continues to fetch."""
+    REPLACING = auto()
+    """It fetches a snapshot. It logs entries and votes, but applies nothing and cannot be elected."""
+    LOCKED_OUT = auto()
+    """It cannot open its files, leaves them in place, and takes no part in Raft."""
+    REBUILDING = auto()
+    """It has set its files aside, and joins as a new member."""
+
+
+class Observation(NamedTuple):
+    """What a node knows at the end of a round."""
+
+    is_open: bool = True
+    is_damaged: bool = False
+    """Whether a scrub or a read has found damage in the open store that is still there."""
+    has_repaired: bool = False
+    has_set_aside: bool = False
+    successor: str = ""
+    """A ready member that could take over, if this node is the leader."""
+    obstacle: str = ""
+    """Why this node cannot get a copy of the leader's data, or "" if it can."""
+
+
+class State(NamedTuple):
+    """A node's stage, and why it is in it."""
+
+    stage: Stage = Stage.INTACT
+    failures: int = 0
+    """The number of rounds in a row without a repair, up to `FAILED_ROUNDS`."""
+    obstacle: str = ""
+
+
+def next_state(state: State, seen: Observation) -> State:
+    if not seen.is_open:
+        return State(Stage.LOCKED_OUT if seen.obstacle else Stage.REBUILDING, obstacle=seen.obstacle)
+    if not seen.is_damaged:
+        return State(Stage.REBUILDING if seen.has_set_aside else Stage.INTACT)
+    is_new = state.stage in (Stage.INTACT, Stage.REBUILDING)
+    failures = 0 if is_new or seen.has_repaired else state.failures + 1
+    if failures < FAILED_ROUNDS:
+        return State(Stage.REPAIRING, failures)
+    if seen.successor:
+        return State(Stage.STEPPING_DOWN, FAILED_ROUNDS)
+    return State(Stage.WAITING if seen.obstacle else Stage.REPLACING, FAILED_ROUNDS, seen.obstacle)
+
+
+class Cluster(NamedTuple):
+    """What a node knows about the other nodes of its cluster."""
+
+    leader: str
+    members: Collection[str]
+    up: Collection[str]
+    facts: "Mapping[str, NodeFacts]"
+    needs_snapshot: bool = True
+    """False if the node can get all data from the leader's log, so that the leader's store plays no part."""
+
+
+def obstacle(own: str, cluster: Cluster, room_bytes: int | None) -> str:
+    """Return why node `own` must not give up its data for the leader's, or "" if it may.
+
+    `room_bytes` is its disk space for the copy, or None if the copy has begun and is itself using the space.
+    """
+    if 2 * len(set(cluster.up).intersection(cluster.members) - {own}) <= len(cluster.members):
+        return NO_QUORUM
+    if cluster.leader in ("", own):
+        return NO_LEADER
+    leader = cluster.facts.get(cluster.leader)
+    if cluster.needs_snapshot and (leader is None or leader.damage):
+        return f'the leader "{cluster.leader}" is not known to be intact'
+    source = None if leader is None else leader.snapshot_space
+    if source is not None and room_bytes is not None:
+        if room_bytes < source.size_bytes:
+            return (
+                "it has no disk space for a copy of the store beside its damaged files: enlarge its volume, or replace"
+                " it with an empty one"
+            )
+        if cluster.needs_snapshot and source.room_bytes < source.size_bytes:
+            return f'the leader "{cluster.leader}" has no disk space for a snapshot'
+    return ""
