@@ -34,7 +34,7 @@ from store.constants import (
 from store.encryption.operator_key import OperatorKey
 from store.entries.entry import EncodedEntry, decode, decode_own
 from store.entries.operations import Operation
-from store.errors import InvariantError, StoreError
+from store.errors import DamagedBlockError, InvariantError, StoreError
 from store.files.directory import DataDirectory, private_directory
 from store.files.fence import NO_FENCE, Fence
 from store.lmdb.archiver import Archiver
@@ -310,8 +310,11 @@ class Store:
         return self._reading.timestamp_ns(channel, seq)
 
     def lengths_from(self, channel: Channel, seq: int) -> Sequence[int]:
-        """Return the sizes of message `seq` and some of the next, as limits count them. Raises StoreError."""
-        first_seq, lengths = lengths_at(channel, seq, self._backend)
+        """Return the sizes of message `seq` and some of the next, with 0 for damaged ones. Raises StoreError."""
+        try:
+            first_seq, lengths = lengths_at(channel, seq, self._backend)
+        except DamagedBlockError as error:
+            return [0] * len(channel.gap_at(seq, error.next_seq))
         return lengths[seq - first_seq :]
 
     # ---- scrubbing and repair

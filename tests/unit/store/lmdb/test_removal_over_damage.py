@@ -47,6 +47,12 @@ def test_size_limit_keeps_unreadable_messages_until_they_are_repaired(pair):
     check_file(pair.file)
 
 
+def test_full_work_queue_can_measure_past_damaged_messages(pair):
+    """They free no room, so the queue displaces them together with the next finished jobs."""
+    pair.damage(21, SIZES)
+    assert pair.store.lengths_from(pair.channel, 25) == [0] * 6
+
+
 def test_damaged_messages_expire_with_the_next_readable_one(pair):
     pair.damage(1, PAYLOAD)
     assert pair.store.first_message_at_or_after(pair.channel, START_NS + 12) == 12
