@@ -6,6 +6,7 @@ crash, and after release 0.7.0, which ignores the file, has written to the journ
 """
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,6 +16,9 @@ from store.files.system import sync_directory
 EXTENT_SUFFIX: Final = ".extent"
 
 _STEM: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
+
+_PAIRED_PREFIX: Final = "0"
+"""Release 0.8.0 accepts a leading zero, and drops it when it records an extent without updating the identity file."""
 
 
 class Extent(NamedTuple):
@@ -27,17 +31,20 @@ class Extent(NamedTuple):
 
 
 def read_extent(directory: Path) -> Extent:
-    """Return the recorded extent.
+    """Return the extent according to the extent files alone."""
+    return lowest_extent(recorded_extents(directory).values())
 
-    If one copy of the journal was laid over another, there are several. The lowest is true, except for its file size.
-    """
-    lowest, *others = sorted(_recorded(directory).values()) or [Extent()]
+
+def lowest_extent(extents: Iterable[Extent]) -> Extent:
+    """Return what is true of a journal if any one of `extents` is its own."""
+    lowest, *others = sorted(extents) or [Extent()]
     return lowest._replace(file_bytes=0) if others else lowest
 
 
-def write_extent(directory: Path, extent: Extent, fence: Fence) -> None:
-    file = directory / f"{extent.segment}-{extent.sequence}-{extent.file_bytes}{EXTENT_SUFFIX}"
-    recorded = _recorded(directory)
+def write_extent(directory: Path, extent: Extent, fence: Fence, *, has_pair: bool) -> None:
+    prefix = _PAIRED_PREFIX if has_pair else ""
+    file = directory / f"{prefix}{extent.segment}-{extent.sequence}-{extent.file_bytes}{EXTENT_SUFFIX}"
+    recorded = recorded_extents(directory)
     if not recorded:
         fence.touch(file)
     for outdated in recorded.keys() - {file}:
@@ -45,6 +52,11 @@ def write_extent(directory: Path, extent: Extent, fence: Fence) -> None:
     sync_directory(directory)
 
 
-def _recorded(directory: Path) -> dict[Path, Extent]:
+def is_paired(file: Path) -> bool:
+    """Return whether the identity file had the same extent when the extent file got its name (see `overlay`)."""
+    return file.name.startswith(_PAIRED_PREFIX)
+
+
+def recorded_extents(directory: Path) -> dict[Path, Extent]:
     matches = {file: _STEM.fullmatch(file.stem) for file in directory.glob(f"*{EXTENT_SUFFIX}")}
     return {file: Extent(*map(int, match.groups())) for file, match in matches.items() if match}

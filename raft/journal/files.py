@@ -6,7 +6,7 @@ The journal directory contains:
     lock                      locked by the process that uses the directory
     0000000000000001.segment  frames; segments are numbered consecutively, and the highest is the active one
     1.spare                   a future segment: either preallocated with zeros, or a fully trimmed old segment
-    1-27-67108864.extent      an empty file whose name records how far the journal reaches (see `extent`)
+    01-27-67108864.extent     an empty file whose name records how far the journal reaches (see `extent`)
     unsynced                  an empty marker that exists while frames are written without fsync
 
 Rules:
@@ -43,7 +43,7 @@ from store.files.system import next_data, open_file, read_at, start_writeback, s
 from store.files.volume import read_volume
 
 from .appender import Appender, write_all
-from .extent import Extent, write_extent
+from .extent import Extent
 from .frame import encode_frame, frame_size, read_frame, reencode_frame
 from .identity import (
     SPARE_SUFFIX,
@@ -55,6 +55,7 @@ from .identity import (
     write_identity,
 )
 from .log import Log, WriteGroup
+from .overlay import record_extent
 from .reader import UNSYNCED_FILE, read_journal, segment_numbers
 from .record import encode_state
 from .recovery import JournalRecovery, LiveSegment
@@ -112,6 +113,7 @@ def open_journal(
             identity = new_identity
         check_identity(directory, identity, cluster_id=cluster_id, node_id=node_id)
         recovery = read_journal(directory, cipher)
+        _remove_leftovers(directory, recovery.leftovers, fence)
         if not recovery.was_synced:
             _finalize_unsynced(directory, recovery, fence)
         if is_synced != recovery.was_synced:
@@ -253,7 +255,9 @@ class JournalFiles:
                 if size < wanted:
                     os.ftruncate(self._descriptor, wanted)
                 sync_data(self._descriptor)  # an earlier process may have set the size without an fsync
-            write_extent(self._directory, Extent(active.number, self._sequence, wanted if is_fixed else 0), self._fence)
+            record_extent(
+                self._directory, Extent(active.number, self._sequence, wanted if is_fixed else 0), self._fence
+            )
             if size > wanted:  # it ends with a hole, or was preallocated for a larger volume
                 os.ftruncate(self._descriptor, wanted)
         except OSError as error:
@@ -481,6 +485,15 @@ def _create(directory: Path, identity: JournalIdentity, fence: Fence) -> None:
     write_identity(directory, identity, fence)
 
 
+def _remove_leftovers(directory: Path, leftovers: list[Path], fence: Fence) -> None:
+    """Remove the files durably. Once a new extent is recorded, they could no longer be recognised."""
+    for file in leftovers:
+        if file.suffix != SPARE_SUFFIX:
+            logger.info("removing %s, which is not part of the restored copy of the journal", file)
+        fence.remove(file)
+        sync_directory(directory)
+
+
 def _finalize_unsynced(directory: Path, recovery: JournalRecovery, fence: Fence) -> None:
     """Fsync the recovered part of a journal that was written without fsync, and remove all data after it.
 
@@ -492,7 +505,7 @@ def _finalize_unsynced(directory: Path, recovery: JournalRecovery, fence: Fence)
             fence.remove(segment_file(directory, number))
             sync_directory(directory)
     if recovery.extent.file_bytes:
-        write_extent(directory, recovery.extent._replace(file_bytes=0), fence)
+        record_extent(directory, recovery.extent._replace(file_bytes=0), fence)
     fence.truncate(last.file, last.end)
     for segment in recovery.segments or [last]:
         _sync(segment.file)

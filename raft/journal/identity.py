@@ -3,6 +3,9 @@
 The identity file holds one line of JSON followed by its checksum. It is written atomically (temporary file, fsync,
 rename, fsync of the directory) after the first segment has been created. An interrupted creation therefore leaves at
 most an empty first segment.
+
+The file also holds the journal's extent (see `overlay`). Releases up to 0.8.0 reject unknown keys, but use only the
+last value of a repeated key. The extent is therefore stored as a first value of the version's key.
 """
 
 import json
@@ -18,7 +21,7 @@ from raft.errors import CorruptionError, IdentityError, JournalInUseError, Versi
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import open_file, sync_directory, sync_file, try_lock
 
-from .extent import EXTENT_SUFFIX
+from .extent import EXTENT_SUFFIX, Extent
 
 IDENTITY_FILE: Final = "identity.json"
 SEGMENT_SUFFIX: Final = ".segment"
@@ -67,21 +70,32 @@ def read_identity(directory: Path) -> JournalIdentity | None:
     """Return the identity in `directory`, or None if it has no journal. Raises CorruptionError or VersionError."""
     file = directory / IDENTITY_FILE
     try:
-        data = file.read_bytes()
+        line = _read_line(file)
     except FileNotFoundError:
         if _has_been_written(directory) and not file.exists():  # another process may have just created the journal
             raise CorruptionError(
                 file, 0, expected="an identity file for the existing segments", found="no file"
             ) from None
         return None
-    line, _, rest = data.partition(b"\n")
-    if rest != _checksum_line(line):
-        raise CorruptionError(file, len(line) + 1, expected=_checksum_line(line).decode().strip(), found=repr(rest))
     fields = json.loads(line)
     version = fields.pop(_VERSION_KEY)
     if version != JOURNAL_FORMAT_VERSION:
         raise VersionError(file, found=version, supported=JOURNAL_FORMAT_VERSION)
     return JournalIdentity(**fields)
+
+
+def read_paired_extent(directory: Path) -> Extent:
+    """Return the extent in the identity file, or an empty one. Raises CorruptionError or OSError."""
+    pairs = json.loads(_read_line(directory / IDENTITY_FILE), object_pairs_hook=list)
+    _, value = pairs[0]
+    return Extent(*value) if isinstance(value, list) else Extent()
+
+
+def _read_line(file: Path) -> bytes:
+    line, _, rest = file.read_bytes().partition(b"\n")
+    if rest != _checksum_line(line):
+        raise CorruptionError(file, len(line) + 1, expected=_checksum_line(line).decode().strip(), found=repr(rest))
+    return line
 
 
 def _has_been_written(directory: Path) -> bool:
@@ -93,9 +107,13 @@ def segment_file(directory: Path, number: int) -> Path:
     return directory / f"{number:016d}{SEGMENT_SUFFIX}"
 
 
-def write_identity(directory: Path, identity: JournalIdentity, fence: Fence = NO_FENCE) -> None:
+def write_identity(
+    directory: Path, identity: JournalIdentity, fence: Fence = NO_FENCE, extent: Extent | None = None
+) -> None:
     """Write the identity file to `directory`, atomically and durably."""
     line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
+    if extent is not None:
+        line = f'{{"{_VERSION_KEY}": {json.dumps(extent)}, '.encode() + line.removeprefix(b"{")
     file = directory / IDENTITY_FILE
     temporary = file.with_suffix(".tmp")
     with fence.creating(temporary) as place, place.open("wb") as output:

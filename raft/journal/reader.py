@@ -8,9 +8,9 @@ from typing import Final
 from raft.errors import CorruptionError
 from stan_common.memory_budget import scaled
 
-from .extent import read_extent
-from .frame import SegmentData, journal_seed
-from .identity import IDENTITY_FILE, SEGMENT_SUFFIX, read_identity, segment_file
+from .frame import SegmentData, journal_seed, read_frame
+from .identity import IDENTITY_FILE, SEGMENT_SUFFIX, SPARE_SUFFIX, read_identity, segment_file
+from .overlay import find_extent
 from .recovery import JournalRecovery
 from .replay import Salvage
 from .sealing import EntryCipher
@@ -32,7 +32,7 @@ def read_journal(
     Raises CorruptionError, VersionError or OSError. With `salvage`, damaged segments are reported there instead.
     """
     seed = _seed(directory) if salvage is None else journal_seed(salvage.incarnation)
-    extent = read_extent(directory)
+    extent, is_overlaid = find_extent(directory)
     recovery = JournalRecovery(
         seed,
         was_synced=not (directory / UNSYNCED_FILE).exists(),
@@ -42,6 +42,11 @@ def read_journal(
         keeps_commands=keeps_commands,
     )
     numbers = segment_numbers(directory)
+    if is_overlaid:
+        own = next((chain for chain in _chains(directory, numbers, seed) if chain[-1] >= extent.segment), numbers)
+        recovery.leftovers = [segment_file(directory, number) for number in numbers if number not in own]
+        recovery.leftovers += directory.glob(f"*{SPARE_SUFFIX}")  # their frames may be newer than the copy's
+        numbers = own
     newest = max(1, extent.segment, *numbers)
     for number in range(min(numbers, default=newest), newest + 1):
         file = segment_file(directory, number)
@@ -51,6 +56,27 @@ def read_journal(
             recovery.report(CorruptionError(file, 0, expected="a segment", found="no file"))
     recovery.finish()
     return recovery
+
+
+def _chains(directory: Path, numbers: list[int], seed: int) -> list[list[int]]:
+    """Group the segments whose frames continue each other. A segment without a first frame is in no group."""
+    chains: list[list[int]] = []
+    checksum = None
+    for number in numbers:
+        data = read_segment(segment_file(directory, number))
+        frame = read_frame(data, 0, seed)
+        if frame is None:
+            continue
+        if frame.header.previous != checksum:
+            chains.append([])
+            checksum = frame.header.previous
+        chains[-1].append(number)
+        at = 0
+        while frame is not None and frame.header.previous == checksum:
+            checksum = frame.header.checksum
+            at += frame.header.frame_bytes
+            frame = read_frame(data, at, seed)
+    return chains
 
 
 def read_last_index(directory: Path) -> int:

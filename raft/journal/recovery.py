@@ -63,6 +63,8 @@ class JournalRecovery:
     cipher: EntryCipher | None = None
     """Cipher for decrypting encrypted entries, or None if no key is configured."""
     extent: Extent = field(default_factory=Extent)
+    leftovers: list[Path] = field(default_factory=list)
+    """The segments and spares that a restored copy did not replace. They are not part of the journal."""
     salvage: Salvage | None = None
     """If set, damage is skipped and reported there, instead of raising CorruptionError."""
     keeps_commands: bool = True

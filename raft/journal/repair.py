@@ -15,6 +15,7 @@ from pathlib import Path
 from raft.errors import CorruptionError
 from store.files.system import sync_directory
 
+from .extent import read_extent
 from .files import JournalFiles
 from .identity import JournalIdentity, lock_directory, read_identity, segment_file, write_identity
 from .log import Log
@@ -32,7 +33,7 @@ def repair_identity(directory: Path, identity: JournalIdentity) -> None:
         read_identity(directory)
     except CorruptionError as error:
         logger.warning("repairing the journal: %s", error)
-        write_identity(directory, identity)
+        write_identity(directory, identity, extent=read_extent(directory))
 
 
 def repair_journal(directory: Path, applied_index: int, applied_term: int, cipher: EntryCipher | None = None) -> bool:

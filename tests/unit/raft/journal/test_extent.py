@@ -148,7 +148,7 @@ def test_copy_can_be_restored_over_the_directory(tmp_path):
     stop(journal)
     shutil.copytree(tmp_path / "copy", directory, dirs_exist_ok=True)
     open_small(directory).files.close()
-    assert [file.name for file in directory.glob("*.extent")] == ["1-2-4096.extent"]
+    assert [file.name for file in directory.glob("*.extent")] == ["01-2-4096.extent"]
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])

@@ -130,7 +130,7 @@ class JournalMachine(RuleBasedStateMachine):
             return
         held = self.held()
         before = {file.stat().st_ino: file.read_bytes() for file in self.directory.glob("*.s*")}
-        with patch("raft.journal.files.write_extent"):  # the crash precedes it
+        with patch("raft.journal.files.record_extent"):  # the crash precedes it
             self.journal.files.write(group)
         file, end = self.journal.files.position
         new = file.read_bytes()

@@ -1,0 +1,57 @@
+"""Recognises a copy of the journal that was restored over its directory, and the files that are left over (O557).
+
+By its segments alone, an older copy looks like a journal that has lost its end. But every copy, of any release, also
+replaces the identity file, and damage to a segment does not. The extent is therefore recorded in that file first, and
+an extent file that disagrees with it is left over. A crash between the two steps looks the same, which is harmless:
+the identity file then has the newest extent, and no segment follows it.
+"""
+
+import errno
+from pathlib import Path
+from typing import Final
+
+from raft.errors import CorruptionError
+from store.files.fence import Fence
+
+from .extent import Extent, is_paired, lowest_extent, read_extent, recorded_extents, write_extent
+from .identity import read_identity, read_paired_extent, write_identity
+
+_CANNOT_REPLACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EACCES)
+"""The errors of a full disk, and that of Windows while a tool is reading the file."""
+
+
+def record_extent(directory: Path, extent: Extent, fence: Fence) -> None:
+    """Durably record `extent` in the identity file, if that is possible, and in the extent file."""
+    write_extent(directory, extent, fence, has_pair=_write_pair(directory, extent, fence))
+
+
+def _write_pair(directory: Path, extent: Extent, fence: Fence) -> bool:
+    try:
+        identity = read_identity(directory)
+        if identity is None:
+            return False
+        write_identity(directory, identity, fence, extent)
+    except CorruptionError:  # the next start reports it
+        return False
+    except OSError as error:
+        if error.errno not in _CANNOT_REPLACE:
+            raise
+        return False
+    return True
+
+
+def find_extent(directory: Path) -> tuple[Extent, bool]:
+    """Return the journal's own extent, and whether the directory has files that are left over from another state."""
+    try:
+        paired = read_paired_extent(directory)
+    except (CorruptionError, FileNotFoundError):  # a salvage needs no identity file
+        return read_extent(directory), False
+    recorded = recorded_extents(directory)
+    own = [extent for file, extent in recorded.items() if extent == paired or not is_paired(file)]
+    is_overlaid = len(own) < len(recorded)
+    if not own:  # an earlier release may have shortened the segment since
+        return paired._replace(file_bytes=0), is_overlaid
+    extent = lowest_extent(own)
+    if extent.segment < paired.segment:
+        extent = paired._replace(file_bytes=0)
+    return extent, is_overlaid

@@ -1,0 +1,99 @@
+"""O557: a copy that is restored over the journal's directory is not damage, and damage is not taken for such a copy."""
+
+import errno
+import os
+import shutil
+
+import pytest
+
+from raft.errors import CorruptionError
+from raft.journal import overlay
+from raft.journal.extent import read_extent, write_extent
+from raft.journal.files import open_journal
+from raft.journal.identity import read_identity, write_identity
+from raft.journal.reader import read_journal
+from raft.journal.repair import repair_identity
+from store.files.fence import NO_FENCE
+from tests.unit.raft.journal.journals import append, open_small, segments
+
+
+def last_index(directory):
+    return read_journal(directory).log.next_index - 1
+
+
+def run(directory, count, *, is_stopped=True):
+    journal = open_small(directory)
+    first = last_index(directory) + 1
+    for index in range(first, first + count):
+        journal.log.trim(index - 6)
+        append(journal, index, index)
+    if is_stopped:
+        journal.files.finish()
+    journal.files.close()
+
+
+def copied(tmp_path, count=11):
+    run(tmp_path / "journal", count)
+    return tmp_path / "journal", shutil.copytree(tmp_path / "journal", tmp_path / "copy")
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize("newer", [2, 8, 30])
+@pytest.mark.parametrize("has_extent_file", [False, True])
+@pytest.mark.parametrize("is_earlier_release", [False, True])
+def test_older_copy_is_restored_over_the_directory(tmp_path, is_earlier_release, has_extent_file, newer, is_stopped):
+    """O557."""
+    directory, copy = copied(tmp_path)
+    if is_earlier_release:
+        write_identity(copy, read_identity(copy))
+        write_extent(copy, read_extent(copy), NO_FENCE, has_pair=False)
+    if not has_extent_file:
+        next(copy.glob("*.extent")).unlink()
+    run(directory, newer, is_stopped=is_stopped)
+    shutil.copytree(copy, directory, dirs_exist_ok=True)
+    assert last_index(directory) == 11
+    run(directory, 7)  # reaches a segment for which a leftover spare would be used
+    assert last_index(directory) == 18
+
+
+def test_copy_is_restored_over_a_rebuilt_node(tmp_path):
+    directory, copy = copied(tmp_path, 35)
+    shutil.rmtree(directory)
+    journal = open_journal(directory, cluster_id="c1", node_id="n1", new_incarnation="f" * 32, segment_bytes=4096)
+    append(journal, 1, 3)
+    journal.files.close()
+    shutil.copytree(copy, directory, dirs_exist_ok=True)
+    run(directory, 1)
+    assert last_index(directory) == 36
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_truncated_copy_is_damage(tmp_path, position):
+    directory, copy = copied(tmp_path)
+    run(directory, 30)
+    os.truncate(segments(copy)[position], 512)
+    shutil.copytree(copy, directory, dirs_exist_ok=True)
+    with pytest.raises(CorruptionError):
+        read_journal(directory)
+
+
+def test_repaired_identity_file_does_not_hide_a_lost_segment(tmp_path):
+    run(tmp_path, 11)
+    identity = read_identity(tmp_path)
+    (tmp_path / "identity.json").unlink()
+    segments(tmp_path)[-1].unlink()
+    repair_identity(tmp_path, identity)
+    with pytest.raises(CorruptionError):
+        read_journal(tmp_path)
+
+
+def test_extent_is_recorded_on_a_full_disk(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    run(tmp_path, 2)
+    monkeypatch.setattr(overlay, "write_identity", fail)
+    run(tmp_path, 9)
+    segments(tmp_path)[-1].unlink()
+    with pytest.raises(CorruptionError):
+        read_journal(tmp_path)
