@@ -35,11 +35,13 @@ class CheckedFile:
     term: int
 
 
-def check_file(path: Path, keyring_of: Callable[[bytes | None], Keyring | None] = lambda _: None) -> CheckedFile:
+def check_file(
+    path: Path, keyring_of: Callable[[bytes | None], Keyring | None] = lambda _: None, *, is_strict: bool = False
+) -> CheckedFile:
     """Verify the data file at `path` without modifying it. Any bytes after its last page are ignored.
 
     `keyring_of` receives the wrapped data keys stored in the file. If it returns no keyring, only the checksums of
-    encrypted blocks are verified.
+    encrypted blocks are verified. With `is_strict`, a page structure that cannot be verified raises StoreError.
 
     Raises:
         EncryptionKeyError: raised by `keyring_of`.
@@ -47,7 +49,7 @@ def check_file(path: Path, keyring_of: Callable[[bytes | None], Keyring | None] 
         StoreError: LMDB cannot open the file.
 
     """
-    check_structure(path)
+    check_structure(path, is_required=is_strict)
     with translate_errors(str(path)), open_handle(path, is_read_only=True) as handle:
         environment = environment_of(handle, str(path), keyring_of, is_synced=False)
         state, index, term = load(environment)

@@ -10,7 +10,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -48,6 +48,8 @@ COMPACT_LOCK_FILE: Final = f"{COMPACT_FILE}-lock"
 REFUSED_MAP_CODES: Final = (errno.ENOMEM, errno.EINVAL, errno.EFBIG)
 """The errno values with which opening fails when the system refuses a memory map of the requested size."""
 
+ENGINE: Final = 0
+"""The major version of LMDB with which files are created. The scrub reads only the pages of LMDB 0.9."""
 
 opening: Final = threading.Lock()
 """Lock that is held while an environment is opened, or is closed after its files may have been unlinked.
@@ -303,8 +305,11 @@ def open_handle(
     locks unless `is_shared` is set, so no other process may be writing to the file.
     """
     map_bytes = min(MAP_MAX_BYTES, max(address_limit() // 2, LMDB_MAP_MIN_BYTES))
+    file = path / DATA_FILE if path.is_dir() else path
+    engine = None
     if not is_read_only:
-        make_mappable(path / DATA_FILE if path.is_dir() else path)
+        engine = _engine_for(file)
+        make_mappable(file)
     while True:
         try:
             with opening:
@@ -318,6 +323,7 @@ def open_handle(
                     lock=is_shared or not is_read_only,
                     max_dbs=len(layout.DATABASES),
                     max_spare_txns=2,
+                    lib_version=engine,  # type: ignore[arg-type]  # the stub omits None, which is the default
                 )
         except lmdb.Error as error:
             code = getattr(error, "code", 0)
@@ -330,6 +336,28 @@ def open_handle(
             if not is_refused or map_bytes // 2 < LMDB_MAP_MIN_BYTES:
                 raise
         map_bytes //= 2
+
+
+def _engine_for(file: Path) -> int | None:
+    """Return the engine for a new file, or None to let the format of an existing one select it."""
+    with suppress(OSError):  # LMDB reports a file that is inaccessible
+        if file.stat().st_size:
+            return None
+    return ENGINE if _has_engine() else None
+
+
+def _has_engine() -> bool:
+    """Return whether the package has `ENGINE`. A build against the system's LMDB has only that version."""
+    try:
+        lmdb.version(lib_version=ENGINE)
+    except lmdb.Error:
+        return False
+    return True
+
+
+def needs_conversion(handle: lmdb.Environment) -> bool:
+    """Return whether the file has the format of another engine than a new file would have."""
+    return handle.lib_version()[0] != ENGINE and _has_engine()
 
 
 @contextmanager

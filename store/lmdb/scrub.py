@@ -96,7 +96,7 @@ def scrub_step(environment: Environment, position: Position) -> Step:
 def _check_accounting(path: Path) -> None:
     if path.stat().st_size <= SMALL_BYTES:
         try:
-            check_structure(path)
+            check_structure(path, is_required=True)
         except CorruptionError as error:
             if isinstance(error.__cause__, OSError):  # for example, the process is out of file descriptors
                 raise error.__cause__ from None

@@ -32,6 +32,7 @@ from store.lmdb.environment import (
     Environment,
     StoreIdentity,
     meta_content,
+    needs_conversion,
     open_environment,
     open_existing,
     open_handle,
@@ -203,6 +204,8 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
             environment.handle.copyfd(descriptor, compact=True)
         finally:
             os.close(descriptor)
+        if needs_conversion(environment.handle):
+            _change_engine(directory, is_synced=False)
         return _read_applied(directory, path)
     except (OSError, lmdb.Error) as error:
         path.unlink(missing_ok=True)
@@ -210,6 +213,14 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
     except StoreError:
         path.unlink()
         raise
+
+
+def _change_engine(directory: Path, *, is_synced: bool) -> None:
+    """Rewrite a copy in the format of new files. If the disk has no room for that, the copy is still usable."""
+    try:
+        compact(directory, is_synced=is_synced)
+    except (StoreError, OSError) as error:
+        logger.warning("cannot convert a copy of the store to the format of LMDB 0.9: %s", error)
 
 
 def _read_applied(directory: Path, path: Path) -> tuple[int, int]:
@@ -254,9 +265,10 @@ def prepare_copy(
             except BaseException:
                 environment.close()
                 raise
-            if is_converted:
+            if is_converted or needs_conversion(environment.handle):
                 environment.close()
-                compact(directory, is_synced=is_synced)
+                rewrite = compact if is_converted else _change_engine
+                rewrite(directory, is_synced=is_synced)
                 environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=lambda _: keyring)
     except BaseException:
         _remove(directory)

@@ -77,7 +77,7 @@ def verify(path: Path, operator_key: OperatorKey | None = None) -> Report:
 
 def _verify_backup(path: Path, operator_key: OperatorKey | None) -> Report:
     manifest = read_backup(path)
-    checked = check_file(path, lambda wrapped: stored_keyring(wrapped, operator_key))
+    checked = check_file(path, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True)
     for name, expected, found in (
         ("cluster ID", manifest.cluster_id, checked.identity.cluster_id),
         ("index", manifest.index, checked.index),
@@ -95,7 +95,9 @@ def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
     except DirectoryInUseError as error:
         raise DataError(f"{error}: stop the server, or make a backup and verify that") from error
     try:
-        checked = check_file(paths.store / DATA_FILE, lambda wrapped: stored_keyring(wrapped, operator_key))
+        checked = check_file(
+            paths.store / DATA_FILE, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True
+        )
         keyring = stored_keyring(read_key_file(paths.journal), operator_key)
         last_index = _verify_journal(paths.journal, checked, keyring)
     finally:
