@@ -16,12 +16,13 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.support.cluster.damage_rounds import KINDS, Rounds
+from tests.support.cluster.removal_rounds import RemovalRounds
 
 
 def run_cluster(kind: str, seed: int, count: int) -> Counter[str]:
     totals = Counter[str]()
     with ExitStack() as stack:
-        rounds = Rounds(kind, seed, stack)
+        rounds = RemovalRounds(kind, seed, stack) if kind == "removal" else Rounds(kind, seed, stack)
         try:
             for _ in range(count):
                 outcomes = rounds.run()
@@ -39,7 +40,12 @@ def run_cluster(kind: str, seed: int, count: int) -> Counter[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--kind", choices=KINDS, default="one", help="damage one node or all nodes, or cut the power")
+    parser.add_argument(
+        "--kind",
+        choices=(*KINDS, "removal"),
+        default="one",
+        help="damage one node or all nodes, cut the power, or damage two nodes while limits remove messages",
+    )
     parser.add_argument("--clusters", type=int, default=1)
     parser.add_argument("--rounds", type=int, default=10, help="rounds on each cluster")
     parser.add_argument("--seed", type=int, default=1, help="seed of the first cluster")

@@ -130,6 +130,10 @@ class LoggedProcess:
         """Send SIGKILL and wait for the process to exit."""
         self._end(signal.SIGKILL)
 
+    def abort(self) -> None:
+        """Send SIGABRT, as a watchdog does, and wait for the process to exit."""
+        self._end(signal.SIGABRT)
+
     def stop(self) -> int | None:
         """Send SIGTERM and return the exit status, or None if there was no process.
 

@@ -40,7 +40,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "jetstream": lambda n: f"python tools/jetstream_rounds.py --rounds 1 --episodes 5 --seed {n}",
     "original": lambda n: f"python tools/original_rounds.py --rounds 4 --jobs 2 --seed {n * 4}",
     "damage": lambda n: (
-        f"python tools/damage_rounds.py --kind {('one', 'all', 'one', 'power', 'one')[n % 5]} --seed {n}"
+        f"python tools/damage_rounds.py --kind {('one', 'all', 'one', 'power', 'removal')[n % 5]} --seed {n}"
     ),
     "nfs": lambda n: f"python tools/nfs_rounds.py --rounds 1 --seed {n}",
     "campaign": lambda n: (

@@ -8,7 +8,7 @@ import os
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -33,6 +33,7 @@ from tests.support.three_nodes import ClusterNode, ThreeNodes
 KINDS: Final = ("one", "all", "power")
 """Any damage to one node, different damaged messages on all nodes, and power cuts, which damage nothing."""
 
+STATES: Final = ("running", "running", "stopped", "killed")
 CHANNELS: Final = ("a", "b", "c")
 DEADLINE_S: Final = 90.0
 EXITS_MAX: Final = 4
@@ -82,7 +83,10 @@ class Application:
         acked = {data for data, (_, ack) in self._sent.items() if ack.done() and not ack.result().error}
         for durable in self._durables:
             channel = durable.channel
-            replay, wanted = await self._replay(channel), {data for data in acked if self._sent[data][0] == channel}
+            replay, wanted = (
+                await start_replay(self._client, channel),
+                {data for data in acked if self._sent[data][0] == channel},
+            )
             for reader in (durable, replay):
                 while not wanted <= {one.data for one in reader.received}:
                     await asyncio.sleep(0.1)
@@ -96,23 +100,33 @@ class Application:
                 await self._client.unsubscribe(replay, timeout_s=2)
         assert len({data for data, _ in self._seen.values()}) == len(self._seen), "a message has two sequences"
 
-    async def _replay(self, channel: str) -> RawSubscription:
-        while True:  # like an application, it subscribes again if a leader change loses the request
-            with suppress(TimeoutError, NoRespondersError):
-                if not (one := await self._client.subscribe(channel, start=pb.First, ack_wait_s=2, timeout_s=2)).error:
-                    return one
-            await asyncio.sleep(0.2)
+
+async def start_replay(client: RawClient, channel: str) -> RawSubscription:
+    while True:  # like an application, it subscribes again if a leader change loses the request
+        with suppress(TimeoutError, NoRespondersError):
+            if not (one := await client.subscribe(channel, start=pb.First, ack_wait_s=2, timeout_s=2)).error:
+                return one
+        await asyncio.sleep(0.2)
 
 
-class Rounds:
-    """A cluster with its application, and a supervisor that restarts the nodes that exit."""
+def flip_in_block(file: Path, data: bytes, at: int, mask: int) -> None:
+    with file.open("r+b") as opened:
+        content, start = opened.read(), -1
+        while (start := content.find(data, start + 1)) >= 0:  # free pages can have earlier copies
+            os.pwrite(opened.fileno(), bytes([data[at] ^ mask]), start + at)
 
-    def __init__(self, kind: str, seed: int, stack: ExitStack) -> None:
+
+class SupervisedCluster:
+    """A cluster with a client, an operator, and a supervisor that notices the nodes that exit."""
+
+    POLL_S = 0.3
+
+    def __init__(self, kind: str, seed: int, stack: ExitStack, *extra: str) -> None:
         self._kind, self._chance = kind, Random(f"{kind} {seed}")
         self._variables = {"NATS_STREAMING_ENCRYPTION_KEY": "key"} if seed % 3 == 2 else {}
         options = ("-allow_data_requests", "-cluster_allow_add_remove_node", *["--encrypt"] * bool(self._variables))
         self.nodes = ThreeNodes(
-            options=(*options, *["-cluster_trailing_logs", "10"] * (seed % 2)), directory=run_directory()
+            options=(*options, *extra, *["-cluster_trailing_logs", "10"] * (seed % 2)), directory=run_directory()
         )
         self._disks: dict[ClusterNode, ImageDisk] = {}
         for node in self.nodes.nodes.values():
@@ -123,112 +137,37 @@ class Rounds:
         self._all = list(stack.enter_context(self.nodes).nodes.values())
         self._loop = stack.enter_context(closing(ClientLoop("")))
         connecting = RawClient.connect(self.nodes.url, "app", cluster_id=self.nodes.cluster_id)
-        self._application = Application(self._loop.call(connecting, timeout_s=DEADLINE_S), Random(seed))
-        self._loop.call(self._application.start(), timeout_s=DEADLINE_S)
-        self.fault, self._exits = "", 0
-        self._settle()
-
-    def run(self) -> Counter[str]:
-        """Run one round, and count how the cluster healed. `fault` describes the damage."""
-        before, self._exits = self._outcomes(), 0
-        victims = {"one": self._damage_one, "all": self._damage_all, "power": self._cut_power}[self._kind]()
-        if self._kind == "power":
-            self._settle()
-        else:
-            self._heal(victims[0])
-        self._check_clients()
-        for node in self._all:
-            assert "Traceback" not in node.log, f"{node.name} logged a traceback"
-            assert self._kind != "power" or not ALARM.search(node.log), f"{node.name} raised a false alarm"
-        return self._outcomes() - before + Counter(exits=self._exits)
+        self._client = self._loop.call(connecting, timeout_s=DEADLINE_S)
+        self.fault = ""
+        self._exits = 0
 
     def finish(self, copies: Path) -> None:
         """Check that all three stores are intact and equal."""
-        self._loop.call(self._application.stop(), timeout_s=DEADLINE_S)
+        self._loop.call(self._stop_client(), timeout_s=DEADLINE_S)
         self._scrub()
         self._loop.call(end_alike(self.nodes, copies), timeout_s=DEADLINE_S)
 
-    # ---- faults
+    async def _stop_client(self) -> None:
+        await self._client.nats.close()
 
     @contextmanager
-    def _in_any_state(self, nodes: list[ClusterNode]) -> Iterator[None]:
+    def _in_any_state(self, nodes: list[ClusterNode], states: tuple[str, ...] = STATES) -> Iterator[None]:
         """Let the nodes keep running, or stop or kill them, while the block damages their files."""
-        self.fault = state = self._chance.choice(("running", "running", "stopped", "killed"))
+        self.fault = state = self._chance.choice(states)
         for node in nodes:  # a brief pause keeps a running node from replacing the file that was chosen
-            {"running": node.pause, "stopped": node.stop, "killed": node.kill}[state]()
+            {"running": node.pause, "stopped": node.stop, "killed": node.kill, "aborted": node.abort}[state]()
         yield
         for node in nodes:
             node.resume() if state == "running" else node.spawn()
-
-    def _damage_one(self) -> list[ClusterNode]:
-        node = self._chance.choice(self._all)
-        with self._in_any_state([node]):
-            files = sorted(path for path in node.home.rglob("*") if path.is_file())
-            weights = [{"data.mdb": 16}.get(file.name) or {".segment": 8}.get(file.suffix, 1) for file in files]
-            (file,) = self._chance.choices(files, weights)
-            ways = (damage.flip_bit, damage.flip_bit, damage.zero_page, damage.zero_page, damage.cut_off, damage.remove)
-            way = self._chance.choice(ways) if file.stat().st_size else damage.remove
-            self.fault += f" {node.name}: {way(file, self._chance)} in {file.parent.relative_to(node.home)}"
-        return [node]
-
-    def _damage_all(self) -> list[ClusterNode]:
-        """Flip a bit in a stored block of another channel on each node, so that every message has two intact copies."""
-        nodes = self._chance.sample(self._all, 3)
-        with self._in_any_state(nodes):
-            for channel_id, node in enumerate(nodes, 1):
-                file = node.directory / "store/data.mdb"
-                with open_handle(file, is_read_only=True) as handle:
-                    with handle.begin(db=handle.open_db(layout.MESSAGES, create=False)) as view:
-                        blocks = [
-                            data for key, data in view.cursor() if layout.MESSAGE_KEY.unpack(key)[0] == channel_id
-                        ]
-                    data = self._chance.choice(blocks)
-                at, mask = self._chance.randrange(block.HEADER.size, len(data)), 1 << self._chance.randrange(8)
-                with file.open("r+b") as opened:
-                    content, start = opened.read(), -1
-                    while (start := content.find(data, start + 1)) >= 0:  # free pages can have earlier copies
-                        os.pwrite(opened.fileno(), bytes([data[at] ^ mask]), start + at)
-                self.fault += f", {node.name}: byte {at} of a block of channel {channel_id}"
-        return nodes
-
-    def _cut_power(self) -> list[ClusterNode]:
-        """Cut the power of some nodes, and sometimes again while they start."""
-        nodes = self._chance.sample(self._all, self._chance.randint(1, 3))
-        cuts = self._chance.choice((1, 1, 2))
-        self.fault = f"{cuts} power cuts of {', '.join(node.name for node in nodes)}"
-        for _ in range(cuts):
-            time.sleep(self._chance.uniform(0, 0.5))
-            for node in nodes:
-                node.pause()  # a machine without power cannot report that its disk is gone
-                self._disks[node].cut_power()
-            for node in nodes:
-                node.kill()
-                self._disks[node].restore_power()
-                node.spawn()
-        return nodes
-
-    # ---- the operator
-
-    def _heal(self, victim: ClusterNode) -> None:
-        if self._chance.random() < 0.5:  # a client meets the damage before a scrub does
-            self._settle()
-            self._admin("cluster", "transfer", victim.node_id, "--yes")
-            self._check_clients()
-        self._scrub()
-        if self._kind == "one" and self.fault.startswith("running"):  # only a start reads the journal
-            victim.stop()
-            victim.spawn()
-            self._settle()
-        self._verify(victim)
 
     def _supervise(self, condition: Callable[[], object], what: str) -> None:
         def is_met() -> object:
             for node in self._all:
                 if not node.is_running:
                     self._exits += 1
-                    assert self._exits <= (EXITS_MAX if self._kind == "one" else 0), f"{node.name} keeps exiting"
+                    assert self._exits <= (EXITS_MAX if self._kind == "one" else 0), f"{node.name} has exited"
                     node.spawn()
-            time.sleep(0.3)
+            time.sleep(self.POLL_S)
             with suppress(OSError):  # a node is not listening
                 return condition()
             return False
@@ -271,6 +210,101 @@ class Rounds:
 
         self._supervise(is_clean, "every node has scrubbed its store and found nothing")
 
+    def _supervise_task(self, work: Coroutine[None, None, None], what: str) -> None:
+        async def start() -> asyncio.Task[None]:
+            return asyncio.create_task(work)
+
+        task = self._loop.call(start(), timeout_s=DEADLINE_S)
+        self._supervise(task.done, what)
+        task.result()
+
+    def _outcomes(self) -> Counter[str]:
+        return Counter({name: sum(node.log.count(text) for node in self._all) for name, text in OUTCOMES.items()})
+
+
+class Rounds(SupervisedCluster):
+    """The rounds of `KINDS`, during which an application keeps publishing."""
+
+    def __init__(self, kind: str, seed: int, stack: ExitStack) -> None:
+        super().__init__(kind, seed, stack)
+        self._application = Application(self._client, Random(seed))
+        self._loop.call(self._application.start(), timeout_s=DEADLINE_S)
+        self._settle()
+
+    def run(self) -> Counter[str]:
+        """Run one round, and count how the cluster healed. `fault` describes the damage."""
+        before, self._exits = self._outcomes(), 0
+        victims = {"one": self._damage_one, "all": self._damage_all, "power": self._cut_power}[self._kind]()
+        if self._kind == "power":
+            self._settle()
+        else:
+            self._heal(victims[0])
+        self._check_clients()
+        for node in self._all:
+            assert "Traceback" not in node.log, f"{node.name} logged a traceback"
+            assert self._kind != "power" or not ALARM.search(node.log), f"{node.name} raised a false alarm"
+        return self._outcomes() - before + Counter(exits=self._exits)
+
+    # ---- faults
+
+    def _damage_one(self) -> list[ClusterNode]:
+        node = self._chance.choice(self._all)
+        with self._in_any_state([node]):
+            files = sorted(path for path in node.home.rglob("*") if path.is_file())
+            weights = [{"data.mdb": 16}.get(file.name) or {".segment": 8}.get(file.suffix, 1) for file in files]
+            (file,) = self._chance.choices(files, weights)
+            ways = (damage.flip_bit, damage.flip_bit, damage.zero_page, damage.zero_page, damage.cut_off, damage.remove)
+            way = self._chance.choice(ways) if file.stat().st_size else damage.remove
+            self.fault += f" {node.name}: {way(file, self._chance)} in {file.parent.relative_to(node.home)}"
+        return [node]
+
+    def _damage_all(self) -> list[ClusterNode]:
+        """Flip a bit in a stored block of another channel on each node, so that every message has two intact copies."""
+        nodes = self._chance.sample(self._all, 3)
+        with self._in_any_state(nodes):
+            for channel_id, node in enumerate(nodes, 1):
+                file = node.directory / "store/data.mdb"
+                with open_handle(file, is_read_only=True) as handle:
+                    with handle.begin(db=handle.open_db(layout.MESSAGES, create=False)) as view:
+                        blocks = [
+                            data for key, data in view.cursor() if layout.MESSAGE_KEY.unpack(key)[0] == channel_id
+                        ]
+                    data = self._chance.choice(blocks)
+                at, mask = self._chance.randrange(block.HEADER.size, len(data)), 1 << self._chance.randrange(8)
+                flip_in_block(file, data, at, mask)
+                self.fault += f", {node.name}: byte {at} of a block of channel {channel_id}"
+        return nodes
+
+    def _cut_power(self) -> list[ClusterNode]:
+        """Cut the power of some nodes, and sometimes again while they start."""
+        nodes = self._chance.sample(self._all, self._chance.randint(1, 3))
+        cuts = self._chance.choice((1, 1, 2))
+        self.fault = f"{cuts} power cuts of {', '.join(node.name for node in nodes)}"
+        for _ in range(cuts):
+            time.sleep(self._chance.uniform(0, 0.5))
+            for node in nodes:
+                node.pause()  # a machine without power cannot report that its disk is gone
+                self._disks[node].cut_power()
+            for node in nodes:
+                node.kill()
+                self._disks[node].restore_power()
+                node.spawn()
+        return nodes
+
+    # ---- the operator
+
+    def _heal(self, victim: ClusterNode) -> None:
+        if self._chance.random() < 0.5:  # a client meets the damage before a scrub does
+            self._settle()
+            self._admin("cluster", "transfer", victim.node_id, "--yes")
+            self._check_clients()
+        self._scrub()
+        if self._kind == "one" and self.fault.startswith("running"):  # only a start reads the journal
+            victim.stop()
+            victim.spawn()
+            self._settle()
+        self._verify(victim)
+
     def _verify(self, node: ClusterNode) -> None:
         node.stop()
         done = in_process("verify", str(node.directory), **self._variables)
@@ -279,12 +313,7 @@ class Rounds:
         self._settle()
 
     def _check_clients(self) -> None:
-        async def start() -> asyncio.Task[None]:
-            return asyncio.create_task(self._application.check())
+        self._supervise_task(self._application.check(), "the durables and a replay have every acknowledged message")
 
-        checking = self._loop.call(start(), timeout_s=DEADLINE_S)
-        self._supervise(checking.done, "the durables and a replay have every acknowledged message")
-        checking.result()
-
-    def _outcomes(self) -> Counter[str]:
-        return Counter({name: sum(node.log.count(text) for node in self._all) for name, text in OUTCOMES.items()})
+    async def _stop_client(self) -> None:
+        await self._application.stop()
