@@ -8,7 +8,7 @@ classes at once. The first failed round leaves a directory (seed, timeline, hist
 prints the command that reproduces it. The remaining rounds still run. A class that this machine does not support is
 reported with the reason and counted as not run. The exit status is 1 if any invariant was violated.
 
-Run the script as root. docs/design/simulation.md explains how to run it without root, and which faults are skipped.
+Run the script as root. internals/design/simulation.md explains how to do without root, and which faults are skipped.
 """
 
 import argparse

@@ -14,8 +14,9 @@ from mkdocs.structure.pages import Page
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 PAGES_OUTSIDE_DOCS: Final = (
-    "*.md",
-    "benchmarks/*.md",
+    "README.md",
+    "CHANGELOG.md",
+    "SECURITY.md",
     "clients/*/*.md",
     "examples/*.md",
     "examples/*/*.md",
@@ -26,9 +27,6 @@ SEARCH_BOOSTS: Final = {
     "docs/reference/errors.md": 4,
     "docs/reference/options.md": 2,
     "SECURITY.md": 3,
-    "docs/spec/": 0.4,
-    "docs/design/": 0.4,
-    "docs/decisions/": 0.2,
     "CHANGELOG.md": 0.3,
 }
 """Search ranks instructions above pages that use the same terms for internals. The last matching prefix applies."""
@@ -56,18 +54,23 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
                     # The suffix makes browsers display the file, and the byte order mark gives them its encoding.
                     source.dest_uri = f"{name}.txt"
                     source.content_bytes = source.content_string.encode("utf-8-sig")
-                site.append(source)
+                    site.append(source)
     return site
 
 
-def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Set the page's search rank, convert its lists, and turn its links to directories into plain text."""
+def on_page_markdown(markdown: str, page: Page, files: Files, **_: object) -> str:
+    """Set the page's search rank, convert its lists, and turn its links that leave the site into plain text."""
+
+    def convert_link(link: re.Match[str]) -> str:
+        name = posixpath.normpath(posixpath.join(posixpath.dirname(page.file.src_uri), link[2]))
+        if name in files.src_uris or not (ROOT / name).exists():
+            return link[0]
+        return link[1] if (ROOT / name).is_dir() or name in link[1] else f"{link[1]} (`{name}` in the repository)"
+
     for prefix, boost in SEARCH_BOOSTS.items():
         if page.file.src_uri.startswith(prefix):
             page.meta["search"] = {"boost": boost}
-    directory = (ROOT / page.file.src_uri).parent
-    markdown = RELATIVE_LINK.sub(lambda link: link[1] if (directory / link[2]).is_dir() else link[0], markdown)
-    return _convert_lists(markdown)
+    return _convert_lists(RELATIVE_LINK.sub(convert_link, markdown))
 
 
 def _convert_lists(markdown: str) -> str:
@@ -91,11 +94,5 @@ def _convert_lists(markdown: str) -> str:
 
 
 def on_page_content(html: str, **_: object) -> str:
-    """Unescape pipes in tables, and keep the specification's lists of tests out of the search.
-
-    Each cell becomes a paragraph, because a search result would otherwise quote the whole table.
-    """
-    html = re.sub(r"(<td\b[^>]*>)(.+?)</td>", lambda cell: f"{cell[1]}<p>{cell[2]}</p></td>".replace(r"\|", "|"), html)
-    return re.sub(
-        r"<li>\s*(?:<p>)?(Tests: .*?)(?:</p>)?\s*</li>", r"<li><small data-search-exclude>\1</small></li>", html
-    )
+    """Unescape pipes in tables. Each cell becomes a paragraph, or a search result would quote the whole table."""
+    return re.sub(r"(<td\b[^>]*>)(.+?)</td>", lambda cell: f"{cell[1]}<p>{cell[2]}</p></td>".replace(r"\|", "|"), html)

@@ -1,4 +1,4 @@
-"""Updates the generated parts of docs/spec: the links to tests, and the index of numbers.
+"""Updates the generated parts of internals/spec: the links to tests, and the index of numbers.
 
 A specification entry begins with `- **B13** `. Tests cite entries in their docstrings as `B13`, `O90.3` (a part of O90)
 or `B40-B48`. The script writes each entry's `- Tests:` line, and the table of numbers in README.md.
@@ -108,7 +108,7 @@ def complaints(entries: list[Entry], tests: list[Test], shown: Mapping[str, list
     """Yield one message for each contradiction between the specification and the tests."""
     pages: dict[str, str] = {}
     for entry in entries:
-        place, has_reason = f"docs/spec/{entry.page}: {entry.number}", "\n  - No test: " in entry.text
+        place, has_reason = f"internals/spec/{entry.page}: {entry.number}", "\n  - No test: " in entry.text
         if entry.number in pages:
             yield f"{place} already has an entry in {pages[entry.number]}"
         if not has_reason and not shown.get(entry.number):
@@ -120,7 +120,7 @@ def complaints(entries: list[Entry], tests: list[Test], shown: Mapping[str, list
         pages[entry.number] = entry.page
     for test in tests:
         for number in sorted({end for numbers in test.named for end in (numbers[0], numbers[-1])} - pages.keys()):
-            yield f"{test.path}::{test.name}: {number} has no entry in docs/spec"
+            yield f"{test.path}::{test.name}: {number} has no entry in internals/spec"
 
 
 def with_tests(text: str, shown: Mapping[str, list[Test]]) -> str:
@@ -149,7 +149,9 @@ def places(entries: list[Entry]) -> str:
 
 def main(argv: list[str], root: Path = ROOT) -> int:
     """Update the pages under `root`, or only compare them with `--check`."""
-    parser = argparse.ArgumentParser(prog="specification.py", description="Update the generated parts of docs/spec.")
+    parser = argparse.ArgumentParser(
+        prog="specification.py", description="Update the generated parts of internals/spec."
+    )
     parser.add_argument("--check", action="store_true", help="report outdated files without writing them")
     is_check = parser.parse_args(argv).check
     tests = sorted(read_tests(root), key=lambda test: test.order)
@@ -157,7 +159,7 @@ def main(argv: list[str], root: Path = ROOT) -> int:
     for test in tests:
         for number in {number for numbers in test.named for number in numbers}:
             shown[number].append(test)
-    spec = root / "docs" / "spec"
+    spec = root / "internals" / "spec"
     pages = filter(None, (list(read_entries(path)) for path in spec.glob("*.md")))
     entries = [entry for page in sorted(pages, key=lambda page: min(e.order for e in page)) for entry in page]
     problems = list(complaints(entries, tests, shown))
@@ -166,7 +168,7 @@ def main(argv: list[str], root: Path = ROOT) -> int:
     for path, text in new.items():
         if path.read_text(encoding="utf-8") != text:
             if is_check:
-                problems.append(f"docs/spec/{path.name} is out of date: run tools/specification.py")
+                problems.append(f"internals/spec/{path.name} is out of date: run tools/specification.py")
             else:
                 path.write_text(text, encoding="utf-8")
     print(*problems, sep="\n", end="\n" if problems else "", file=sys.stderr)

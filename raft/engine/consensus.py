@@ -9,7 +9,7 @@ member. Two additional peers correct that. `COUNTERWEIGHT` never responds, and s
 of which k have acknowledged, the library's rule `1 + k > (n + 2) / 2` then equals Raft's `k > n / 2`.
 
 PySyncObj reads its clock from a module global, which all nodes of a process share. Each call into the library therefore
-sets it first. docs/design/libraries.md lists everything that is replaced or overridden.
+sets it first. internals/design/libraries.md lists everything that is replaced or overridden.
 """
 
 import logging

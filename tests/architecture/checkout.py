@@ -8,7 +8,18 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGES: Final = ("server", "raft", "store", "stan_common")
 
-_WRITTEN_FOLDERS: Final = (*PACKAGES, "tools", "tests", "benchmarks", "examples", "deploy", "docs", ".ci", ".github")
+_WRITTEN_FOLDERS: Final = (
+    *PACKAGES,
+    "tools",
+    "tests",
+    "benchmarks",
+    "examples",
+    "deploy",
+    "docs",
+    "internals",
+    ".ci",
+    ".github",
+)
 _NOT_OURS: Final = frozenset({"node_modules", "__pycache__", "out", "build", "dist"})
 
 

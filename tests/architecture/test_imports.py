@@ -101,6 +101,8 @@ def test_map_of_the_code_shows_the_enforced_layers(package: str) -> None:
     configuration = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     contracts = configuration["tool"]["importlinter"]["contracts"]
     (layers,) = (one["layers"] for one in contracts if one.get("containers") == [package])
-    _, _, section = (ROOT / "docs/design/map.md").read_text(encoding="utf-8").partition(f"## `{package}/`\n\n```text\n")
+    _, _, section = (
+        (ROOT / "internals/design/map.md").read_text(encoding="utf-8").partition(f"## `{package}/`\n\n```text\n")
+    )
     lines = section.partition("\n```")[0].splitlines()
     assert [line.split(", ") for line in lines] == [layer.split(" | ") for layer in layers]

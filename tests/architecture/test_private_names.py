@@ -16,14 +16,14 @@ from tests.architecture.checkout import PACKAGES, ROOT, files
 SOURCES = (*PACKAGES, "clients/python/stan")
 OUR_OWN = {("server/protocol/sublist.py", "_root"), ("clients/python/stan/aio/subscription.py", "_is_rejected")}
 ADAPTERS = ("raft/engine/", "server/nats/dial.py", "clients/python/stan/aio/")
-"""The only places that may use the private names in docs/design/libraries.md."""
+"""The only places that may use the private names in internals/design/libraries.md."""
 
 
 def test_noqa_hides_only_documented_private_names() -> None:
     options = ("--preview", "--ignore-noqa", "--select=SLF001,PLC2701", "--output-format=concise", "--exit-zero")
     report = subprocess.check_output([sys.executable, "-m", "ruff", "check", *options, *SOURCES], cwd=ROOT, text=True)
     found = set(re.findall(r"^([^:\n]+):.*?`(\w+)`", report, re.MULTILINE))
-    page = (ROOT / "docs/design/libraries.md").read_text(encoding="utf-8")
+    page = (ROOT / "internals/design/libraries.md").read_text(encoding="utf-8")
     assert {(file, name) for file, name in found if not (file.startswith(ADAPTERS) and f"`{name}`" in page)} == OUR_OWN
 
 

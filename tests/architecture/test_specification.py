@@ -1,4 +1,4 @@
-"""docs/spec is consistent with the tests, and tools/specification.py detects each kind of inconsistency."""
+"""internals/spec is consistent with the tests, and tools/specification.py detects each kind of inconsistency."""
 
 import re
 from pathlib import Path
@@ -76,9 +76,9 @@ WRITTEN = """\
 def spec(tmp_path: Path) -> Path:
     """Create a small checkout and return its specification directory."""
     files = {
-        "docs/spec/README.md": "| page | numbers |\n|---|---|\n| old |\n\nEnd.\n",
-        "docs/spec/wire.md": PAGE,
-        "docs/spec/process.md": OTHER_PAGE,
+        "internals/spec/README.md": "| page | numbers |\n|---|---|\n| old |\n\nEnd.\n",
+        "internals/spec/wire.md": PAGE,
+        "internals/spec/process.md": OTHER_PAGE,
         "tests/unit/test_a.py": TESTS,
         "tests/unit/test_b.py": 'def test_wide():\n    """B1 to B2, O4, O4, O4."""\n',
         "tests/conformance/test_c.py": 'def test_seen():\n    """B1, O4, O4, O4, O4, O4."""\n',
@@ -87,7 +87,7 @@ def spec(tmp_path: Path) -> Path:
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="utf-8")
-    return tmp_path / "docs" / "spec"
+    return tmp_path / "internals" / "spec"
 
 
 def test_specification_lists_the_current_tests_of_each_entry_or_why_it_has_none(
@@ -98,7 +98,7 @@ def test_specification_lists_the_current_tests_of_each_entry_or_why_it_has_none(
 
 def test_every_cited_specification_id_exists() -> None:
     """Code and documents cite the specification's entries by ID. Linter codes look similar, and are ignored."""
-    entries = {entry.number for page in (ROOT / "docs" / "spec").glob("*.md") for entry in read_entries(page)}
+    entries = {entry.number for page in (ROOT / "internals" / "spec").glob("*.md") for entry in read_entries(page)}
     named = {
         (end, name)
         for name, text in texts()
@@ -127,7 +127,7 @@ def test_check_option_reports_outdated_pages_without_writing_them(
 ) -> None:
     assert main(["--check"], spec.parents[1]) == 1
     old = ("README.md", "process.md", "wire.md")
-    complaints = [f"docs/spec/{name} is out of date: run tools/specification.py" for name in old]
+    complaints = [f"internals/spec/{name} is out of date: run tools/specification.py" for name in old]
     assert sorted(capsys.readouterr().err.splitlines()) == complaints
     assert (spec / "wire.md").read_text(encoding="utf-8") == PAGE
 
@@ -135,12 +135,12 @@ def test_check_option_reports_outdated_pages_without_writing_them(
 @pytest.mark.parametrize(
     ("old", "new", "complaint"),
     [
-        ("**B2**", "**O4**", "docs/spec/process.md: O4 already has an entry in wire.md"),
+        ("**B2**", "**O4**", "internals/spec/process.md: O4 already has an entry in wire.md"),
         (
             "  - No test: ten follows\n",
             "",
             (
-                "docs/spec/wire.md: B10 is not cited by any test: "
+                "internals/spec/wire.md: B10 is not cited by any test: "
                 "cite it in a docstring, or add `- No test: …` with a reason"
             ),
         ),
@@ -148,19 +148,19 @@ def test_check_option_reports_outdated_pages_without_writing_them(
             "- Not shown",
             "- No test",
             (
-                "docs/spec/wire.md: B2 has `- No test: …`, but tests/unit/test_a.py::test_part cites it: "
+                "internals/spec/wire.md: B2 has `- No test: …`, but tests/unit/test_a.py::test_part cites it: "
                 "remove one of the two"
             ),
         ),
         (
             "eleven.",
             "**Ours:** x",
-            "docs/spec/wire.md: B10 has more than one `**Ours:**`: use only one, at the end of the entry",
+            "internals/spec/wire.md: B10 has more than one `**Ours:**`: use only one, at the end of the entry",
         ),
         (
             "**B1**",
             "B1",
-            "tests/unit/test_a.py::test_one: B1 has no entry in docs/spec",
+            "tests/unit/test_a.py::test_one: B1 has no entry in internals/spec",
         ),
     ],
 )

@@ -1,8 +1,9 @@
-"""Rules for all files, and for the source names in the documentation. tools/checks/docs checks its links."""
+"""Rules for all files, and for the source names and links in the documentation."""
 
 import re
 from typing import get_args
 
+from server.admin.manual import sections
 from store.entries.operations import Operation
 from tests.architecture.checkout import ROOT, documents, package_modules, relative, texts
 
@@ -10,6 +11,7 @@ from tests.architecture.checkout import ROOT, documents, package_modules, relati
 MACHINE_BOUND = re.compile(
     r"/wor[k]/|/far[m]/|/roo[t]/|/hom[e]/[a-z]|pypi\.or[g]|pythonhoste[d]|registry\.npmj[s]|deb\.debia[n]\.org"
 )
+RELATIVE_LINK = re.compile(r"\]\(([^)\s#:]*)(?:#([^)\s]*))?\)")
 SOURCE_PATH = re.compile(r"(?<![\w./:-])(?:server|raft|store|stan_common|tests|tools)/[\w./-]*\w")
 
 
@@ -29,6 +31,20 @@ def test_source_paths_mentioned_in_documents_and_modules_exist() -> None:
     assert {place: paths for place, paths in named.items() if paths} == {}
 
 
+def test_relative_links_lead_to_existing_files_and_headings() -> None:
+    """The site's build sees only the manual, so this is the only check of the pages for contributors."""
+    pages = {page: page.read_text(encoding="utf-8") for page in (*documents(), *ROOT.glob("clients/*/*.md"))}
+    anchors = {page: sections(text) for page, text in pages.items()}
+    assert ROOT / "internals/design/architecture.md" in pages
+    broken = []
+    for page, text in pages.items():
+        for name, anchor in set(RELATIVE_LINK.findall(text)):
+            target = (page.parent / name).resolve() if name else page
+            if not target.exists() or (anchor and anchor not in anchors.get(target, ())):
+                broken.append(f"{relative(page)}: {name}#{anchor}")
+    assert broken == []
+
+
 def test_path_check_ignores_strings_that_only_resemble_paths() -> None:
     text = (
         "`server/broker/ingest`, raft/gone.py: `store/machine/` "
@@ -38,5 +54,5 @@ def test_path_check_ignores_strings_that_only_resemble_paths() -> None:
 
 
 def test_architecture_document_lists_every_raft_log_operation_in_source_order() -> None:
-    text = (ROOT / "docs/design/architecture.md").read_text(encoding="utf-8")
+    text = (ROOT / "internals/design/architecture.md").read_text(encoding="utf-8")
     assert re.findall(r"^\| `(\w+)` \|", text, re.MULTILINE) == [one.__name__ for one in get_args(Operation)]

@@ -8,7 +8,7 @@ from server.node import healing
 from server.node.healing import Stage
 from tests.model.healing import explore
 
-DESIGN = Path(__file__).parents[2] / "docs" / "design" / "damage.md"
+DESIGN = Path(__file__).parents[2] / "internals" / "design" / "damage.md"
 
 pytestmark = pytest.mark.slow
 

@@ -1,6 +1,6 @@
 """The history checker: checks what clients observed, both in the simulation and on real servers. Pure.
 
-It follows docs/spec/reliability.md, not the server's code. Times are nanoseconds of one monotonic clock.
+It follows internals/spec/reliability.md, not the server's code. Times are nanoseconds of one monotonic clock.
 
 The payload of each publish is its unique ID. Its result is ok, error or unknown. A timeout is always unknown, because
 the message may be in the log (B214, B402). The publishes are compared with the contents of the channels (R1 to R5).

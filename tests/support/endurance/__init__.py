@@ -1,1 +1,1 @@
-"""The endurance run, which docs/design/simulation.md describes."""
+"""The endurance run, which internals/design/simulation.md describes."""

@@ -1,1 +1,1 @@
-"""Runs servers on separate Linux kernels, for faults that one kernel cannot show. See docs/design/simulation.md."""
+"""Runs servers on separate kernels, for faults that one kernel cannot show. See internals/design/simulation.md."""

@@ -26,7 +26,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """A known difference. An item of docs/spec/differences.md cites `number` and contains `words`."""
+    """A known difference. An item of docs/differences.md cites `number` and contains `words`."""
 
     number: str
     words: str

@@ -17,7 +17,7 @@ from tests.support.transcripts.steps import CHANNELS_PAGE, Observation, Step
 
 @pytest.mark.parametrize("allowance", ALLOWANCES, ids=lambda one: one.words)
 def test_every_allowance_is_on_the_page_of_differences(allowance: Allowance) -> None:
-    items = (REPOSITORY / "docs/spec/differences.md").read_text().split("\n- ")
+    items = (REPOSITORY / "docs/differences.md").read_text().split("\n- ")
     assert any(f"[{allowance.number}]" in item and allowance.words in " ".join(item.split()) for item in items)
 
 
