@@ -5,6 +5,7 @@ them, so committed data could be lost. A damaged cluster member is replaced with
 """
 
 import logging
+import secrets
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,7 @@ from raft.journal.reader import read_journal
 from raft.journal.repair import repair_identity, repair_journal
 from raft.journal.replay import ReplayedLog, Salvage
 from raft.journal.sealing import EntryCipher
+from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.errors import DataError
 from server.storage.damage_advice import REPLACE_ADVICE
 from server.storage.location import JOURNAL_DIRECTORY
@@ -26,6 +28,7 @@ from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 from store.lmdb.environment import StoreIdentity, read_store_identity
 from store.lmdb.repair import NoSpaceError, repair_store
+from store.lmdb.salvage import Owner
 
 logger = logging.getLogger(__name__)
 
@@ -65,9 +68,9 @@ class Repair:
             return
         if was_clustered:
             raise DataError(f'"{self._directory}" belongs to a clustered node: {REPLACE_ADVICE}')
-        known = identity_in_journal(self._directory / JOURNAL_DIRECTORY)
+        owner = owner_of(self._directory / JOURNAL_DIRECTORY, is_clustered=False)
         try:
-            self._applied = repair_store(store_directory, self._operator_key, identity=known, fence=self._fence)
+            self._applied = repair_store(store_directory, self._operator_key, owner=owner, fence=self._fence)
         except NoSpaceError:
             self._fence.remove(self._directory / MARKER_FILE)  # nothing was dropped, so the operator may try again
             raise
@@ -128,12 +131,14 @@ class Repair:
             journal.files.write(group)
 
 
-def identity_in_journal(directory: Path) -> StoreIdentity | None:
-    """Return the identity that the journal in `directory` shares with its store, if that is readable."""
+def owner_of(journal: Path, *, is_clustered: bool) -> Owner | None:
+    """Describe the node that owns `journal`, or return None if its identity is unreadable."""
     with suppress(raft.errors.CorruptionError):
-        found = read_identity(directory)
+        found = read_identity(journal)
         if found is not None:
-            return StoreIdentity(found.cluster_id, found.node_id, found.incarnation)
+            identity = StoreIdentity(found.cluster_id, found.node_id, found.incarnation)
+            alone = Configuration.of(secrets.token_bytes(GENESIS_BYTES), [Member(found.node_id, found.incarnation)])
+            return Owner(identity, b"" if is_clustered else alone.encode())
     return None
 
 

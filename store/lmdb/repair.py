@@ -33,7 +33,6 @@ from store.lmdb.environment import (
     COMPACT_LOCK_FILE,
     DATA_FILE,
     Environment,
-    StoreIdentity,
     decode_block,
     environment_of,
     extend_if_short,
@@ -44,7 +43,7 @@ from store.lmdb.environment import (
 )
 from store.lmdb.load import load
 from store.lmdb.orphans import restore_orphans
-from store.lmdb.salvage import OnLoss, copy_records, open_damaged, read_chunks, survey_file
+from store.lmdb.salvage import OnLoss, Owner, copy_records, open_damaged, read_chunks, survey_file
 from store.lmdb.snapshot import replace_store_files
 from store.lmdb.structure import check_structure
 from store.lmdb.survey import Survey
@@ -71,14 +70,14 @@ def repair_store(
     on_loss: OnLoss = logger.error,
     on_read: Callable[[int], None] = lambda _size: None,
     *,
-    identity: StoreIdentity | None = None,
+    owner: Owner | None = None,
     fence: Fence = NO_FENCE,
 ) -> tuple[int, int] | None:
     """Repair the store in `directory`. Return the index and term of its last entry, or None if there is no store.
 
     This reads the whole store. `operator_key` decrypts an encrypted store. `on_loss` receives a description of each
     loss before the data is dropped, so that an interrupted repair conceals none. `on_read` receives the size of each
-    block of messages that is checked. `identity` is the journal's, and is used if the store has lost its own.
+    block of messages that is checked.
 
     The store may end with an earlier entry than before, which the journal may have trimmed.
 
@@ -102,7 +101,7 @@ def repair_store(
             raise damage
         _check_space(survey, directory)
         on_loss(f"copying the readable data to a new file: {damage}")
-        has_lost_records = copy_records(survey, handle, identity, on_loss)
+        has_lost_records = copy_records(survey, handle, owner, on_loss)
         environment = opened(handle)
         try:
             return _repair(environment, on_loss, on_read, survey, has_lost_records=has_lost_records)

@@ -6,20 +6,22 @@ describes the whole store. The caller then applies the missing entries from the 
 
 import errno
 import mmap
+import re
 import secrets
+import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import astuple
 from io import FileIO
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import lmdb
 
 from store.constants import STORE_FORMAT_VERSION
 from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError
-from store.lmdb import layout, records
+from store.lmdb import layout, records, stored
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.pages import META_PAGES, Commit, PageFile
 from store.lmdb.survey import PAGE_ERRORS, Survey
@@ -33,6 +35,14 @@ TRANSACTION_BYTES: Final = 16 * 1024 * 1024
 
 BAD_SECTOR_CODES: Final = (errno.EIO, errno.EBADMSG)
 PAGE_SIZES: Final = (4096, 8192, 16384, 32768)
+
+
+class Owner(NamedTuple):
+    """What is known about a store's node from elsewhere. It replaces the store's own records if they are lost."""
+
+    identity: StoreIdentity
+    configuration: bytes
+    """The encoded Raft configuration, or empty if the node may have peers."""
 
 
 class DamagedFile(PageFile):
@@ -121,11 +131,8 @@ def _single_records(survey: Survey) -> dict[bytes, bytes]:
     return contents
 
 
-def copy_records(survey: Survey, target: lmdb.Environment, identity: StoreIdentity | None, on_loss: OnLoss) -> bool:
-    """Copy the surveyed records, unverified. Return whether any were lost, apart from blocks of messages.
-
-    `identity` replaces the store's own record if that is lost.
-    """
+def copy_records(survey: Survey, target: lmdb.Environment, owner: Owner | None, on_loss: OnLoss) -> bool:
+    """Copy the surveyed records, unverified. Return whether any were lost, apart from blocks of messages."""
     has_lost_records = False
     for name in layout.DATABASES:
         table = survey.tables[name]
@@ -140,20 +147,54 @@ def copy_records(survey: Survey, target: lmdb.Environment, identity: StoreIdenti
                     if not cursor.put(key, value, append=True):  # appending fills the pages, but needs ordered keys
                         cursor.put(key, value)
     contents = _single_records(survey)
-    if layout.IDENTITY_KEY not in contents:
-        if identity is None:
-            raise CorruptionError(survey.file.path, "an identity in the store or in the journal", "none")
-        contents[layout.IDENTITY_KEY] = records.encode_identity(*astuple(identity))
     if layout.CLUSTER_KEY not in contents:
         has_lost_records = True
         on_loss("rebuilt the cluster record, without the cluster's members and its history of moves and imports")
-        contents[layout.CLUSTER_KEY] = records.encode_cluster(_new_cluster_state(survey, contents))
-    level = records.decode_cluster(contents[layout.CLUSTER_KEY]).used_level
-    contents.setdefault(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION, level))
+    _complete(contents, survey, owner)
     with target.begin(write=True, db=target.open_db(layout.META)) as transaction:
         for key, content in contents.items():
             transaction.put(key, records.seal(key, content))
     return has_lost_records
+
+
+def _complete(contents: dict[bytes, bytes], survey: Survey, owner: Owner | None) -> None:
+    """Add the lost records among `layout.SINGLE_KEYS` to `contents`, or raise CorruptionError."""
+    if layout.KEYS_KEY not in contents and _has_lost_keys(survey):
+        contents[layout.KEYS_KEY] = _search_keys(Path(survey.file.path))
+    if layout.IDENTITY_KEY not in contents or layout.CLUSTER_KEY not in contents:
+        if owner is None:
+            raise CorruptionError(survey.file.path, "an identity in the store or in the journal", "none")
+        contents.setdefault(layout.IDENTITY_KEY, records.encode_identity(*astuple(owner.identity)))
+        if layout.CLUSTER_KEY not in contents:
+            contents[layout.CLUSTER_KEY] = records.encode_cluster(_new_cluster_state(survey, owner, contents))
+    level = records.decode_cluster(contents[layout.CLUSTER_KEY]).used_level
+    contents.setdefault(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION, level))
+
+
+def _has_lost_keys(survey: Survey) -> bool:
+    """Return whether a store without an intact record of data keys must have had one."""
+    if survey.tables[layout.META].is_complete:
+        return layout.KEYS_KEY in dict(survey.items(layout.META))
+    for key, value in survey.items(layout.MESSAGES):
+        if value.startswith(stored.SEALED):
+            with suppress(CorruptionError):
+                stored.verify(key, value, None)
+                return True
+    return False
+
+
+def _search_keys(path: Path) -> bytes:
+    """Search all pages, including damaged and free ones, for the data keys. Outdated keys cannot yield wrong data."""
+    node = re.compile(b"(.{4})" + re.escape(struct.pack("=HH", 0, len(layout.KEYS_KEY)) + layout.KEYS_KEY), re.DOTALL)
+    versions = set()
+    for chunk in read_chunks(path, lambda _: None):
+        for found in node.finditer(chunk):
+            (size,) = struct.unpack("=I", found[1])
+            with suppress(CorruptionError):
+                versions.add(records.unseal(layout.KEYS_KEY, chunk[found.end() : found.end() + size], str(path)))
+    if len(versions) != 1:
+        raise CorruptionError(str(path), "one version of the data keys", str(len(versions)))
+    return versions.pop()
 
 
 def _batches(items: Iterator[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:
@@ -169,13 +210,14 @@ def _batches(items: Iterator[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes,
     yield batch
 
 
-def _new_cluster_state(survey: Survey, contents: dict[bytes, bytes]) -> State:
+def _new_cluster_state(survey: Survey, owner: Owner, contents: dict[bytes, bytes]) -> State:
     def next_id(*names: bytes) -> int:
         keys = (key for name in names for key, _ in survey.items(name))
         return int.from_bytes(max(keys, default=b"")[: layout.ID_KEY.size]) + 1
 
     state = State()
     state.cluster_id, _, _ = records.decode_identity(contents[layout.IDENTITY_KEY])
+    state.configuration = owner.configuration
     state.ack_inbox_token = secrets.token_hex(11)
     state.next_channel_id = next_id(layout.CHANNELS, layout.MESSAGES)
     state.next_subscription_id = next_id(layout.SUBSCRIPTIONS, layout.GROUPS)

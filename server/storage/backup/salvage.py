@@ -30,7 +30,7 @@ from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, wr
 from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
-from server.storage.repair import identity_in_journal, read_trimmed
+from server.storage.repair import owner_of, read_trimmed
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring
@@ -127,9 +127,9 @@ def recovered_copy(
             for chunk in read_chunks(paths.store / DATA_FILE, losses.append):
                 advance(file.write(chunk))
         advance = begin(f"Checking {paths.path}", size)
-        known = identity_in_journal(paths.journal)
+        owner = owner_of(paths.journal, is_clustered=paths.is_clustered)
         try:
-            position = repair_store(copy, operator_key, losses.append, advance, identity=known)
+            position = repair_store(copy, operator_key, losses.append, advance, owner=owner)
             identity = read_store_identity(copy)
         except CorruptionError as error:
             raise UnreadableStoreError(str(error).replace(str(copy), str(paths.store))) from error
@@ -165,6 +165,8 @@ def recovered_copy(
 def unapplied_entries(log: ReplayedLog, store: Store, salvage: Salvage) -> list[LogEntry]:
     """Return the entries that a restarted node would apply to `store`, if they were all committed."""
     entries = salvage.unapplied(log)
+    if not store.configuration():  # a store that has lost its cluster record has no history to compare
+        return entries
     return [] if has_other_history(log.entries, store) else entries
 
 

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raft.membership import decode_configuration
 from server.config.encryption import EncryptionOptions
 from server.config.file_store import FileOptions
 from server.config.model import Options
@@ -168,7 +169,7 @@ def test_any_damaged_page_costs_only_the_messages_in_it(node, caplog):
         node.reset()
         content = node.file.read_bytes()[page * PAGE :][:PAGE]
         node.overwrite(page, bytes(PAGE) if page % 2 == node.is_encrypted else random.Random(page).randbytes(PAGE))
-        if node.is_encrypted and page == nodes[layout.KEYS_KEY][0]:
+        if node.is_encrypted and nodes[layout.KEYS_KEY][1].data not in node.file.read_bytes():
             with pytest.raises(CorruptionError, match="data keys"):
                 node.repair(caplog)
             continue
@@ -181,6 +182,22 @@ def test_any_damaged_page_costs_only_the_messages_in_it(node, caplog):
             assert node.is_encrypted or all(node.published[name] in content for name in lost)
         else:
             assert not lost, page
+
+
+def test_identity_and_data_keys_survive_a_damaged_header_of_their_page(node, caplog):
+    """O556."""
+    node.overwrite(node.pages()[1][layout.IDENTITY_KEY][0], bytes(16))
+    assert not node.repair(caplog)
+
+
+def test_server_that_lost_its_cluster_record_can_still_elect_itself(node, caplog):
+    """O556."""
+    record = node.pages()[1][layout.CLUSTER_KEY][1].data
+    node.file.write_bytes(node.file.read_bytes().replace(record, bytes(len(record))))
+    assert not node.repair(caplog)
+    checked = check_file(node.file)
+    assert decode_configuration(checked.state.configuration).node_ids == (checked.identity.node_id,)
+    assert checked.state.next_channel_id == CHANNELS + 1
 
 
 def test_leaves_are_not_adopted_without_the_free_list(node, caplog):
@@ -197,7 +214,7 @@ def test_truncated_file_is_repaired(node, caplog):
     assert len(node.repair(caplog)) < len(node.published)
 
 
-@pytest.mark.parametrize("name", [b"main", layout.META, layout.CHANNELS, layout.MESSAGES])
+@pytest.mark.parametrize("name", [b"main", layout.MESSAGES])
 def test_backup_and_export_save_all_messages_below_a_lost_root(node, tmp_path, name):
     """O557, O806."""
     node.overwrite(node.pages()[0][name])
