@@ -25,7 +25,7 @@ Page = Callable[[], str]
 
 def pages(root: Path) -> Mapping[str, Page]:
     """Map each file name to the function that renders the page. The error advice is read from under `root`."""
-    advice = root / FOLDER / errors.ADVICE_NAME
+    advice = root / errors.ADVICE_PATH
     return {
         options.NAME: options.page,
         configuration.NAME: configuration.page,

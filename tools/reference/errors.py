@@ -11,6 +11,7 @@ from .source import texts_in
 
 NAME: Final = "errors.md"
 ADVICE_NAME: Final = "errors.toml"
+ADVICE_PATH: Final = f"tools/reference/{ADVICE_NAME}"
 CLIENTS: Final = "Errors returned to clients"
 """The section of the advice file that covers the errors in `responses`."""
 
@@ -36,7 +37,7 @@ def page(advice: Mapping[str, Mapping[str, str]]) -> str:
         f"## {title}\n\n{table(('message', 'cause and remedy'), [(code(text), row) for text, row in texts.items()])}"
         for title, texts in advice.items()
     )
-    return "\n".join((head("Error messages", f"docs/reference/{ADVICE_NAME}"), _INTRODUCTION, *sections))
+    return "\n".join((head("Error messages", ADVICE_PATH), _INTRODUCTION, *sections))
 
 
 def client_texts() -> list[str]:

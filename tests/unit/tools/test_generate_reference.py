@@ -35,8 +35,10 @@ def text_of(name: str) -> str:
 
 @pytest.fixture
 def copy(tmp_path: Path) -> Path:
-    """Return a root directory with copies of the committed pages."""
+    """Return a root directory with copies of the committed pages and of the advice on errors."""
     shutil.copytree(ROOT / FOLDER, tmp_path / FOLDER)
+    (tmp_path / errors.ADVICE_PATH).parent.mkdir(parents=True)
+    shutil.copy(ROOT / errors.ADVICE_PATH, tmp_path / errors.ADVICE_PATH)
     return tmp_path
 
 
@@ -75,7 +77,7 @@ def test_missing_page_is_named(copy: Path, capsys: pytest.CaptureFixture[str]) -
 
 
 def test_error_in_one_page_prevents_writing_any_page(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    with (copy / FOLDER / "errors.toml").open("a", encoding="utf-8") as file:
+    with (copy / errors.ADVICE_PATH).open("a", encoding="utf-8") as file:
         file.write('"no such text" = "advice"\n')
     (copy / FOLDER / "metrics.md").unlink()
     assert main([], copy) == 1
