@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from server.config import nats_jetstream
+from server.config import isolation, nats_jetstream
 from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
@@ -94,6 +94,8 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
     value_warnings = typed_values.check(flags)
     _check_dead_letters(flags.get(DEAD_LETTERS_TARGET))
     files = read_files(str(flags.get(CONFIG_TARGET, "")), str(flags.get(STAN_CONFIG_TARGET, "")), environ)
+    if environ.get(isolation.DIRECTORY_VARIABLE):
+        isolation.isolate(files, flags, environ[isolation.DIRECTORY_VARIABLE])
     values = _merged(files, flags)
     if files.misplaced and not values.by_target.get("nats_urls"):
         raise OptionError(files.misplaced, option="jetstream")

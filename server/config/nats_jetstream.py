@@ -9,7 +9,7 @@ from .model import Options
 from .nats_checks import lower_keys
 
 _OLD_KEY_NAMES: Final = ("prev_key", "prev_ek", "prev_encryption_key")
-_DIRECTORY_NAMES: Final = ("store", "store_dir", "storedir")
+DIRECTORY_NAMES: Final = ("store", "store_dir", "storedir")
 
 _EXTERNAL_TEXT: Final = (
     "Option --encrypt does not cover the streams of an external JetStream: they are stored in plain text unless that"
@@ -46,7 +46,7 @@ class NatsJetStream:
         switch = section.get("enabled", section.get("enable", value))
         return cls(
             is_enabled=isinstance(switch, Mapping) or switch is True or str(switch).lower() in ("enable", "enabled"),
-            store_dir=_value(section, _DIRECTORY_NAMES) or _value(settings, _DIRECTORY_NAMES),
+            store_dir=_value(section, DIRECTORY_NAMES) or _value(settings, DIRECTORY_NAMES),
             key=_value(section, JETSTREAM_KEY_NAMES),
             previous_key=_value(section, _OLD_KEY_NAMES),
             has_tpm="tpm" in section,

@@ -6,6 +6,7 @@ from typing import Final
 from server import version
 from server.cli.flag_table import FLAGS
 from server.cli.flags import Flag
+from server.config import isolation
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.option_table import SECTIONS
 from server.nats.embedded import binary
@@ -91,6 +92,7 @@ _VARIABLES: Final = {
     LIMIT_VARIABLE: "The memory to which caches and buffers are sized, such as `256MB`. Default: the cgroup's limit",
     version.COMMIT_VARIABLE: "The commit to report in the log and metrics, if the build did not record one",
     WORKDIR_VARIABLE: "Set by the default image. Set it empty to allow new data at any relative path",
+    isolation.DIRECTORY_VARIABLE: "Set by [`stan.testing`](../operate/testing.md#your-own-configuration)",
     PURE_PYTHON_VARIABLE: "Set to 1 to use the Python inner loop even if the compiled one is installed",
     systemd.SOCKET_VARIABLE: (
         "Set by systemd (`Type=notify`). The socket on which the server reports startup, readiness, reload and shutdown"

@@ -22,7 +22,9 @@ __all__ = ["Server", "ServerError"]
 
 _HOST = "127.0.0.1"
 _COMMAND_VARIABLE = "STAN_SERVER_COMMAND"
-_READY_LINE = "STREAM: Streaming Server is ready"
+_DIRECTORY_VARIABLE = "NATS_STREAMING_TEST_DIRECTORY"
+"""Makes the server ignore the settings in a configuration file that would share anything with other servers."""
+_READY_LINE = "Streaming Server is ready"
 _OWN_OPTIONS = {"a", "addr", "net", "p", "port", "m", "http_port", "l", "log", "cid", "cluster_id"}
 _POLL_S = 0.02
 
@@ -70,7 +72,8 @@ class Server:
             self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="stan-")))
             (self._directory / "log").touch()
             stack.callback(self._keep_log)
-            self.port, self._monitoring_port = _reserve_port(stack), _reserve_port(stack)
+            self.port = _reserve_port(stack)
+            self._monitoring_port = _reserve_port(stack)
             self.url = f"nats://{_HOST}:{self.port}"
             self.monitoring_url = f"http://{_HOST}:{self._monitoring_port}"
             stack.callback(self.stop)
@@ -98,13 +101,14 @@ class Server:
             on_failure.callback(self.kill)
             self._wait(lambda: _READY_LINE in self.log[earlier:] or process.poll() is not None, "become ready")
             self._check_running(process)
-            if not _is_open(self.port):
+            if not _is_open(self.port, timeout=1):
                 raise self._error(f"does not listen at {self.url}: it must use its embedded NATS server")
             on_failure.pop_all()
 
     def stop(self) -> None:
         """Shut the server down, unless it was stopped or killed. Raises ServerError if it had crashed, or hangs."""
-        if (process := self._process) is not None:
+        process = self._process
+        if process is not None:
             try:
                 self._check_running(process)
                 process.terminate()
@@ -117,7 +121,10 @@ class Server:
         if self._process is not None:
             self._process = None
             self._killing.close()
-            self._wait(lambda: not (_is_open(self.port) or _is_open(self._monitoring_port)), "close its ports")
+            # macOS does not refuse a connection to a reserved port, but ignores it. The kernel accepts one to an open
+            # port at once, however busy the server is.
+            ports = (self.port, self._monitoring_port)
+            self._wait(lambda: not any(_is_open(port, timeout=_POLL_S) for port in ports), "close its ports")
 
     def restart(self) -> None:
         """Stop the server if it is running, and start it with the same ports and data."""
@@ -137,7 +144,8 @@ class Server:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    env={**os.environ, "TMPDIR": str(directory)},  # a killed server leaves temporary files
+                    # A killed server leaves temporary files.
+                    env={**os.environ, "TMPDIR": str(directory), _DIRECTORY_VARIABLE: str(directory)},
                     start_new_session=True,
                 )
             except OSError as error:
@@ -162,7 +170,8 @@ class Server:
         return ServerError(f"{shlex.join([self._command, *self._options])} {problem}. Its log:\n{log}")
 
     def _keep_log(self) -> None:
-        self._final_log, self._directory = self.log, None
+        self._final_log = self.log
+        self._directory = None
 
 
 def _find_command(command: str | os.PathLike[str] | None) -> str:
@@ -188,9 +197,9 @@ def _reserve_port(stack: ExitStack) -> int:
     return int(holder.getsockname()[1])
 
 
-def _is_open(port: int) -> bool:
+def _is_open(port: int, timeout: float) -> bool:
     with socket.socket() as probe:
-        probe.settimeout(1)
+        probe.settimeout(timeout)
         return probe.connect_ex((_HOST, port)) == 0
 
 

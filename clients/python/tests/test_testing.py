@@ -1,5 +1,6 @@
 """Tests `stan.testing` with the real server. The server's tests/deploy/test_python_client_testing.py runs this file."""
 
+import asyncio
 import json
 import os
 import re
@@ -9,6 +10,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
+import stan
 from stan.testing import Server, ServerError
 
 
@@ -39,6 +41,50 @@ def test_server_keeps_its_ports_and_options_and_reports_a_crash(tmp_path):
         with socket.socket() as other, pytest.raises(OSError, match="in use"):
             other.bind(("127.0.0.1", server.port))
     assert server.log.count("STREAM: Shutting down") == 1
+
+
+PRODUCTION = """
+listen: "127.0.0.2:PORT", https: "127.0.0.2:PORT", prof_port: PORT, client_advertise: "127.0.0.2:PORT"
+log_file: "missing/log", log_size_limit: 100, syslog: true, remote_syslog: "tcp://127.0.0.1:PORT"
+pid_file: "pid", ports_file_dir: "."
+cluster { name: east, listen: "127.0.0.1:PORT", routes: ["nats://127.0.0.1:PORT"] }
+gateway { name: east, listen: "127.0.0.1:PORT" }
+leafnodes { remotes: [{url: "nats://127.0.0.1:PORT"}] }
+jetstream { Store_Dir: "streams" }
+streaming { log_json: true, store: file, dir: data, jetstream { mirror: [orders], replicas: 3 }, MODE }
+"""
+
+
+@pytest.mark.parametrize(
+    "mode",
+    [
+        'cluster { node_id: a, peers: [a, b, c], log_path: raft, secret_file: "missing" }',
+        'ft_group: ft, ns: "tls://127.0.0.1:PORT", credentials: "missing", tls { client_ca: "missing" }',
+    ],
+    ids=["cluster", "ft"],
+)
+def test_servers_with_a_production_file_share_nothing(tmp_path, monkeypatch, mode):
+    async def publish(server):
+        async with stan.connect(server.cluster_id, "test", server.url, connect_timeout=60) as client:
+            assert not (await client.publish("orders", b"tea")).error
+
+    def count(server):
+        with build_opener(ProxyHandler({})).open(f"{server.monitoring_url}/streaming/serverz") as reply:
+            return json.load(reply)["total_msgs"]
+
+    monkeypatch.chdir(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as production:
+        text = PRODUCTION.replace("MODE", mode).replace("PORT", str(production.getsockname()[1]))
+        (tmp_path / "stan.conf").write_text(text)
+        with Server("-c", "stan.conf") as first:
+            asyncio.run(publish(first))
+            first.restart()
+            with Server("-c", "stan.conf") as second:
+                assert (count(first), count(second)) == (1, 0)
+                assert [path.name for path in tmp_path.iterdir()] == ["stan.conf"]
+        production.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            production.accept()
 
 
 def test_failed_start_shows_the_log():
