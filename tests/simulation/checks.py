@@ -266,20 +266,27 @@ class Checks:
             raise ViolationError(
                 "R6", f"{node_id} applies another entry at {index}: term {entry.term}, not {known.term}"
             )
+        self._check_state(process, index)
+
+    def _check_state(self, process: Process, index: int) -> None:
         if index % DIGEST_EVERY == 0:
             state = digest_state(process.store.state)
             if self._states.setdefault(index, state) != state:
-                raise ViolationError("R6", f"the state of {node_id} differs at entry {index}")
+                raise ViolationError("R6", f"the state of {process.host.node_id} differs at entry {index}")
 
     def loaded(self, process: Process) -> None:
         """Record the contents of a store, and check that it ends with the last entry that was written."""
         host, index = process.host, process.store.last_applied()[0]
         if index != host.stored_index:
             raise ViolationError("R1", f"the file of {host.node_id} ends at entry {index}, not {host.stored_index}")
-        self._loaded.append((index, digest(process.store), host.node_id))
+        self._check_store(process, index)
         salvage = Salvage(host.incarnation, *process.store.last_applied())
         entries = unapplied_entries(host.journal.log, process.store, salvage)
         self._salvaged[process] = (salvage, entries, set(process.log))
+
+    def _check_store(self, process: Process, index: int) -> None:
+        """Record a digest of the store, which `finish` compares with a replay of the log."""
+        self._loaded.append((index, digest(process.store), process.host.node_id))
 
     def _check_salvage(self, process: Process) -> None:
         """Check that a salvage of the disk has the entries that the node has kept at its start, and reports any gap."""

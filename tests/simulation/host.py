@@ -30,6 +30,8 @@ from server.node.nats_access import NatsAccess
 from server.node.reloader import plan
 from server.node.shutdown import Shutdown
 from server.node.stream_storage import StreamStorage
+from server.storage.crashes import CRASH_FILE
+from server.storage.location import RECORD_FILE, find_set_aside
 from server.storage.opening import Data
 from store.lmdb.environment import StoreIdentity
 from store.machine.owners import mark_restored
@@ -76,6 +78,8 @@ class Host:
     """False once the operator has removed the node."""
     lacks_to: int = 0
     """The host lost its data up to this index, and counts as damaged until it has recovered it."""
+    has_damaged_record: bool = False
+    """Whether a record in the store has rotted, which may cost the node its process and its vote."""
 
     @property
     def member(self) -> Member:
@@ -99,11 +103,13 @@ class _Data(Data):
 
 class _Shutdown(Shutdown):
     def fail(self, error: BaseException) -> None:
-        """Fail the run. No simulated fault justifies a fatal error, except in a node that finds no cluster to join."""
+        """Fail the run. No simulated fault justifies a fatal error, except a damaged record or no cluster to join."""
         process: Process = asyncio.get_running_loop().owner
         if isinstance(error, JoinError):
             process.stop()
             process.world.time.later(RESTART_S, process.group.restart, process.host)
+        elif process.host.has_damaged_record:
+            super().fail(error)
         elif not process.loop.is_dead:
             process.note(f"fails: {error!r}")
             process.world.time.fail(error)
@@ -188,10 +194,16 @@ class Process(Server):
         self.world.time.later(0.0, self.kill)
 
     async def _open_data(self, options: Options, _lock: object) -> Data:
+        data = self.open_disk(Callbacks(self.loop.call_soon, self._durable, self._fail_all))
+        self._stops.callback(lambda: self.loop.is_dead or data.close())
+        return data
+
+    def open_disk(self, callbacks: Callbacks) -> Data:
+        """Open the host's store and its simulated journal."""
         host, world = self.host, self.world
         self.log = host.journal.recovered()
         self.entries_at_start = len(self.log)
-        self.store = WatchedStore(self, Callbacks(self.loop.call_soon, self._durable, self._fail_all))
+        self.store = WatchedStore(self, callbacks)
         self.data = data = _Data(
             node_id=host.node_id,
             incarnation=host.incarnation,
@@ -212,7 +224,6 @@ class Process(Server):
             is_diverged=host.is_diverged,
         )
         data.host, self._source.data = host, data
-        self._stops.callback(lambda: self.loop.is_dead or data.close())
         self.group.checks.loaded(self)
         if host.stored_index == self.group.checks.restored_index:
             mark_restored(self.store.state)
@@ -268,6 +279,8 @@ class Process(Server):
             # The next process gets a copy, because closing the files would tidy up after a compaction.
             left, self.host.directory = self.host.directory, self.world.new_directory()
             shutil.copytree(left / "store", self.host.directory / "store")
+            for path in filter(Path.exists, (left / RECORD_FILE, left / CRASH_FILE, *find_set_aside(left))):
+                path.rename(self.host.directory / path.name)
             if self._role is not None:
                 with self.loop.running():
                     self.node.fail(ProcessLookupError())  # closes the snapshot files
@@ -313,16 +326,19 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.nats.connection.dial": lambda address, name, _: asyncio.get_running_loop().owner.dial(address, name),
         "server.clock.time": SimpleNamespace(time_ns=lambda: EPOCH_NS + time.now_ns, monotonic_ns=monotonic_ns),
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
-        "server.node.app.Server._status_watch": lambda _server: SimpleNamespace(connect=lambda _link, _secret: None),
         "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
-        "server.node.app.memory": SimpleNamespace(resume_gc=lambda: None, tune_malloc=lambda _environment: None),
+        "server.node.app.memory": SimpleNamespace(pause_gc=lambda: None, resume_gc=lambda: None),
         "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),
-        "server.storage.scrubbing.Scrubber.run": lambda _self: asyncio.sleep(0),  # its thread is nondeterministic
-        "server.storage.scrubbing.Scrubber.save": AsyncMock(),
         "store.store.Writer": StoreWriter,
         "shutil.disk_usage": lambda _path: (2**40, 2**39, 2**39),
         "random._urandom": Random(random.random()).randbytes,
     }
+    if not world.profile.rot:  # without damage, these would only cost time
+        replacements |= {
+            "server.node.app.Server._status_watch": lambda _: SimpleNamespace(connect=lambda _link, _secret: None),
+            "server.storage.scrubbing.Scrubber.run": lambda _self: asyncio.sleep(0),
+            "server.storage.scrubbing.Scrubber.save": AsyncMock(),
+        }
     if limit := world.profile.transit_bytes:
         replacements |= {
             "server.broker.delivery.pacing.EVIDENCE_BYTES": limit,

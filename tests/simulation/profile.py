@@ -92,6 +92,9 @@ class Profile:
     snapshot_failure: float = 0.0
     lag_max_s: float = 0.0
     """The maximum extra delay of a slow route between clients and nodes, or between cluster groups."""
+    rot: tuple[str, ...] = ()
+    """The further events of a seed with bit rot. They are methods of `rot.world.Rot`."""
+    is_encrypted: bool = False
 
     channels: tuple[str, ...] = ()
     """The checked channels that the clients use. There are few, so that clients share them."""

@@ -17,6 +17,8 @@ from .bridge import defects  # noqa: F401  it registers its defects
 from .bridge import seeds as bridge
 from .defects import DEFECTS, planted
 from .profile import WEATHERS, draw
+from .rot import scenarios  # noqa: F401  it registers its defects
+from .rot import world as rot
 from .simulation import Simulation, run_seed
 
 
@@ -29,16 +31,20 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--defect", choices=sorted(DEFECTS), default="")
     parser.add_argument("--bridge", action="store_true", help="run the seeds of the JetStream bridge")
     parser.add_argument("--reverts", action="store_true", help="run the seeds in which any disks revert")
+    parser.add_argument("--rot", action="store_true", help="run the seeds in which bits flip in the stores")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     options = parser.parse_args(arguments)
     seeds = range(*map(int, options.seeds.split(":")))
     node_counts = tuple(int(one) for one in options.nodes.split(",") if one)
     chosen = "".join(f" --{name} {value}" for name in ("nodes", "weather", "defect") if (value := vars(options)[name]))
-    chosen += " --bridge" * options.bridge + " --reverts" * options.reverts
+    chosen += " --bridge" * options.bridge + " --reverts" * options.reverts + " --rot" * options.rot
     command = f"TEST_MEMORY_LIMIT={pinned_budget.LIMIT} {parser.prog}" if pinned_budget.LIMIT else parser.prog
     kind, profile_of = (bridge.Seed, bridge.draw) if options.bridge else (Simulation, draw)
     if options.reverts:
         kind, profile_of = reverts.Forks, reverts.draw
+    if options.rot:
+        kind = rot.Rot
+        profile_of = rot.draw
     counts, failed, begin = Counter[str](), 0, time.process_time()
     for seed in seeds:
         profile = profile_of(seed, node_counts, options.weather)

@@ -106,12 +106,12 @@ class Scenario(Simulation):
             process.node.propose(entry.encode([operation], [], 0), lambda _outcome: None)
 
 
-def scenario(**fields: Any) -> Callable[[Callable[[Scenario], None]], None]:
+def scenario(kind: type[Scenario] = Scenario, **fields: Any) -> Callable[[Callable[[Scenario], None]], None]:
     """Register a scenario whose profile has these fields. All final checks follow its last step."""
 
     def register(steps: Callable[[Scenario], None]) -> None:
         def run(seed: int) -> None:
-            with Scenario(seed, Profile(**fields)) as world:
+            with kind(seed, Profile(**fields)) as world:
                 steps(world)
                 world.finish()
 

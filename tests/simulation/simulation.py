@@ -54,6 +54,8 @@ class Simulation:
     Use it in a `with` block. Its methods raise ViolationError.
     """
 
+    group_type = Group
+
     def __init__(self, seed: int, profile: Profile, *, is_traced: bool = False) -> None:
         self.profile = profile
         self.trace: list[str] | None = [str(profile)] if is_traced else None
@@ -95,7 +97,7 @@ class Simulation:
         self._stack.enter_context(simulated(self))
         self._stack.enter_context(recorded_trials(self.trials))
         names = LISTS if len(self.profile.node_counts) > 1 else [""]
-        self.groups = [Group(self, *pair) for pair in zip(names, self.profile.node_counts, strict=True)]
+        self.groups = [self.group_type(self, *pair) for pair in zip(names, self.profile.node_counts, strict=True)]
         for group in self.groups:
             self._watch_calm(group, None, 0)
             group.on_entry = self.retention.applied

@@ -3,12 +3,16 @@
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raft.state_machine import CommittedEntry
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
+from store.encryption.ciphers import Cipher
+from store.encryption.operator_key import OperatorKey
+from store.errors import CorruptionError
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.machine.state import Result
@@ -34,9 +38,9 @@ class Pace:
     """When work on a snapshot last failed."""
 
 
-def _backend(directory: Path, identity: StoreIdentity) -> LmdbBackend:
+def _backend(directory: Path, identity: StoreIdentity, key: OperatorKey | None = None) -> LmdbBackend:
     directory.mkdir(parents=True, exist_ok=True)
-    return LmdbBackend(open_environment(directory, identity, is_synced=False), directory)
+    return LmdbBackend(open_environment(directory, identity, is_synced=False, operator_key=key), directory)
 
 
 def offline_store(directory: Path, identity: StoreIdentity) -> Store:
@@ -59,13 +63,18 @@ class WatchedStore(Store):
         self.copied_index: int | None = None
         """The last entry of the newest snapshot made for other nodes. The log keeps the later entries for a while."""
         host, profile = process.host, process.world.profile
-        super().__init__(
-            _backend(host.directory / "store", host.identity),
-            None,
-            callbacks,
-            tail_max_bytes=profile.tail_max_bytes,
-            pending_max_bytes=profile.pending_max_bytes,
-        )
+        key = OperatorKey(host.node_id.encode(), cipher=Cipher.AES) if profile.is_encrypted else None
+        backend = _backend(host.directory / "store", host.identity, key)
+        with ExitStack() as on_failure:
+            on_failure.callback(backend.close)
+            super().__init__(
+                backend,
+                None,
+                callbacks,
+                tail_max_bytes=profile.tail_max_bytes,
+                pending_max_bytes=profile.pending_max_bytes,
+            )
+            on_failure.pop_all()
 
     def apply(self, entries: Iterable[CommittedEntry]) -> list[list[Result]]:
         """Apply entries, and check each before the next is applied."""
@@ -172,8 +181,13 @@ class SnapshotThread:
             if world.random.random() < world.pace.snapshot_failure:
                 world.pace.failed_at = world.time.now
                 future.set_exception(OSError("simulated failure"))
-            else:
+                return
+            try:
                 future.set_result(work())
+            except CorruptionError as error:
+                if not world.profile.rot:
+                    raise
+                future.set_exception(error)
 
         self._process.loop.call_later(world.random.uniform(0.005, 0.1), run)
         return future

@@ -23,6 +23,7 @@ from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults
 from tests.simulation.profile import Profile, draw
+from tests.simulation.rot import scenarios as rot_scenarios
 from tests.simulation.scenarios import SCENARIOS, Scenario
 from tests.simulation.simulation import run_seed
 from tests.simulation.violation import ViolationError
@@ -42,6 +43,7 @@ SLOW = (
     "late_service_and_an_outdated_leader",
     "publish_directly_after_an_ack",
     "rolling_deployment",
+    *SCENARIOS.keys() & vars(rot_scenarios),
 )
 
 

@@ -15,6 +15,7 @@ import pytest
 from stan_common import memory_budget
 from tests.simulation import run
 from tests.simulation.profile import draw
+from tests.simulation.rot import world as rot
 from tests.simulation.simulation import run_seed
 from tests.support import speeds
 
@@ -127,6 +128,17 @@ def test_the_bridge_copies_or_reports_every_message(seeds: str) -> None:
 def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:
     """O656."""
     assert run.main(["--reverts", "--seeds", seeds]) == 0
+
+
+@pytest.mark.slow
+def test_bit_rot_costs_only_the_messages_without_an_intact_copy() -> None:
+    assert run.main(["--rot", "--seeds", "2:5"]) == 0
+
+
+@pytest.mark.slow
+def test_a_seed_with_bit_rot_is_deterministic() -> None:
+    runs = [run_seed(8, rot.draw(8), kind=rot.Rot)[0] for _ in range(2)]
+    assert runs[0].time.digest == runs[1].time.digest
 
 
 def test_a_failed_seed_prints_the_broken_rule_and_the_command_that_reproduces_it(
