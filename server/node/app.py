@@ -1,6 +1,6 @@
 """Creates the components of a server, starts them in order and stops them in reverse order.
 
-This module is the composition root. It connects the components to each other and contains no logic of its own.
+This module is the composition root: it chooses the components that the options require, and connects them.
 """
 
 import asyncio

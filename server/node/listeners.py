@@ -50,7 +50,6 @@ class Listeners:
 
     def start_child(self, config: ChildConfig, program: Path) -> None:
         self.child = Supervisor(config, program, self)
-        # The first instance of a dataclass is slow to create, which must not delay the lobby once the port is open.
         address = Address(config.connect_host, config.port)
         self._begin(self.child.start(self._abandoned, lambda port: self._open_lobby(replace(address, port=port))))
 
