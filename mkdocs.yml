@@ -38,6 +38,7 @@ nav:
       - Overview: README.md
       - Tutorial: docs/tutorial.md
       - Client compatibility: docs/reference/clients.md
+      - docs/guarantees.md
       - docs/benchmarks.md
       - docs/differences.md
       - Migrate from the original: docs/operate/migrate.md

@@ -8,7 +8,7 @@ This module contains only data. The handlers in `store.machine` validate and app
 Each class has a protobuf message of the same name in entry.proto, and `store.codec` matches their fields by name.
 
 An operation's `level` is the cluster feature level that it requires. A node stops at an operation that it does not
-know, so the leader may propose one only when every member has that level. internals/spec/operations.md lists them.
+know, so the leader may propose one only when every member has that level. internals/spec/clustering.md lists them.
 
 Times are Unix nanoseconds. Each channel numbers its messages from 1. A `floor` is an ack floor. In the operations of a
 channel move, `epoch` is the channel's new ownership epoch, or 0 in entries of releases before 0.4.0. Cluster groups

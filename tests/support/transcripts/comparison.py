@@ -26,7 +26,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """A known difference. An item of docs/differences.md cites `number` and contains `words`."""
+    """A known difference. `number` is its specification entry, and an item of docs/differences.md contains `words`."""
 
     number: str
     words: str
@@ -88,7 +88,7 @@ ALLOWANCES: Final = (
         ),
     ),
     Allowance("O317", "own version", ("version",), lambda one, *_: str(one.ours).count(".") == 2),
-    Allowance("O317", "Python version", ("go",), lambda one, *_: str(one.ours).startswith("python3.")),
+    Allowance("O317", "`go` contains", ("go",), lambda one, *_: str(one.ours).startswith("python3.")),
     Allowance("O316", "content type", ("type",), lambda one, *_: one.path[0] == "isFTActive" and one.original is None),
     Allowance("O342", "`lost_count`", ("lost_count",), lambda one, *_: one.original is None),
     Allowance("O334", "order of their creation", (ORDER,), _is_order_within_kinds),
@@ -96,7 +96,7 @@ ALLOWANCES: Final = (
     Allowance("B220", "emptied channel", ("last_sent",), _skips_removed_message),
     Allowance(
         "O340",
-        "`is_stalled`",
+        "`is_stalled` is true exactly",
         ("is_stalled",),
         lambda one, *_: one.ours is (one.owner["pending_count"] >= one.owner["max_inflight"]),
     ),

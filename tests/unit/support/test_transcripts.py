@@ -15,10 +15,10 @@ from tests.support.transcripts.rounds import RECORDINGS, load
 from tests.support.transcripts.steps import CHANNELS_PAGE, Observation, Step
 
 
-@pytest.mark.parametrize("allowance", ALLOWANCES, ids=lambda one: one.words)
+@pytest.mark.parametrize("allowance", ALLOWANCES, ids=lambda one: f"{one.number} {one.words}")
 def test_every_allowance_is_on_the_page_of_differences(allowance: Allowance) -> None:
     items = (REPOSITORY / "docs/differences.md").read_text().split("\n- ")
-    assert any(f"[{allowance.number}]" in item and allowance.words in " ".join(item.split()) for item in items)
+    assert any(allowance.words in " ".join(item.split()) for item in items)
 
 
 def fields(value: Any) -> Iterator[tuple[dict, str]]:

@@ -1,0 +1,31 @@
+"""The users' manual describes the current release, and does not depend on the pages for contributors."""
+
+import re
+
+from server.version import VERSION
+from tests.architecture.checkout import ROOT, files, relative
+
+UPGRADE_PAGES = ("docs/operate/upgrade.md", "docs/reference/earlier-releases.md")
+
+
+def pages() -> dict[str, str]:
+    paths = (ROOT / "README.md", ROOT / "SECURITY.md", *files("docs", suffix=".md"))
+    return {relative(path): path.read_text(encoding="utf-8") for path in paths}
+
+
+def test_old_releases_are_named_only_on_the_upgrade_pages() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    old_releases = set(re.findall(r"(?m)^## ([\d.]+)", changelog)) - {VERSION}
+    assert "0.1.0" in old_releases
+    named = [
+        f"{name}: {number}"
+        for name, text in pages().items()
+        for number in re.findall(r"\d+(?:\.\d+)+", text)
+        if number in old_releases and name not in UPGRADE_PAGES
+    ]
+    assert named == []
+
+
+def test_no_page_links_to_the_internals_or_cites_the_specification() -> None:
+    reference = re.compile(r"\]\([./]*internals/[^)]*|\b[BO]\d{2,3}\b")
+    assert [f"{name}: {found}" for name, text in pages().items() for found in reference.findall(text)] == []
