@@ -399,7 +399,8 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
         whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5}] * 3
     del part["loads"]["file/beside-bulk"]["runs"]["original-sync"]
     page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
-    assert re.findall(r"Commit `(\w+)`", page) == ["first", "second", "first", "first", "first"]
+    assert re.findall(r"Commit `(\w+)`", page) == ["first", "second"]
+    assert "**A steady service and its neighbours.**\nCommit `second`" in page
     assert "| file store, beside a bulk import | 2.0 / 30 | 4.0 / 60 |  |" in page
     assert re.findall(r"\*\*([\d.]+)\*\*", page) == ["1.20"]
     assert "beside a bulk import (ms) | 2.0 | 4.0 |" in readme
