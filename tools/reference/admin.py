@@ -3,6 +3,7 @@
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -32,7 +33,10 @@ _CONNECTION_MARKER: Final = "--server"
 """A command with this option connects to NATS. The options that all such commands share are listed only once."""
 
 _GENERAL_OPTIONS: Final = frozenset({"--json"})
-"""Options that are listed with each command, even though every command that connects to NATS has them."""
+"""Options that are not connection options, even though every command that connects to NATS has them."""
+
+_COMMON_USES_MIN: Final = 3
+"""An option that is identical in this many commands is described once, and only named in their sections."""
 
 _DIRECT_VARIABLES: Final = {
     KEY_VARIABLE: "The encryption key. It takes precedence over `--encryption_key`.",
@@ -70,6 +74,8 @@ def page(application: typer.Typer = app) -> str:
     parameters = {name: _parameters(command) for name, command in commands.items()}
     _check_help(commands, parameters)
     shared = _connection_options(list(parameters.values()))
+    all_parameters = [one for found in parameters.values() for one in found]
+    common = _common_options([one for one in all_parameters if one.names and one not in shared])
     index = [
         (f"[{code(name.removeprefix(f'{PROGRAM} '))}](#{name.replace(' ', '-')})", _summary(command))
         for name, command in commands.items()
@@ -80,11 +86,13 @@ def page(application: typer.Typer = app) -> str:
             head("Commands of stan-admin", "server/admin/"),
             _INTRODUCTION,
             table(("command", "description"), index),
-            *(_section(name, command, parameters[name], shared) for name, command in commands.items()),
+            *(_section(name, command, parameters[name], shared, common) for name, command in commands.items()),
+            "## Common options\n\nEach command's section names those that it accepts.\n",
+            _options(common),
             f"## {_CONNECTION_TITLE}\n\nEvery command that connects to NATS accepts these options.\n",
             _options(shared),
             "## Environment variables\n",
-            _variables([one for found in parameters.values() for one in found]),
+            _variables(all_parameters),
         )
     )
 
@@ -119,7 +127,7 @@ def _parameter(parameter: TyperArgument | TyperOption, annotation: tuple[object,
         names = (*parameter.opts, *parameter.secondary_opts)
         placeholder = "" if parameter.is_flag else parameter.metavar or _placeholder(annotation) or "TEXT"
     else:
-        placeholder = parameter.metavar or _choices(annotation) or str(parameter.name).upper()
+        placeholder = (parameter.metavar or "").strip("[]") or _choices(annotation) or str(parameter.name).upper()
     default = parameter.default
     if isinstance(default, list | tuple):
         default = ",".join(map(str, default))
@@ -187,18 +195,38 @@ def _connection_options(commands: Sequence[Sequence[Parameter]]) -> list[Paramet
     ]
 
 
-def _section(name: str, command: Command, parameters: Sequence[Parameter], shared: Sequence[Parameter]) -> str:
+def _common_options(options: Sequence[Parameter]) -> list[Parameter]:
+    """Return the options that many commands share. Of several with one name, only the most frequent qualifies."""
+    common: dict[str, Parameter] = {}
+    for option, uses in Counter(options).most_common():
+        if uses >= _COMMON_USES_MIN:
+            common.setdefault(option.names[0], option)
+    return [common[name] for name in sorted(common)]
+
+
+def _section(
+    name: str,
+    command: Command,
+    parameters: Sequence[Parameter],
+    shared: Sequence[Parameter],
+    common: Sequence[Parameter],
+) -> str:
     connects = bool(shared) and all(one in parameters for one in shared)
     arguments = [one for one in parameters if not one.names]
-    options = [one for one in parameters if one.names and not (connects and one in shared)]
+    options = [one for one in parameters if one.names and one not in common and not (connects and one in shared)]
+    links = [f"[{code(one.names[0])}](#common-options)" for one in parameters if one in common]
+    if connects:
+        links.append("[connection options](#connection-options)")
     level = "###" if len(name.split()) > 2 else "##"
-    parts = [f"{level} {name}\n", *_paragraphs(command.help or ""), block(_usage(name, command, parameters), "text")]
+    parts = [f"{level} {name}\n", *_paragraphs(command.help or "")]
+    if parameters:
+        parts.append(block(_usage(name, command, parameters), "text"))
     if arguments:
         parts.append(table(("argument", "description"), [(code(one.placeholder), _help(one)) for one in arguments]))
     if options:
         parts.append(_options(options))
-    if connects:
-        parts.append("The command also accepts the [connection options](#connection-options).\n")
+    if links:
+        parts.append(f"Common options: {', '.join(links)}.\n")
     return "\n".join(parts)
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from server.cli.flag_table import FLAGS
 from server.config import file_keys, grammar
-from server.config.file_keys import CHANNEL_KEYS, CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
+from server.config.file_keys import CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
 from server.config.model import Options
 from server.config.option_table import BY_TARGET
 from server.node.reloader import plan
@@ -117,7 +117,7 @@ _CHANNELS: Final = f"""\
 
 In `store_limits`, the map {codes(CHANNELS_NAMES[:1])} (aliases: {codes(CHANNELS_NAMES[1:])}) has one entry
 per channel or pattern. `*` matches one token, and a final `>` matches one or more tokens. Quote names that contain
-wildcards. A limit of 0 means unlimited.
+wildcards. An entry accepts all [keys of `store_limits`](#section-store_limits) except `max_channels`.
 """
 
 _INHERITANCE: Final = """\
@@ -196,7 +196,6 @@ def page(child_keys: Iterable[str] = file_keys.CHILD_KEYS) -> str:
             f"## Keys of `streaming`\n\n{_keys(KEYS)}",
             *(f"### Section `{section.names[0]}`\n\n{_section(section)}" for section in SECTIONS),
             _CHANNELS,
-            _keys(CHANNEL_KEYS, has_default=False),
             _INHERITANCE,
             block(EXAMPLE),
             _OWN,
@@ -233,21 +232,19 @@ def _section(section: Section) -> str:
     return f"{section.meaning}.{others}{more}\n\n{_keys(section.keys)}"
 
 
-def _keys(keys: Iterable[Key], *, has_default: bool = True) -> str:
+def _keys(keys: Iterable[Key]) -> str:
     rows = [
         (
             code(key.names[0]),
             codes(key.names[1:]),
             _TYPES[key.type],
-            *((code(BY_TARGET[key.target].default if key.target else ""),) if has_default else ()),
+            code(BY_TARGET[key.target].default if key.target else ""),
             key.meaning,
-            *((_option(key.target),) if has_default else ()),
+            _option(key.target),
         )
         for key in keys
     ]
-    if has_default:
-        return table(("key", "aliases", "type", "default", "meaning", "option"), rows)
-    return table(("key", "aliases", "type", "meaning"), rows)
+    return table(("key", "aliases", "type", "default", "meaning", "option"), rows)
 
 
 def _option(target: str) -> str:

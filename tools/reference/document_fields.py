@@ -420,6 +420,13 @@ DOCUMENTS: Final = (
         },
     ),
     Described(
+        "`/streaming/statusz`",
+        "Every node of a cluster shows its leader's findings, which are a few seconds old. Texts contain names as "
+        "clients chose them, so escape them for display.",
+        _statuses,
+        _STATUS,
+    ),
+    Described(
         "An event of `/streaming/events`",
         "Rates are measured since the previous event, and are null in the first event. Client traffic is null on "
         "nodes that do not serve clients.",
@@ -449,13 +456,6 @@ DOCUMENTS: Final = (
             "journal_write_ms": "average milliseconds per journal write, including fsync; null if there were no writes",
             **_STATUS,
         },
-    ),
-    Described(
-        "`/streaming/statusz`",
-        "Every node of a cluster shows its leader's findings, which are a few seconds old. Texts contain names as "
-        "clients chose them, so escape them for display.",
-        _statuses,
-        _STATUS,
     ),
     Described(
         "An entry of `nodes`",

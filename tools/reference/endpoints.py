@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from http import HTTPStatus
+from itertools import groupby
 from textwrap import dedent
 from typing import Final
 
@@ -79,7 +80,8 @@ An error response is one line of text. The following table shows sample requests
 _FIELDS: Final = """\
 ## Response fields
 
-Fields appear in the order listed. Times are in RFC 3339 format, in the machine's time zone, with up to nine fractional
+Fields appear in the order listed, and are always present unless they are marked as optional.
+Times are in RFC 3339 format, in the machine's time zone, with up to nine fractional
 digits.
 """
 
@@ -153,7 +155,7 @@ def page(documents: Iterable[Described] = DOCUMENTS, paths: Sequence[Path] = PAT
     expected = [f"{routes.STREAMING}/{name}" for name in JsonEndpoint]
     check_described("JSON endpoints", expected, [one.path for one in paths if _ANYWHERE in one.names])
     check_described("parameters", {name for one in paths for name in one.names}, [row[0] for row in PARAMETERS])
-    sections = [_fields(described) for described in documents]
+    sections = _field_sections(documents)
     return "\n".join(
         (
             head("Monitoring endpoints", "server/monitoring/"),
@@ -279,13 +281,31 @@ def _refusals() -> str:
     return table(("status", "body"), rows)
 
 
-def _fields(described: Described) -> str:
-    rows = [
-        (code(name), one.type, "always" if one.is_constant else "sometimes", described.meanings[name])
-        for name, one in fields_of(described).items()
-    ]
-    text = f"{described.text}\n\n" if described.text else ""
-    return f"### {described.title}\n\n{text}{table(('field', 'type', 'present', 'meaning'), rows)}"
+_REPEATED_FIELDS_MIN: Final = 3
+"""This many consecutive fields that an earlier section describes become one row, which links to that section."""
+
+
+def _field_sections(documents: Iterable[Described]) -> list[str]:
+    first_titles: dict[tuple[str, str, str], str] = {}
+    sections = []
+    for described in documents:
+        fields = [
+            (code(name), one.type if one.is_constant else f"{one.type}, optional", described.meanings[name])
+            for name, one in fields_of(described).items()
+        ]
+        for field in fields:
+            first_titles.setdefault(field, described.title)
+        rows = []
+        for title, group in groupby(fields, lambda field: first_titles[field]):
+            run = list(group)
+            if title == described.title or len(run) < _REPEATED_FIELDS_MIN:
+                rows += run
+            else:
+                anchor = re.sub(r"[^\w ]", "", title.lower()).replace(" ", "-")
+                rows.append((", ".join(field[0] for field in run), "", f"see [{title}](#{anchor})"))
+        text = f"{described.text}\n\n" if described.text else ""
+        sections.append(f"### {described.title}\n\n{text}{table(('field', 'type', 'meaning'), rows)}")
+    return sections
 
 
 def _bounds() -> str:

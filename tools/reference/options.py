@@ -1,6 +1,5 @@
 """Generates the reference of command line options from the flag table."""
 
-from collections import Counter
 from typing import Final
 
 from server import version
@@ -34,20 +33,11 @@ configuration file keys.
   and `-DVV` take precedence over the individual options that they combine.
 - Option parsing stops at the first argument that is not an option. `version` and `help` also work without dashes.
 
-Every option of the original is accepted. The tables below give each option one of these states:
-
-| state | options | meaning |
-|---|---|---|
-{states}
+Every option of the original is accepted. The server logs a warning for those that have no effect.
+Options marked *new* do not exist in the original.
 """
 
 WORKS, NO_EFFECT, NEW = "works", "no effect", "new"
-
-_STATES: Final = {
-    WORKS: "behaves as described",
-    NO_EFFECT: "accepted for compatibility; the server logs a warning that explains why it has no effect",
-    NEW: "does not exist in the original",
-}
 
 NEW_NAMES: Final = frozenset(
     {
@@ -113,7 +103,7 @@ def page() -> str:
     return "\n".join(
         (
             head("Command line options", "server/cli/flag_table.py"),
-            _INTRODUCTION.format(states=_states()),
+            _INTRODUCTION,
             *sections,
             _STATUS,
             f"## Environment variables\n\n{variables}",
@@ -134,15 +124,15 @@ def state(flag: Flag) -> str:
     return WORKS if NEW_NAMES.isdisjoint(flag.names) else NEW
 
 
-def _states() -> str:
-    counts = Counter(map(state, FLAGS))
-    return "\n".join(f"| {name} | {counts[name]} | {meaning} |" for name, meaning in _STATES.items() if counts[name])
-
-
 def _options(section: str) -> str:
     rows = [
-        (names(flag), code(flag.placeholder), code(flag.default), state(flag), flag.meaning)
+        (
+            names(flag) + (" (*new*)" if state(flag) == NEW else ""),
+            code(flag.placeholder),
+            code(flag.default),
+            flag.meaning,
+        )
         for flag in FLAGS
         if flag.section == section
     ]
-    return table(("option", "value", "default", "state", "meaning"), rows)
+    return table(("option", "value", "default", "meaning"), rows)

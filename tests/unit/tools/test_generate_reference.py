@@ -107,7 +107,7 @@ def test_every_metric_is_listed_exactly_once() -> None:
 
 
 def test_every_admin_command_is_in_the_reference() -> None:
-    """Each command has a section, and each of its options is listed there or among the connection options."""
+    """Each command has a section, and each of its options is described there or in a table that it links to."""
     sections = {one.partition("\n")[0]: one for one in re.split(r"^#+ ", text_of(admin.NAME), flags=re.MULTILINE)}
     commands: list[tuple[str, Any]] = [("stan-admin", typer.main.get_command(app))]
     for name, command in commands:
@@ -115,9 +115,23 @@ def test_every_admin_command_is_in_the_reference() -> None:
         text = sections[name]
         if "(#connection-options)" in text:
             text += sections["Connection options"]
+        for option in re.findall(r"\[(`\S+`)\]\(#common-options\)", text):
+            (row,) = (line for line in sections["Common options"].splitlines() if line.startswith(f"| {option}"))
+            text += row
         words = [word for one in command.params for word in (*one.opts, one.envvar) if word and not word[0].islower()]
         assert [word for word in words if f"`{word}`" not in text] == [], name
     assert "stan-admin channels purge" in dict(commands)
+
+
+def test_optional_argument_has_one_pair_of_brackets() -> None:
+    assert "stan-admin manual [PAGE] [SECTION]" in text_of(admin.NAME).splitlines()
+
+
+def test_every_json_field_is_named_in_its_section_in_order() -> None:
+    sections = {one.partition("\n")[0]: one for one in re.split(r"(?m)^#+ ", text_of(endpoints.NAME))}
+    for described in DOCUMENTS:
+        first_column = " ".join(re.findall(r"(?m)^\| (.*?) \|", sections[described.title]))
+        assert re.findall(r"`(\w+)`", first_column) == list(described.meanings)
 
 
 def test_admin_reference_shows_usage_defaults_ranges_and_environment_variables() -> None:
