@@ -486,11 +486,14 @@ def _create(directory: Path, identity: JournalIdentity, fence: Fence) -> None:
 
 
 def _remove_leftovers(directory: Path, leftovers: list[Path], fence: Fence) -> None:
-    """Remove the files durably. Once a new extent is recorded, they could no longer be recognised."""
+    """Durably take the files out of the journal. Once a new extent is recorded, they could no longer be recognised."""
     for file in leftovers:
-        if file.suffix != SPARE_SUFFIX:
-            logger.info("removing %s, which is not part of the restored copy of the journal", file)
-        fence.remove(file)
+        if file.suffix == SPARE_SUFFIX:
+            fence.remove(file)
+        else:  # if the restore was a mistake, this may be the only copy of some entries
+            kept = file.with_suffix(".leftover")
+            logger.warning("a copy was restored over the journal: if that was intended, delete %s", kept)
+            fence.rename(file, kept)
         sync_directory(directory)
 
 

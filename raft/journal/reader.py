@@ -8,6 +8,7 @@ from typing import Final
 from raft.errors import CorruptionError
 from stan_common.memory_budget import scaled
 
+from .extent import recorded_extents
 from .frame import SegmentData, journal_seed, read_frame
 from .identity import IDENTITY_FILE, SEGMENT_SUFFIX, SPARE_SUFFIX, read_identity, segment_file
 from .overlay import find_extent
@@ -43,7 +44,10 @@ def read_journal(
     )
     numbers = segment_numbers(directory)
     if is_overlaid:
-        own = next((chain for chain in _chains(directory, numbers, seed) if chain[-1] >= extent.segment), numbers)
+        # Segments above every recorded extent cannot be left over, so they belong to a copy that is the newer state.
+        recorded = max(one.segment for one in recorded_extents(directory).values())
+        reached = extent.segment or max((number for number in numbers if number > recorded), default=0)
+        own = next((chain for chain in _chains(directory, numbers, seed) if chain[-1] >= reached), numbers)
         recovery.leftovers = [segment_file(directory, number) for number in numbers if number not in own]
         recovery.leftovers += directory.glob(f"*{SPARE_SUFFIX}")  # their frames may be newer than the copy's
         numbers = own

@@ -56,6 +56,25 @@ def test_older_copy_is_restored_over_the_directory(tmp_path, is_earlier_release,
     assert last_index(directory) == 18
 
 
+def test_segments_that_a_restore_discards_are_kept(tmp_path, caplog):
+    directory, copy = copied(tmp_path)
+    run(directory, 30)
+    newest = segments(directory)[-1]
+    content = newest.read_bytes()
+    shutil.copytree(copy, directory, dirs_exist_ok=True)
+    run(directory, 1)
+    assert newest.with_suffix(".leftover").read_bytes() == content
+    assert "a copy was restored over the journal" in caplog.text
+
+
+def test_newer_copy_without_an_extent_is_not_taken_for_the_leftovers(tmp_path):
+    newer, directory = copied(tmp_path, 3)
+    run(newer, 40)
+    write_identity(newer, read_identity(newer))
+    shutil.copytree(newer, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.extent"))
+    assert last_index(directory) == 43
+
+
 def test_copy_is_restored_over_a_rebuilt_node(tmp_path):
     directory, copy = copied(tmp_path, 35)
     shutil.rmtree(directory)
