@@ -348,6 +348,8 @@ class Store:
                     self._is_step_posted = True
                     self._callbacks.post(self._continue_recount)
                 break
+        if not self.state.recounts:
+            self.write_soon()  # snapshots have been waiting for the exact size
         for channel_id, recount in self.state.recounts.items():
             if recount.gaps:
                 self._reading.note_unreadable(channel_id, recount.gaps[0].start)

@@ -255,7 +255,10 @@ def _open_files(
         has_crashed = crashes.check_earlier_run(directory.path, is_clustered=options.cluster is not None)
         undo.push(lambda _kind, error, _traceback: crashes.check_after(directory.path, error))
         repair = Repair(
-            directory.path, is_enabled=tables is None and options.file.truncate_bad_eof, operator_key=operator_key
+            directory.path,
+            is_enabled=tables is None and options.file.truncate_bad_eof,
+            operator_key=operator_key,
+            fence=fence,
         )
         repair.repair_store(directory.store_path, was_clustered=(directory.path / RECORD_FILE).exists())
         location = find_location(

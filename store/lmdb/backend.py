@@ -16,13 +16,13 @@ from store.errors import CorruptionError, DamagedBlockError, StoreError
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb import layout, placement, records, stored
 from store.lmdb.archiver import Archiver
-from store.lmdb.batch import Collector
+from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.load import load
 from store.lmdb.scrub import Position, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
-from store.lmdb.transaction import Floors, Patch, write, write_patch
+from store.lmdb.transaction import Patch, write, write_patch
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 
@@ -182,7 +182,7 @@ class LmdbBackend(LmdbReader):
         self._peak_bytes = environment.usage(self._view).file_bytes
         self._compacted_view: lmdb.Transaction[memoryview] | None = None
         self._patches: list[Patch] = []
-        self._floors: Floors = {}
+        self._has_bad_page = False
         self._at_path: SharedEnvironment | None = self._shared
         """The environment whose file has the data file's name. It is None while that file is being replaced."""
 
@@ -213,7 +213,7 @@ class LmdbBackend(LmdbReader):
         def commit() -> None:
             if replace_file is not None:
                 replace_file()
-            message_keys = write(environment, batch, archiver, self._floors)
+            message_keys = self._write(environment, batch)
             patched = [write_patch(environment, patch) for patch in patches]
             self._renew_view()
             for patch, keys in zip(patches, patched, strict=True):
@@ -227,6 +227,18 @@ class LmdbBackend(LmdbReader):
                     self._compacted_view = compaction.result.view()
 
         return Transaction(index, batch.block_bytes, commit)
+
+    def _write(self, environment: Environment, batch: Batch) -> list[bytes]:
+        """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""
+        if not self._has_bad_page:
+            try:
+                return write(environment, batch, self._archiver)
+            except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
+                logger.warning("the store has a damaged page, and is written around it: %s", error)
+            self._has_bad_page = True
+            if self._archiver is not None:
+                self._archiver.begin()  # it finds the files that it has written, as after a crash
+        return write(environment, batch, self._archiver, has_bad_page=True)
 
     def scrub(self, position: Position) -> Step | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""

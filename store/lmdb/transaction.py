@@ -9,7 +9,7 @@ import logging
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import lmdb
 
@@ -17,7 +17,7 @@ from store.constants import BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES
 from store.encryption.keyring import Keyring
 from store.entries import block
 from store.errors import CorruptionError
-from store.lmdb import layout, placement, stored
+from store.lmdb import deletion, layout, placement, stored
 from store.lmdb.batch import REMOVED, Batch, Stored
 from store.lmdb.environment import Environment, translate_errors
 
@@ -26,61 +26,61 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-SEQ_MAX = (1 << 64) - 1
-
 NEARLY_FULL_BYTES = 1024 * 1024
 """Free bytes below which an LMDB error is reported as a full disk.
 
 The threshold is above 0 because ext4 cuts writes short while it still reports some free blocks.
 """
 
-Floors: TypeAlias = dict[int, int]
-"""The sequence below which a damaged page prevents the deletion of a channel's removed blocks, by channel ID."""
-
-
-class _UndeletableError(lmdb.CorruptedError):
-    """A deletion has failed the transaction, and has raised its channel's floor."""
-
 
 def write(
-    environment: Environment, batch: Batch, archiver: "Archiver | None" = None, floors: Floors | None = None
+    environment: Environment, batch: Batch, archiver: "Archiver | None" = None, *, has_bad_page: bool = False
 ) -> list[bytes]:
     """Write and commit `batch`, and return the keys of the blocks that were stored or deleted.
 
     The commit is fsynced unless the LMDB environment was opened without fsync. With an archiver, blocks that limits
     have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
-    floors = {} if floors is None else floors
-    while True:
-        try:
-            return _write(environment, batch, archiver, floors)
-        except lmdb.Error as error:
-            if isinstance(error, _UndeletableError) and archiver is None:  # archiving cannot be repeated
-                logger.warning("leaving some removed messages in the store, because a page is damaged")
-            elif environment.disk_free_bytes() < NEARLY_FULL_BYTES:  # LMDB reports that as a generic I/O error
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
-            else:
-                raise
+    try:
+        return _write(environment, batch, archiver, has_bad_page=has_bad_page)
+    except SystemError as error:  # the binding reports some errors of a cursor this way
+        if isinstance(error.__cause__, lmdb.Error):
+            raise error.__cause__ from None
+        raise
+    except lmdb.CorruptedError:
+        raise
+    except lmdb.Error as error:  # LMDB reports a full disk as a generic I/O error
+        if environment.disk_free_bytes() < NEARLY_FULL_BYTES:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
+        raise
 
 
-def _write(environment: Environment, batch: Batch, archiver: "Archiver | None", floors: Floors) -> list[bytes]:
+def _write(environment: Environment, batch: Batch, archiver: "Archiver | None", *, has_bad_page: bool) -> list[bytes]:
     databases = environment.databases
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
     environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
         messages = transaction.cursor(databases[layout.MESSAGES])
-        deleted = _delete_dead(messages, batch, batch.first_seqs, floors) if archiver is None else []
+        values: list[tuple[bytes, bytes | memoryview]] = []
+
+        def delete(first_seqs: list[tuple[int, int]]) -> list[bytes]:
+            ends = [(channel_id, deletion.SEQ_MAX) for channel_id in batch.deleted_channels] + first_seqs
+            if has_bad_page:
+                return deletion.delete_around_damage(environment, transaction, ends, values)
+            return deletion.delete_below(messages, ends)
+
+        deleted = delete(batch.first_seqs) if archiver is None else []
+        _rewrite_keys(environment, transaction)
         for name, items in batch.records.items():
             for key, record in items:
                 if record == REMOVED:
                     transaction.delete(key, db=databases[name])
                 else:
                     transaction.put(key, record, db=databases[name])
-        values: list[tuple[bytes, bytes | memoryview]] = []
         small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1))
         for channel_id, new in batch.blocks.items():
             blocks = new
-            if sum([len(data) for _, data in new]) < small_bytes:
+            if sum([len(data) for _, data in new]) < small_bytes and not has_bad_page:
                 blocks = _small_predecessor(messages, channel_id, new[0], small_bytes, environment.keyring) + new
             for start, run in block.runs([data for _, data in blocks]):
                 key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
@@ -88,48 +88,17 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None", 
                 values.append((key, stored.to_stored(key, data, environment.keyring)))
         messages.putmulti(values)
         if archiver is not None:
-            meta, keyring = databases[layout.META], environment.keyring
-            first_seqs = archiver.archive(transaction, meta, messages, batch.ends, keyring)
-            deleted = _delete_dead(messages, batch, first_seqs, floors)
+            meta = databases[layout.META]
+            deleted = delete(archiver.archive(transaction, meta, messages, batch.ends, environment.keyring))
     return deleted + [key for key, _ in values]
 
 
-def _delete_dead(
-    cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: list[tuple[int, int]], floors: Floors
-) -> list[bytes]:
-    """Delete the blocks of deleted channels, and those that limits have removed. Return their keys.
-
-    `first_seqs` holds (channel ID, first sequence to keep) pairs.
-    """
-    deleted: list[bytes] = []
-    for channel_id, first_seq in [(number, SEQ_MAX) for number in batch.deleted_channels] + first_seqs:
-        floor = floors.get(channel_id, 0)
-        try:
-            if floor < first_seq:
-                deleted += _delete_between(cursor, channel_id, floor, first_seq)
-        except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
-            floors[channel_id] = first_seq
-            raise _UndeletableError(str(error)) from error
-    return deleted
-
-
-def _delete_between(cursor: "lmdb.Cursor[memoryview]", channel_id: int, floor: int, first_seq: int) -> list[bytes]:
-    """Delete the channel's blocks from `floor` on that end before `first_seq`. Return their keys.
-
-    A block whose damaged count reaches beyond `first_seq` is left for the healer, and does not protect the later ones.
-    """
-    deleted = []
-    end = layout.MESSAGE_KEY.pack(channel_id, first_seq)
-    key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, floor)) else b""
-    while key and key < end:
-        found_channel_id, block_first_seq = layout.MESSAGE_KEY.unpack(key)
-        if found_channel_id == channel_id and block_first_seq + stored.count(cursor.value()) <= first_seq:
-            cursor.delete()
-            deleted.append(key)
-        else:
-            cursor.next()
-        key = bytes(cursor.key())
-    return deleted
+def _rewrite_keys(environment: Environment, transaction: "lmdb.Transaction[memoryview]") -> None:
+    """Give this commit its own copy of the data keys. If that page is lost, a repair finds the previous commit's."""
+    meta = environment.databases[layout.META]
+    record = None if environment.keyring is None else transaction.get(layout.KEYS_KEY, db=meta)
+    if record is not None:
+        transaction.put(layout.KEYS_KEY, bytes(record), db=meta)
 
 
 def _small_predecessor(
@@ -188,5 +157,7 @@ def write_patch(environment: Environment, patch: Patch) -> list[bytes]:
 
 def _splits_block(cursor: "lmdb.Cursor[bytes]", channel_id: int, seq: int) -> bool:
     key, value = placement.find(cursor, channel_id, seq)
-    found_id, first_seq = layout.MESSAGE_KEY.unpack(key) if key else (0, 0)
-    return found_id == channel_id and first_seq < seq < first_seq + stored.count(value) and placement.is_intact(cursor)
+    if not key:
+        return False
+    span = placement.span(key, value)
+    return span.start < (channel_id, seq) < span.end and placement.is_intact(cursor)

@@ -12,7 +12,7 @@ from raft.state_machine import CommittedEntry
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
-from store.errors import CorruptionError
+from store.errors import StoreError
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.machine.state import Result
@@ -184,7 +184,7 @@ class SnapshotThread:
                 return
             try:
                 future.set_result(work())
-            except CorruptionError as error:
+            except StoreError as error:
                 if not world.profile.rot:
                     raise
                 future.set_exception(error)

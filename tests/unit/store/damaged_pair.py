@@ -21,6 +21,7 @@ class Pair:
         self.file = directory / "store" / "data.mdb"
         self._directory = directory
         self._is_encrypted = is_encrypted
+        self.archiver = None
         self.intact = Machine()
         self.host = Host()
         self.store = self._open()
@@ -30,7 +31,7 @@ class Pair:
 
     def _open(self) -> Store:
         key = OperatorKey(b"key", cipher=Cipher.AES) if self._is_encrypted else None
-        return self.host.open(self._directory, operator_key=key, tail_max_bytes=0)
+        return self.host.open(self._directory, operator_key=key, tail_max_bytes=0, archiver=self.archiver)
 
     def restart(self) -> None:
         self.store.close()
@@ -54,8 +55,8 @@ class Pair:
     def expected(self):
         return self.intact.state.channels["foo"]
 
-    def damage(self, seq: int, offset: int | None, bit: int = 0) -> None:
-        """Flip a bit of the block that begins with `seq`, or zero its first page if `offset` is None."""
+    def damage(self, seq: int, offset: int | None, bit: int = 0, page: bytes = bytes(PAGE)) -> None:
+        """Flip a bit of the block that begins with `seq`, or overwrite its first page if `offset` is None."""
         self.store.close()
         with open_handle(self.file, is_read_only=True) as handle:
             table = handle.open_db(layout.MESSAGES, create=False)
@@ -65,7 +66,7 @@ class Pair:
         start = data.index(value)
         if offset is None:
             start -= start % PAGE
-            data[start : start + PAGE] = bytes(PAGE)
+            data[start : start + PAGE] = page
         else:
             data[start + offset] ^= 1 << bit
         self.file.write_bytes(data)

@@ -1,16 +1,25 @@
 """Limits and purges that reach damaged blocks (O960). A damaged store is compared with an intact one."""
 
+from io import FileIO
 from random import Random
 
 import pytest
 
-from store.entries.operations import DeleteChannel, Expire, Limits, SetLimits
+from store.archive.slices import SliceBounds
+from store.encryption.ciphers import Cipher
+from store.encryption.operator_key import OperatorKey
+from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetExtensionState, SetLimits
 from store.errors import CorruptionError
+from store.lmdb import layout
+from store.lmdb.archiver import Archiver
 from store.lmdb.check import check_file
+from store.lmdb.pages import Pages
+from store.lmdb.repair import repair_store
+from store.lmdb.salvage import Owner
 from store.lmdb.transaction import Patch
 from store.machine import recounts
-from tests.unit.store.builders import START_NS, messages
-from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SEALED_COUNT, SIZES, Pair
+from tests.unit.store.builders import START_NS, UNLIMITED, messages
+from tests.unit.store.damaged_pair import COUNT, PAGE, PAYLOAD, SEALED_COUNT, SIZES, Pair
 
 
 @pytest.fixture(params=["plain", "encrypted"])
@@ -68,6 +77,52 @@ def test_channel_can_be_deleted_during_its_recount(pair, offset):
     pair.restart()
     assert not pair.store.state.channels
     assert not pair.store.state.recounts
+
+
+def stored_keys(pair):
+    with FileIO(pair.file) as file:
+        return [layout.MESSAGE_KEY.unpack(node.key) for node in Pages(file, "", PAGE, 0).nodes(layout.MESSAGES, b"")]
+
+
+@pytest.mark.parametrize("page", [bytes(PAGE), Random(1).randbytes(PAGE)], ids=["zeros", "garbage"])
+def test_only_the_block_with_a_bad_page_stays_in_the_file(pair, page):
+    pair.damage(21, None, page=page)
+    pair.apply(Expire(1, 115))
+    assert stored_keys(pair) == [(1, 21), (1, 111)]
+    pair.apply(Expire(1, 121))
+    pair.restart()
+    pair.publish(1, 1)
+    pair.apply(DeleteChannel(1))
+    assert stored_keys(pair) == [(1, 21)]
+
+
+def test_messages_around_a_zeroed_page_are_archived_once(pair, tmp_path):
+    slices = []
+    pair.archiver = Archiver(tmp_path, lambda _: SliceBounds(10, 0, 0), slices.append)
+    pair.damage(21, None)
+    pair.apply(Expire(1, 55))
+    pair.host.run_until(lambda: stored_keys(pair)[1] == (1, 51))
+    pair.store.close()
+    assert len(slices) == len(set(slices)) == 4
+
+
+def test_encrypted_store_survives_the_loss_of_the_page_with_its_data_keys(tmp_path):
+    """The meta table has several pages here, and no entry changes the one with the keys."""
+    pair = Pair(tmp_path, is_encrypted=True)
+    for number in range(2, 12):
+        pair.apply(CreateChannel(number, f"c{number}", UNLIMITED), SetExtensionState(number, "key", bytes(900)))
+    for _ in range(30):
+        pair.publish(1, 3000)
+    pair.apply(Expire(1, 1))  # a repair can fall back to the previous commit, and there is no journal to replay
+    pair.store.close()
+    owner = Owner(check_file(pair.file).identity, b"")
+    data = pair.file.read_bytes()
+    copies = [at for at in range(0, len(data), PAGE) if b"\x04\0" + layout.KEYS_KEY in data[at : at + PAGE]]
+    assert len(copies) > 1
+    for at in copies:
+        pair.file.write_bytes(data[:at] + bytes(PAGE) + data[at + PAGE :])
+        repair_store(pair.file.parent, on_loss=print, operator_key=OperatorKey(b"key", cipher=Cipher.AES), owner=owner)
+        assert check_file(pair.file).state.channels["foo"].total_bytes == pair.expected.total_bytes
 
 
 @pytest.mark.slow
