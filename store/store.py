@@ -366,6 +366,8 @@ class Store:
 
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot of the durable state into `directory`. Return its index and term. Blocks; thread-safe."""
+        if self.state.recounts:  # release 0.8.0 would take the channel's size as exact, and remove too much
+            raise StoreError("a channel with damaged messages is being measured again")
         return self._backend.copy(directory)
 
     def copy_bytes(self) -> int:

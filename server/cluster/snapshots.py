@@ -9,7 +9,6 @@ from typing import TypeVar
 from raft.snapshot.files import FileSink, SnapshotFiles
 from raft.snapshot.server import OpenSnapshot
 from raft.state_machine import PreparedSnapshot, SnapshotStore
-from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import check_free_space, read_volume
 
@@ -54,11 +53,8 @@ class Snapshots:
     def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
         self.on_create()
         size = self._store.copy_bytes()
-        is_recounting = bool(self._store.state.recounts)
 
         def copy(directory: Path) -> tuple[int, int]:
-            if is_recounting:  # release 0.8.0 would take the channel's size as exact, and remove too much
-                raise StoreError("a channel with damaged messages is being measured again")
             check_free_space(directory, size, reserve_share=1)  # using the reserve would block publishes (O608)
             return self._store.copy(directory)
 

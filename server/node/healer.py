@@ -87,6 +87,8 @@ class Healer:
         """Start the background work. `facts` returns the current status of each node, by node ID."""
         self._facts = facts
         self._store.on_damage = self._found.set
+        if self._store.state.recounts:
+            self._store.resume_work()  # an idle follower applies no entry that would resume them
         self._spawn(self._run())
         if self.scrubber is not None:
             self._spawn(self.scrubber.run())

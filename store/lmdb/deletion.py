@@ -45,7 +45,7 @@ def delete_around_damage(
     uncommitted: list[tuple[bytes, bytes | memoryview]],
 ) -> list[bytes]:
     """Leave the blocks whose first page is damaged. A cursor that touched one would fail the whole transaction."""
-    deleted = []
+    deleted: list[bytes] = []
     path = environment.data_path
     with FileIO(open_file(Path(path), os.O_RDONLY)) as file:
         pages = Pages(file, path, environment.handle.stat()["psize"], transaction.id() - 1)

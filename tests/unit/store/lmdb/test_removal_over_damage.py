@@ -9,7 +9,7 @@ from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetExtensionState, SetLimits
-from store.errors import CorruptionError
+from store.errors import CorruptionError, StoreError
 from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from store.lmdb.check import check_file
@@ -37,6 +37,8 @@ def test_purge_takes_effect_at_once_and_its_recount_survives_a_restart(pair, off
     pair.apply(Expire(1, 25))
     assert pair.channel.first_seq == 25
     assert pair.store.unreadable == {1: 25}
+    with pytest.raises(StoreError, match="being measured"):
+        pair.store.copy(pair.file.parents[1])
     pair.apply(Expire(1, 55))
     pair.restart()
     pair.assert_converges()
@@ -103,7 +105,9 @@ def test_messages_around_a_zeroed_page_are_archived_once(pair, tmp_path):
     pair.apply(Expire(1, 55))
     pair.host.run_until(lambda: stored_keys(pair)[1] == (1, 51))
     pair.store.close()
-    assert len(slices) == len(set(slices)) == 4
+    archived = b"".join(one.data_file.read_bytes() for one in slices)
+    counts = [archived.count(bytes([seq]) * 1000) for seq in range(1, 56)]
+    assert counts == [1] * 20 + [0] * 10 + [1] * 20 + [0] * 5
 
 
 def test_encrypted_store_survives_the_loss_of_the_page_with_its_data_keys(tmp_path):
