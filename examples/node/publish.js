@@ -1,16 +1,30 @@
-// Publishes each argument as a message. Usage: node publish.js CHANNEL TEXT...
+// Publishes each argument as a message, and retries a publish that fails. Usage: node publish.js CHANNEL TEXT...
+const { randomUUID } = require('node:crypto')
+const { setTimeout: sleep } = require('node:timers/promises')
+const { promisify } = require('node:util')
 const connect = require('./connect')
 const [channel, ...texts] = process.argv.slice(2)
 
-connect(`publish-${process.pid}`, (connection, fail) => {
-  const next = () => {
-    if (texts.length === 0) return connection.close()
-    const text = texts.shift()
-    connection.publish(channel, text, (error) => {
-      if (error) return fail(error) // after a timeout, the message may still have been stored
-      console.log(`published ${text}`)
-      next()
-    })
+// This may store the message twice, because a publish that timed out may have succeeded.
+async function publish (connection, data) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await promisify(connection.publish).call(connection, channel, data)
+    } catch (error) {
+      if (attempt === 10) throw error
+      console.error(`retrying: ${error}`)
+      await sleep(2000)
+    }
   }
-  next()
-})
+}
+
+// The session must outlast the retries. By default, it is lost after 3 unanswered pings.
+const options = { ...connect.natsOptions, ackTimeout: 5000, stanMaxPingOut: 20 }
+
+connect(`publish-${randomUUID()}`, async (connection, fail) => {
+  for (const text of texts) {
+    await publish(connection, text).catch(fail)
+    console.log(`published ${text}`)
+  }
+  connection.close()
+}, options)

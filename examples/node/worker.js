@@ -1,18 +1,65 @@
-// A queue member. Run several to share a channel's messages. Usage: node worker.js CHANNEL
-const connect = require('./connect')
-const [channel] = process.argv.slice(2)
+// A queue member that reconnects, and finishes its job before it stops. Usage: node worker.js CHANNEL
+const { randomUUID } = require('node:crypto')
+const { on, once } = require('node:events')
+const { setTimeout: sleep } = require('node:timers/promises')
+const streaming = require('node-nats-streaming')
+const { clusterId, natsOptions } = require('./connect')
 
-connect(`worker-${process.pid}`, (connection, fail) => {
+const clientId = `worker-${randomUUID()}` // a process ID is not unique among containers
+
+// This function must be idempotent.
+async function work (message) {
+  console.log(`#${message.getSequence()} ${message.getData()}`)
+}
+
+async function consume (connection, channel, signal) {
   const options = connection.subscriptionOptions()
-    .setDurableName('orders') // keep the queue group's position while no worker runs
-    .setManualAckMode(true)
-    .setMaxInFlight(1) // the next message goes to an idle worker
+    .setDurableName('orders').setDeliverAllAvailable()
+    .setManualAckMode(true).setMaxInFlight(1).setAckWait(10000)
   const subscription = connection.subscribe(channel, 'workers', options)
-  subscription.on('message', (message) => {
-    console.log(`#${message.getSequence()} ${message.getData()}`) // may run twice for a message
-    message.ack()
-  })
-  subscription.on('ready', () => console.log(`subscribed to ${channel}`))
-  subscription.on('error', fail)
-  subscription.on('timeout', fail)
-})
+  subscription.on('ready', () => console.log(`subscribed to ${channel} as ${clientId}`))
+  for (const event of ['error', 'timeout']) {
+    subscription.on(event, (error) => connection.emit('error', error))
+  }
+  for await (const [message] of on(subscription, 'message', { signal })) {
+    signal.throwIfAborted()
+    await work(message).then(() => message.ack()).catch(console.error)
+  }
+}
+
+// Runs until `controller` is aborted, by a signal or by an error of the connection.
+async function session (channel, controller) {
+  const connection = streaming.connect(clusterId, clientId, natsOptions)
+  connection.on('error', (error) => controller.abort(error))
+  connection.on('connection_lost', (error) => controller.abort(error))
+  let isClosed = false
+  connection.on('close', () => { isClosed = true })
+  try {
+    await once(connection, 'connect', { signal: controller.signal })
+    await consume(connection, channel, controller.signal)
+  } finally {
+    if (!isClosed) await new Promise((resolve) => connection.once('close', resolve).close())
+  }
+}
+
+async function main (channel) {
+  let controller
+  let isStopping = false
+  const stop = () => {
+    isStopping = true
+    controller.abort()
+  }
+  for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, stop)
+  while (!isStopping) {
+    controller = new AbortController()
+    try {
+      await session(channel, controller)
+    } catch (error) {
+      if (isStopping) break
+      console.error(`reconnecting: ${error.cause ?? error}`)
+      await sleep(1000)
+    }
+  }
+}
+
+main(process.argv[2]).then(() => process.exit())

@@ -1,8 +1,9 @@
-"""Publishes each argument as a message. Usage: python publish.py CHANNEL TEXT..."""
+"""Publishes each argument as a message, and retries a publish that fails. Usage: python publish.py CHANNEL TEXT..."""
 
 import asyncio
 import os
 import sys
+import uuid
 
 import stan
 
@@ -10,12 +11,27 @@ SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list
 CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
+async def publish(client, channel, data):
+    """Store the message, possibly twice, because a publish that timed out may have succeeded."""
+    for attempt in range(1, 11):
+        try:
+            ack = await client.publish(channel, data, ack_wait=5)
+            error = ack.error
+        except asyncio.TimeoutError as timeout:
+            error = timeout
+        if not error:
+            return
+        if attempt == 10:
+            raise stan.StanError(error)
+        print(f"retrying: {error}", file=sys.stderr)
+        await asyncio.sleep(2)
+
+
 async def main(channel, *texts):
-    async with stan.connect(CLUSTER_ID, f"publish-{os.getpid()}", SERVERS) as client:
+    # The session must outlast the retries. By default, it is lost after 3 unanswered pings.
+    async with stan.connect(CLUSTER_ID, f"publish-{uuid.uuid4()}", SERVERS, ping_max_out=20) as client:
         for text in texts:
-            ack = await client.publish(channel, text.encode())  # may be stored despite a TimeoutError
-            if ack.error:
-                raise stan.StanError(ack.error)
+            await publish(client, channel, text.encode())
             print(f"published {text}", flush=True)
 
 
