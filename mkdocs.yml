@@ -46,6 +46,8 @@ nav:
       - CHANGELOG.md
       - All pages: docs/README.md
   - Write applications:
+      - docs/concepts.md
+      - docs/reliable-applications.md
       - Python client: clients/python/README.md
       - docs/operate/testing.md
       - docs/operate/work-queues.md
