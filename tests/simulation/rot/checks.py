@@ -35,6 +35,11 @@ def _digest_without_sizes(state: State) -> str:
     return digest_state(state)
 
 
+def _lacks_leader_limits(state: State) -> bool:
+    """Return whether loading has skipped a damaged record of limits, which it does because leaders set them again."""
+    return any(channel.limits.by_leader is None for channel in state.channels.values())
+
+
 class RotChecks(Checks):
     """Replaces the comparisons of whole stores, which cannot be read while they are damaged."""
 
@@ -79,16 +84,17 @@ class RotChecks(Checks):
         if index == len(self._expected):
             self._advance_reference()
         state = process.store.state
-        # A start skips a damaged record of the limits that only a leader enforces, because each leader sets them again.
-        lacks_limits = process.host.has_damaged_record and not all(
-            one.limits.by_leader for one in state.channels.values()
-        )
-        if index in self._states and not lacks_limits and _digest_without_sizes(state) != self._states[index]:
+        is_excused = process.host.has_damaged_record and _lacks_leader_limits(state)
+        if index in self._states and not is_excused and _digest_without_sizes(state) != self._states[index]:
             raise ViolationError("R6", f"the state of {process.host.node_id} differs at entry {index}")
         for channel in state.channels.values():
             self._check_channel(process, channel, index)
 
-    _check_store = _check_state
+    def _check_store(self, process: Process, index: int) -> None:
+        has_source = any(host.has_damaged_record for host in self._group.hosts.values())
+        if has_source and _lacks_leader_limits(process.store.state):  # a snapshot passes that damaged record on
+            process.host.has_damaged_record = True
+        self._check_state(process, index)
 
     def _check_channel(self, process: Process, channel: Channel, index: int) -> None:
         number = channel.channel_id
