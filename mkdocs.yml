@@ -37,7 +37,7 @@ nav:
   - Evaluate:
       - Overview: README.md
       - Tutorial: docs/tutorial.md
-      - Client compatibility: docs/reference/clients.md
+      - docs/reference/clients.md
       - docs/guarantees.md
       - docs/benchmarks.md
       - docs/differences.md

@@ -22,14 +22,18 @@ PAGES_OUTSIDE_DOCS: Final = (
     "examples/*/*.md",
 )
 SEARCH_BOOSTS: Final = {
-    "docs/operate/": 2,
+    "docs/": 2,
+    "docs/benchmarks.md": 1,
+    "docs/reference/": 1,
+    "docs/reference/clients.md": 2,
+    "docs/operate/admin.md": 4,
     "docs/operate/troubleshoot.md": 5,
     "docs/reference/errors.md": 4,
     "docs/reference/options.md": 2,
     "SECURITY.md": 3,
     "CHANGELOG.md": 0.3,
 }
-"""Search ranks instructions above pages that use the same terms for internals. The last matching prefix applies."""
+"""Search ranks guides above the long tables that use the same terms. The last matching prefix applies."""
 
 RELATIVE_LINK: Final = re.compile(r"\[([^\[\]]*)\]\(([^)\s#:]+)(?:#[^)]*)?\)")
 LIST_MARKER: Final = re.compile(r"(?:[-*]|\d+\.) +")
