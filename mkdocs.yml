@@ -51,6 +51,7 @@ nav:
       - Python client: clients/python/README.md
       - docs/operate/testing.md
       - docs/operate/work-queues.md
+      - docs/operate/autoscaling.md
       - docs/operate/long-jobs.md
       - Dead letters: docs/operate/dead-letters.md
       - docs/operate/commands.md

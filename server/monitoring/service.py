@@ -16,7 +16,7 @@ from .console import details
 from .console.statistics import HISTORY_INTERVAL_S, History, Overview
 from .endpoints.streaming import StreamingEndpoints
 from .http.limits import HttpLimits
-from .http.listener import MonitoringPort
+from .http.listener import WILDCARDS, MonitoringPort
 from .http.server import MonitoringServer
 from .metrics.process import OwnUsage, read_process
 from .metrics.prometheus import metrics
@@ -40,6 +40,7 @@ class Monitoring:
         self._options = options
         self._source = source
         self._child = child
+        self._status = status
         self._history = History(source, monotonic_ns)
         self._usage = OwnUsage(monotonic_ns())
         self._sampler = Periodic("sampling of rates", self._sample)
@@ -51,6 +52,7 @@ class Monitoring:
         self._server = MonitoringServer(
             self, port, accepting, child=self._child, base_path=self._options.http_base_path, limits=HttpLimits()
         )
+        self._status.monitoring_url = "" if port.host in WILDCARDS else port.url
         self._sampler.start(0)
 
     async def stop(self) -> None:

@@ -73,11 +73,11 @@ FOCUSED = """(() => {
   const one = document.activeElement
   if (one === document.body) return null
   const isMarked = getComputedStyle(one).outlineStyle !== 'none'
-  return [[...document.querySelectorAll('a, button, input')].indexOf(one), isMarked]
+  return [[...document.querySelectorAll('a[href], button, input')].indexOf(one), isMarked]
 })()"""
 """A JavaScript expression for the focused element, and whether its focus is visible."""
 
-REACHABLE = """[...document.querySelectorAll('a, button, input')]
+REACHABLE = """[...document.querySelectorAll('a[href], button, input')]
   .flatMap((one, index) => one.offsetParent || one.className === 'skip' ? [index] : [])"""
 
 COLORS = (

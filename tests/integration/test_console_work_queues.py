@@ -6,6 +6,7 @@ from subprocess import PIPE
 
 import pytest
 
+from server.monitoring.console.page import WEB_DIRECTORY
 from tests.integration.test_console import FAINT, OVERFLOWING, PATH, ROWS, banner, rows
 from tests.support import browser
 from tests.support.admin_process import in_process
@@ -17,6 +18,8 @@ from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
 pytestmark = [pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"), pytest.mark.asyncio]
 
 FACTS = "Object.fromEntries([...facts.children].map((one) => [...one.children].map((part) => part.innerText)))"
+LINKS = "[...nodes.querySelectorAll('a[href]')].map((one) => one.href)"
+UNFINISHED = "backlog.querySelector('b').innerText"
 
 
 @pytest.fixture
@@ -70,3 +73,43 @@ async def test_console_names_the_durable_that_keeps_a_channel_full_and_a_command
         await page.until(FACTS, lambda found: (found["Messages"], found["Held back by"]) == ("0 of 5", "nothing"))
         assert (await first.publish(channel, b"job")).error == ""
         assert page.complaints == []
+
+
+async def test_console_charts_a_draining_backlog_and_links_the_running_nodes(cluster: ThreeNodes) -> None:
+    """O356."""
+    leader = cluster.wait_leader()
+    follower, other = cluster.followers()
+    async with Browser() as chromium:
+        page = await chromium.open(follower.monitoring_url + PATH)
+        await page.until(LINKS, lambda found: set(found) == {node.monitoring_url + PATH for node in (leader, other)})
+        assert (await page.run("document.querySelector('header nav').innerText")).startswith("Raw JSON:")
+        assert not await page.run("backlog.checkVisibility()")
+
+        async with await RawClient.connect(cluster.url, "worker", cluster_id=CLUSTER_ID) as client:
+            jobs = await client.subscribe(
+                "jobs", durable_name="d", queue_group="workers", max_in_flight=2, auto_ack=False
+            )
+            for _ in range(5):
+                assert (await client.publish("jobs", b"job")).error == ""
+            await rows(page, "consumers", 1)
+            await page.run("consumers.querySelector('tbody button').click()")
+            await page.until(UNFINISHED, "5".__eq__)
+            jobs.ack(2)
+            await page.until(UNFINISHED, "4".__eq__)
+            assert await page.run("backlog.querySelector('.chart .line').getBBox().height") > 0
+
+        await page.run("history.back()")
+        await asyncio.to_thread(leader.kill)
+        dead = [leader.node_id, "Follower", "unreachable", "\u2013"]
+        await page.until(ROWS.format("nodes"), lambda found: dead in [row[:4] for row in found])
+        await page.until(LINKS, [other.monitoring_url + PATH].__eq__)
+        assert page.complaints == []
+
+        script = (WEB_DIRECTORY / "cluster.js").read_text()
+        for origin, urls, expected in (
+            ("http://a:1", ["http://b:1", "http://127.0.0.1:2", "http://[::1]:2"], ["http://b:1" + PATH, "", ""]),
+            ("http://localhost:1", ["http://127.0.0.1:1"] * 2, ["", ""]),
+        ):
+            nodes = [{"monitoring_url": url} for url in urls]
+            call = f"{nodes}.map((one, _, all) => consoleUrl(one, all))"
+            assert await page.run(f"{{ const location = new URL('{origin}'); {script}; {call} }}") == expected

@@ -469,6 +469,7 @@ DOCUMENTS: Final = (
             "version": "version of the node; this and the next two fields are null if it has sent no report",
             "load": _STATUS["load"],
             "disk_free_bytes": _STATUS["disk_free_bytes"],
+            "monitoring_url": "URL of its monitoring port; empty if unknown, or if that listens on all addresses",
         },
     ),
     Described(

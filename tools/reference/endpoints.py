@@ -112,6 +112,11 @@ PATHS: Final = (
         "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
     ),
     Path("/streaming/historyz", (_ANYWHERE,), "the rates of this node in the last hour"),
+    Path(
+        "/streaming/servicez",
+        ("channel", "service"),
+        "[a service's unfinished messages](../operate/autoscaling.md); also as `/streaming/servicez/CHANNEL/SERVICE`",
+    ),
     Path("/streaming/isFTActive", (), "200 on the active server of an FT group, otherwise 204"),
     Path(routes.CONSOLE, (), "the web console: [monitor.md](../operate/monitor.md#the-console)"),
     Path(routes.EVENTS, (), "server-sent events with JSON data, one per second, until the client disconnects"),
@@ -131,6 +136,7 @@ PARAMETERS: Final = (
     ("progress", "0 or 1", "0", "include each subscription's `no_progress_s` and `retry_in_s`"),
     ("client", "string", "", "return only the client with this ID"),
     ("channel", "string", "", "return only the channel with this name"),
+    ("service", "string", "", "`DURABLE` or `DURABLE:GROUP`"),
     (
         "callback",
         "string",
@@ -198,6 +204,7 @@ _STATUSES: Final = {
     routes.CONSOLE: "200, 304",
     routes.EVENTS: "200, 503",
     "/streaming/isFTActive": "200, 204",
+    "/streaming/servicez": "200, 400, 404, 503",
 }
 """Status codes of the endpoints that cannot be exercised here with only a path and a query."""
 

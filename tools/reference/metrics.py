@@ -41,7 +41,7 @@ GROUPS: Final = (
     Group("The node", ("stan_",), "Counters reset to 0 when the process starts."),
     Group(
         "Channels and subscriptions",
-        ("stan_channel_", "stan_subscription_"),
+        ("stan_channel_", "stan_subscription_", "stan_service_"),
         "All nodes report the same values, except that only the leader has a current count of the messages that "
         "online subscriptions have lost. A queue group is reported as one subscription.",
     ),

@@ -15,8 +15,8 @@ from typing import Final
 
 from server.broker.delivery.promises import Reason
 from server.broker.recent_counts import Consumer
-from server.broker.retention.holds import Hold, oldest_hold
-from server.monitoring import consumers, routes
+from server.broker.retention.holds import Hold, full_name, oldest_hold
+from server.monitoring import consumers, routes, unfinished
 from server.monitoring.commands import command, connection_options, skip_command
 from server.monitoring.consumers import Record
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
@@ -82,7 +82,21 @@ def _details(source: MonitoringSource, state: State, channel: Channel, query: Ma
         if record is None:
             return document | {"error": "This consumer no longer exists."}
         document["consumer"] = yield from _consumer(source, channel, record)
+        document["unfinished"] = yield from _unfinished(source, state, channel, record)
     return document
+
+
+def _unfinished(
+    source: MonitoringSource, state: State, channel: Channel, record: Record
+) -> Generator[Fragment, None, int | None]:
+    """Count the unfinished messages of a durable's service, or of any other consumer. Return None if in doubt."""
+    if unfinished.doubt(source):
+        return None
+    name = full_name(record)
+    if not name:
+        return (yield from unfinished.of_consumer(record, channel))
+    counts = yield from unfinished.Services(source, state).count(channel.name, name)
+    return counts.get(name)
 
 
 def _holder(hold: Hold, channel: Channel) -> str:

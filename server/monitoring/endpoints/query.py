@@ -52,6 +52,7 @@ class Query:
     callback: str
     has_progress: bool = False
     """Whether to add `no_progress_s` and `retry_in_s`. They are optional because they change every second."""
+    service: str = ""
 
 
 def read_query(raw: str) -> Query:
@@ -69,6 +70,7 @@ def read_query(raw: str) -> Query:
         channel=values.get("channel", ""),
         callback=callback,
         has_progress=_number(values.get("progress", "")) == 1,
+        service=values.get("service", ""),
     )
 
 

@@ -22,9 +22,11 @@ from .channelsz import channel_fragments, channel_list_fragments
 from .clientsz import client_fragments, client_list_fragments
 from .query import Query, QueryError, read_query
 from .serverz import server_fragments
+from .servicez import service_fragments
 from .storez import store_fragments
 
 ROOT: Final = "/streaming"
+SERVICE: Final = f"{ROOT}/servicez"
 NOT_FOUND: Final = "404 page not found"
 """The exact response body for an unknown path. Source: O305."""
 
@@ -114,13 +116,19 @@ class StreamingEndpoints:
             return EndpointResponse(
                 HTTPStatus.OK if is_active else HTTPStatus.NO_CONTENT, "text/plain; charset=utf-8", []
             )
-        if name not in set(JsonEndpoint):
+        is_service = path == SERVICE or path.startswith(f"{SERVICE}/")
+        if not is_service and name not in set(JsonEndpoint):
             return text_response(HTTPStatus.NOT_FOUND, NOT_FOUND)
         try:
             parsed = read_query(query)
-            return _json_response(self._fragments(JsonEndpoint(name), parsed), parsed.callback)
+            fragments = self._service(path, parsed) if is_service else self._fragments(JsonEndpoint(name), parsed)
+            return _json_response(fragments, "" if is_service else parsed.callback)
         except QueryError as error:
             return text_response(error.status, str(error))
+
+    def _service(self, path: str, query: Query) -> Fragments:
+        channel, _, service = path.removeprefix(SERVICE).removeprefix("/").partition("/")
+        return service_fragments(self.source, channel or query.channel, service or query.service)
 
     def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:  # noqa: PLR0911  a case per endpoint
         """Return the body of a JSON endpoint. Raises NotFoundError if the requested client or channel is unknown."""

@@ -12,6 +12,7 @@ from server.monitoring import routes
 from server.monitoring.console.page import Console
 from server.monitoring.endpoints import health, idle_nats
 from server.monitoring.endpoints.jsonp import with_callback
+from server.monitoring.endpoints.query import QueryError
 from server.monitoring.endpoints.streaming import NOT_FOUND
 from server.monitoring.node_status import NodeStatus, is_degraded
 from server.monitoring.response import EndpointResponse, text_response
@@ -83,6 +84,8 @@ class MonitoringServer:
         """Respond to one request. An OSError aborts the connection, so that the client sees an incomplete response."""
         try:
             await self._validate_and_route(exchange)
+        except QueryError as error:  # a lazily generated body may raise it before its first text
+            await exchange.send_text(error.status, str(error))
         except (ConnectionError, TimeoutError):
             raise
         except Exception as error:  # top level of the request

@@ -1,6 +1,6 @@
 """The endpoint `/metrics`: all metrics of this node in the Prometheus text format. Pure.
 
-`subs=0` omits the per-subscription metrics, which create new time series for every subscription.
+`subs=0` omits the metrics of subscriptions and services, which can have new time series for every subscription.
 """
 
 from collections.abc import Mapping
@@ -26,12 +26,14 @@ from . import node as definitions
 from .channels import channel_metric_fragments
 from .exposition import CONTENT_TYPE, Metric, format_metrics, sample
 from .process import ProcessStatistics
+from .services import UNFINISHED, service_metric_fragments
 from .varz import VARZ, varz_lines
 
 METRICS: Final[tuple[Metric, ...]] = (
     *definitions.node_metrics(),
     *channels.COPY_METRICS,
     *channels.METRICS,
+    UNFINISHED,
     *VARZ.values(),
 )
 
@@ -81,6 +83,8 @@ def _fragments(
         text += _each(definitions.UNOWNED, [(name, 1) for name in state.unowned()])
         text += _each(definitions.STALE, [(name, 1) for name in state.stale])
         yield Fragment(text, _NODE_US / 3)
+    if has_subscriptions:
+        yield from service_metric_fragments(source)
 
 
 def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, process: ProcessStatistics) -> str:

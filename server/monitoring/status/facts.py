@@ -63,6 +63,8 @@ class NodeFacts:
     """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
     limits_digest: int = 0
     """A checksum of the node's configured limits, or 0 if it is unknown."""
+    monitoring_url: str = ""
+    """The URL of the node's monitoring port. Empty if it has none, or listens on all addresses."""
 
 
 @dataclass(frozen=True)

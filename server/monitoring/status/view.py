@@ -1,5 +1,6 @@
 """Combines a node's own status with the reports of the other nodes into `/streaming/statusz` (O350, O352). Pure."""
 
+import re
 from collections.abc import Callable, Generator
 from dataclasses import replace
 from typing import Final
@@ -24,6 +25,9 @@ from .survey import Survey
 NON_MEMBER: Final = "Non-member"
 """Displayed instead of the role of a node that was removed from the cluster or is still joining it (O640)."""
 
+_ORIGIN: Final = re.compile(r"https?://([\w.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):\d{1,5}", re.ASCII)
+"""A URL that the console may link to. Without a cluster secret, any NATS client can send a report."""
+
 
 class StatusView:
     """Builds this node's report for the other nodes, and the list of the cluster's problems for operators."""
@@ -35,6 +39,7 @@ class StatusView:
         """The Raft term in which this node last served clients, and the object that runs that term's surveys."""
         self.reports: Reports | None = None
         """The reports of the other nodes; None until this node is connected to a cluster."""
+        self.monitoring_url = ""
 
     def survey(self) -> Fragments:
         if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
@@ -116,6 +121,7 @@ class StatusView:
             excessive_round_trip_s=0.0 if internals.raft is None else round(internals.raft.excessive_round_trip_s, 3),
             snapshot_space=self._source.snapshot_space() if has_peers else None,
             limits_digest=digest_of(self._source.options().limits) if has_peers else 0,
+            monitoring_url=self.monitoring_url,
         )
         survey = self._current_survey(internals, status)
         leader = None if survey is None else survey.latest
@@ -165,7 +171,8 @@ def members(raft: NodeStatistics, node_id: str) -> list[Member]:
             lag = raft.commit_index - raft.last_applied if raft.is_member else None
         elif name in peers:
             role, is_up = "Follower", peers[name].is_up
-            lag = raft.last_index - peers[name].match_index
+            if peers[name].match_index:  # a leader knows nothing of a follower's log until the follower responds
+                lag = raft.last_index - peers[name].match_index
         elif name == raft.leader_id:
             role, is_up = "Leader", True
         nodes.append(Member(name, role, is_up, None if lag is None else max(lag, 0)))
@@ -183,7 +190,7 @@ def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]
         seen |= {name: Member(name, is_up=False) for name in facts.unreachable}
     for member in (seen.get(member.id, member) for member in members(raft, facts.own.id)):
         node = None if member.is_up is False else known.get(member.id)
-        entries.append(
-            vars(member) | {name: getattr(node, name, None) for name in ("version", "load", "disk_free_bytes")}
-        )
+        entry = vars(member) | {name: getattr(node, name, None) for name in ("version", "load", "disk_free_bytes")}
+        entry["monitoring_url"] = node.monitoring_url if node and _ORIGIN.fullmatch(node.monitoring_url) else ""
+        entries.append(entry)
     return entries

@@ -59,6 +59,12 @@ class Chart {
     this.draw()
   }
 
+  clear() {
+    this.points = []
+    for (const line of this.lines) setText(line.value, UNKNOWN)
+    this.draw()
+  }
+
   add(event) {
     const now = Date.now()
     const values = this.lines.map(({ field }) => event[field])

@@ -1,8 +1,10 @@
 // The tables of the cluster's nodes, of JetStream mirrors and sources, and of channel moves.
 
+const LOOPBACK = /^https?:\/\/(localhost|127(\.\d+){3}|\[::1\])(:\d+)?$/i
+
 const NODE_COLUMNS = [
   {
-    title: "Node", kind: "name", text: (one) => one.id, sortKey: (one) => one.id,
+    title: "Node", kind: "name", text: (one) => one.id, sortKey: (one) => one.id, link: (one) => one.console,
     below: (one) => [one.role, one.version].filter(Boolean).join(", "),
   },
   { title: "Role", kind: "state", text: (one) => one.role || UNKNOWN, sortKey: (one) => one.role, isWideOnly: true },
@@ -61,6 +63,12 @@ function copyState(one) {
   return one.error ? "stopped" : one.lag == null ? "unknown" : "running"
 }
 
+// Returns the URL of a node's console, or "" if its address could lead to another machine or node.
+function consoleUrl({ monitoring_url: url }, nodes) {
+  if (!url || nodes.filter((one) => one.monitoring_url === url).length > 1) return ""
+  return LOOPBACK.test(url) && !LOOPBACK.test(location.origin) ? "" : `${url}/streaming/console`
+}
+
 // Returns the rows of the node table. A server outside a cluster has no members, and is listed alone.
 function readNodes(event) {
   const { node_id: own, version, load, disk_free_bytes } = event
@@ -70,6 +78,7 @@ function readNodes(event) {
     key: one.id,
     id: one.id || event.state.toLowerCase(),
     isOwn: one.id === own,
+    console: one.id === own ? "" : consoleUrl(one, nodes),
     problems: event.problems.filter(({ node }) => node === one.id).map(({ kind }) => kind),
   }))
 }

@@ -52,6 +52,7 @@ class Details {
   constructor(onChange) {
     this.query = {}
     this.browser = new MessageBrowser()
+    this.backlog = new Chart(byId("backlog"), [{ name: "unsent or unacked", field: "unfinished", text: integer }], 10)
     const onSelect = (seq) => this.browser.load({ seq }).then(() => byId("messages").scrollIntoView())
     this.members = new Table(byId("members"), MEMBER_COLUMNS, { sort: 1 })
     this.pending = new Table(byId("pending"), PENDING_COLUMNS, { sort: 0, onSelect })
@@ -69,6 +70,7 @@ class Details {
     banner.restrict(query.channel, isConsumer ? Number(query.consumer ?? -1) : 0)
     if (!query.channel) return
     this.browser.clear(query.channel, isConsumer ? 1 : PAGE_MESSAGES)
+    this.backlog.clear()
     this.show({})
     scrollTo(0, 0)
     byId("details-title").focus()
@@ -77,6 +79,7 @@ class Details {
       const reply = await readConsole("details", query)
       if (query !== this.query) return
       this.show(reply)
+      if (isConsumer) this.backlog.add(reply)
       if (isFirst && reply.limits) this.browser.load(reply.consumer ? { seq: reply.consumer.oldest } : {})
       isFirst &&= !reply.limits
     }

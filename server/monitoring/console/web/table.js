@@ -8,6 +8,7 @@ class Table {
   // Narrow screens hide the columns with `isWideOnly`, and show a column's `below` text as a second line instead.
   // Each item has a unique `key`. `onSelect` receives the name that the user clicks in a column with `isSelectable`.
   // A click in a column with `view` opens the view that this function returns for the item.
+  // A column with `link` links to the URL that this function returns, unless that is empty.
   constructor(section, columns, { sort, onSelect }) {
     this.columns = columns
     this.onSelect = onSelect
@@ -107,7 +108,8 @@ class Table {
       if (!index) cell.scope = "row"
       if (column.kind !== "name") return { cell, value: cell }
       const select = () => (column.view ? openView(column.view(row.item)) : this.onSelect(column.text(row.item)))
-      const value = column.isSelectable || column.view ? createButton("", select) : createElement("span")
+      const tag = column.link ? "a" : "span"
+      const value = column.isSelectable || column.view ? createButton("", select) : createElement(tag)
       const below = column.below && createElement("small", "narrow")
       cell.append(createElement("div", "truncated", value, below ?? ""))
       return { cell, value, below }
@@ -123,6 +125,8 @@ class Table {
       const text = column.text(item) ?? ""
       setText(value, text)
       if (column.kind === "name") setTitle(cell, text)
+      if (column.link?.(item)) value.href = column.link(item)
+      else if (column.link) value.removeAttribute("href")
       if (below) {
         setText(below, column.below(item))
         setTitle(below, column.below(item))

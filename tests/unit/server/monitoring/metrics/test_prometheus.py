@@ -136,6 +136,7 @@ def source() -> MonitoringSource:
     """A clustered leader that has a value for every metric."""
     state = busy().state
     state.homes["lost"], state.stale["lost"] = "", True
+    state.homes["orders"] = GROUPED.cluster_group
     source = source_of(state)
     source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
     source.links = LINKS
@@ -520,7 +521,11 @@ def test_starting_node_reports_process_metrics_but_no_state():
 def test_channel_counters_are_withheld_until_the_node_has_caught_up(source):
     source.rest = replace(INTERNALS, is_caught_up=False)
     missing = {metric.name for metric in METRICS} - set(shown(source))
-    assert missing == {"stan_channel_published_messages_total", "stan_subscription_lost_messages_total"}
+    assert missing == {
+        "stan_channel_published_messages_total",
+        "stan_service_unfinished_messages",
+        "stan_subscription_lost_messages_total",
+    }
 
 
 # ---- query parameters
@@ -530,7 +535,9 @@ def test_channel_counters_are_withheld_until_the_node_has_caught_up(source):
 def test_query_can_omit_per_subscription_metrics(source, query):
     with_them, without = shown(source), shown(source, query)
     assert set(with_them) - set(without) == {
-        metric.name for metric in METRICS if metric.name.startswith(("nss_chan_subs_", "stan_subscription_"))
+        metric.name
+        for metric in METRICS
+        if metric.name.startswith(("nss_chan_subs_", "stan_subscription_", "stan_service_"))
     }
     assert without == {name: family for name, family in with_them.items() if name in without}
 

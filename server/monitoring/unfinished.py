@@ -1,0 +1,138 @@
+"""Counts the unfinished messages of each *service*, by which an autoscaler sizes its workers (O354, O355). Pure.
+
+A service is a durable's name as `keep_for` spells it, whatever its client ID. The counts depend only on the replicated
+state. An autoscaler stops all workers when it reads 0, so a node that is in doubt reports no count.
+"""
+
+from collections.abc import Generator
+from functools import lru_cache
+from itertools import islice
+from typing import Final
+
+from server.broker.protection import OMITTED_NAMES, SETTINGS_KEY
+from server.broker.queue_mark import QueueMark
+from server.broker.retention.holds import full_name, recorded_keep_for
+from server.config.channel_limits import is_literal
+from server.monitoring.consumers import Record, lag, unsettled
+from server.monitoring.node_status import NOT_IN_SYNC, ready
+from server.monitoring.response import Fragment
+from server.monitoring.source import MonitoringSource
+from server.protocol.sublist import Sublist
+from store.machine.state import Channel, Group, State
+
+GAPS_PER_STEP: Final = 32
+
+_LOOKUP: Final = Fragment("", 2)
+_STEP: Final = Fragment("", 8)
+"""The cost of decoding a work queue's records, or of counting one page or GAPS_PER_STEP runs of pending messages."""
+
+Counting = Generator[Fragment, None, dict[str, int]]
+
+
+def of_consumer(record: Record, channel: Channel) -> Generator[Fragment, None, int]:
+    """Count the stored messages that a consumer has neither acknowledged nor given up, whether sent or not."""
+    count = lag(record, channel)
+    sent = unsettled(record)  # a message that is sent during the count is already in `count`
+    first = max(sent.start, channel.first_seq)
+    yield _LOOKUP
+    if isinstance(record, Group):
+        for base, page in record.holders.pages():
+            slots = page[max(first - base, 0) : max(sent.stop - base, 0)]
+            count += len(slots) - slots.count(0)
+            yield _STEP
+        return count
+    while first < sent.stop:
+        gaps = list(islice(record.acked.gaps(first, sent.stop - 1), GAPS_PER_STEP))
+        if not gaps:
+            break
+        count += sum(high + 1 - low for low, high in gaps)
+        yield _STEP
+        first = max(gaps[-1][1], record.floor) + 1
+    return count
+
+
+def of_services(state: State, channel: Channel, wanted: str = "") -> Counting:
+    """Count the unfinished messages of all the channel's services, or only of `wanted`, by name.
+
+    Durables that share a name each receive every message, so the one with the most counts. A name without a durable
+    has the messages that its first durable can receive. Unless `keep_for` lists it, such a name may be mistyped, so it
+    is omitted instead of having a count of 0.
+    """
+    counts: dict[str, int] = {}
+    has_durable = False
+    for records, keys in ((state.groups, channel.group_ids), (state.subscriptions, channel.subscription_ids)):
+        for key in list(keys):
+            record = records.get(key)
+            yield _LOOKUP
+            if record is None or not record.durable_name or (not isinstance(record, Group) and record.group_id):
+                continue
+            has_durable = True
+            name = full_name(record)
+            if wanted in ("", name):
+                count = yield from of_consumer(record, channel)
+                counts[name] = max(count, counts.get(name, 0))
+
+    keep_for: tuple[str, ...] = ()
+    waiting = channel.count
+    if SETTINGS_KEY in channel.extension_state:
+        keep_for = recorded_keep_for(channel, ())
+        mark = QueueMark.decode(channel.extension_state, trusts_position=not (has_durable or keep_for))
+        waiting = min(waiting, max(channel.last_seq - mark.seq, 0))
+        yield _STEP
+    listed = [name for name in keep_for if name != OMITTED_NAMES]
+    if wanted and waiting and not listed:
+        listed = [wanted]
+    for name in listed:
+        if wanted in ("", name):
+            counts.setdefault(name, waiting)
+    return counts
+
+
+def doubt(source: MonitoringSource) -> str:
+    """Return why this node's state may be out of date, or an empty string if its counts can be trusted."""
+    status = source.status()
+    if status.is_standby:
+        return "this server is a standby"
+    return ready(status, needs_leader=True) or ("" if source.internals().is_caught_up else NOT_IN_SYNC)
+
+
+@lru_cache(maxsize=1)
+def _wildcards(entries: tuple[str, ...]) -> Sublist:
+    """Index the patterns of a channel list once. Building an `Ownership` for each request would stall the loop."""
+    return Sublist(entry for entry in entries if not is_literal(entry))
+
+
+class Services:
+    """Finds the services of the channels that this server or cluster group serves, for one request."""
+
+    def __init__(self, source: MonitoringSource, state: State) -> None:
+        self._source = source
+        self._state = state
+        options = source.options()
+        self._configured = options.limits.channels
+        self._group = options.cluster_group
+        self._patterns = _wildcards(tuple(self._configured) if options.partitioning else (">",))
+
+    def serves(self, channel_name: str) -> bool:
+        if channel_name in self._state.arriving:
+            return False
+        if channel_name in self._state.homes:
+            return self._state.homes[channel_name] == self._group
+        return channel_name in self._configured or self._patterns.entry_of(channel_name) is not None
+
+    def channel_names(self) -> list[str]:
+        return [*self._state.channels, *(name for name in self._configured if name not in self._state.channels)]
+
+    def count(self, channel_name: str, wanted: str = "") -> Counting:
+        """Return `of_services`. A missing channel has services only if its own entry proves that its name is right."""
+        yield _LOOKUP
+        if not self.serves(channel_name):
+            return {}
+        channel = self._state.channels.get(channel_name)
+        if channel is not None:
+            return (yield from of_services(self._state, channel, wanted))
+        if channel_name not in self._configured or not is_literal(channel_name):
+            return {}
+        limits = self._source.limits_of(channel_name)
+        yield _STEP
+        return {name: 0 for name in limits.keep_for if limits.is_work_queue and wanted in ("", name)}

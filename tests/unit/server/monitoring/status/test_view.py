@@ -1,0 +1,30 @@
+"""The list of nodes in the console and in `/streaming/statusz`."""
+
+from dataclasses import replace
+
+import pytest
+
+from raft.node.statistics import PeerStatistics
+from server.monitoring.status.facts import NodeFacts, Report
+from server.monitoring.status.reports import Reports
+from server.monitoring.status.view import members
+from tests.unit.server.monitoring.overview_harness import LEADER, Node
+
+VALID = ("http://10.0.0.1:8222", "https://stan-0.example:443", "http://[fd00::1]:8222")
+INVALID = ("", "javascript:void(0)", "//a:1", "http://user@a:1", "http://a:1/path", "http://a:1\n", "http://\u202e:1")
+
+
+def test_lag_is_unknown_until_a_follower_has_responded_to_this_leader():
+    """O356."""
+    raft = replace(LEADER, peers=(PeerStatistics("a", False, 0, 21, 0), PeerStatistics("c", False, 5, 6, 0)))
+    assert [member.lag for member in members(raft, "b")] == [None, 1, 15]
+
+
+@pytest.mark.parametrize("url", [*VALID, *INVALID])
+def test_a_reported_monitoring_url_may_only_have_a_host_and_a_port(url):
+    """O356."""
+    reports = Reports(b"", "subject")
+    reports.receive(reports.encode(Report(NodeFacts(id="a", version="1", monitoring_url=url)), 1000), 0)
+    node = Node()
+    node.status.reports = reports
+    assert [one["monitoring_url"] for one in node.event()["nodes"]] == [url if url in VALID else "", "", ""]
