@@ -13,9 +13,10 @@ import (
 
 // publish may store the message twice, because a publish that timed out may have succeeded.
 func publish(connection stan.Conn, channel string, data []byte) error {
-	for attempt := 1; ; attempt++ {
+	deadline := time.Now().Add(time.Minute)
+	for {
 		err := connection.Publish(channel, data)
-		if err == nil || err == stan.ErrConnectionClosed || attempt == 10 {
+		if err == nil || err == stan.ErrConnectionClosed || time.Now().After(deadline) {
 			return err
 		}
 		log.Println("retrying:", err)

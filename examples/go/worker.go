@@ -34,6 +34,7 @@ func session(ctx context.Context, channel string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	// Jobs run in the loop below, so Close cannot overtake an ack.
 	jobs := make(chan *stan.Msg)
 	receive := func(message *stan.Msg) {
 		select {
@@ -48,7 +49,7 @@ func session(ctx context.Context, channel string) error {
 		return err
 	}
 	fmt.Println("subscribed to", channel, "as", clientID)
-	for {
+	for ctx.Err() == nil {
 		select {
 		case message := <-jobs:
 			if err := work(message); err != nil {
@@ -59,9 +60,9 @@ func session(ctx context.Context, channel string) error {
 		case err := <-lost:
 			return err
 		case <-ctx.Done():
-			return nil
 		}
 	}
+	return nil
 }
 
 func main() {

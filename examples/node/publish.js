@@ -7,11 +7,12 @@ const [channel, ...texts] = process.argv.slice(2)
 
 // This may store the message twice, because a publish that timed out may have succeeded.
 async function publish (connection, data) {
-  for (let attempt = 1; ; attempt++) {
+  const deadline = Date.now() + 60000
+  while (true) {
     try {
       return await promisify(connection.publish).call(connection, channel, data)
     } catch (error) {
-      if (attempt === 10) throw error
+      if (Date.now() > deadline) throw error
       console.error(`retrying: ${error}`)
       await sleep(2000)
     }

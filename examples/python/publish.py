@@ -3,6 +3,7 @@
 import asyncio
 import os
 import sys
+import time
 import uuid
 
 import stan
@@ -13,7 +14,8 @@ CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 async def publish(client, channel, data):
     """Store the message, possibly twice, because a publish that timed out may have succeeded."""
-    for attempt in range(1, 11):
+    deadline = time.monotonic() + 60
+    while True:
         try:
             ack = await client.publish(channel, data, ack_wait=5)
             error = ack.error
@@ -21,7 +23,7 @@ async def publish(client, channel, data):
             error = timeout
         if not error:
             return
-        if attempt == 10:
+        if time.monotonic() > deadline:
             raise stan.StanError(error)
         print(f"retrying: {error}", file=sys.stderr)
         await asyncio.sleep(2)
