@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -10,10 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.client_builds import EXAMPLES, ClientProgram, ToolMissingError, example
+from tests.support.admin_process import in_process
+from tests.support.client_builds import EXAMPLES, ClientProgram, ToolMissingError, example, stan_go_program
 from tests.support.log_reader import LogReader
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import ServerProcess
+from tests.support.three_nodes import ThreeNodes
 
 LANGUAGES = ("c", "node", "python")
 TASKS = ("publish", "subscribe", "durable", "worker", "long_job", "replay")
@@ -27,6 +30,8 @@ class Examples:
         self.language, self.environment = language, {**os.environ, "NATS_URL": url}
 
     def program(self, task: str) -> ClientProgram:
+        if self.language == "go":
+            return stan_go_program(EXAMPLES / "go" / f"{task}.go")
         try:
             return example(self.language, task)
         except ToolMissingError as missing:
@@ -47,8 +52,8 @@ class Examples:
         assert (done.stdout, done.stderr, done.returncode) == (printed, "", 0)
 
     @contextmanager
-    def running(self, task: str, *words: str, stop: signal.Signals = signal.SIGTERM) -> Iterator[LogReader]:
-        """Yield the program's output from the time it subscribes. It must exit cleanly on the signal `stop`."""
+    def started(self, task: str, *words: str) -> Iterator[tuple[subprocess.Popen[str], LogReader]]:
+        """Yield a program's process and output, and kill it afterwards."""
         program = self.program(task)
         process = subprocess.Popen(
             [*program.command, *words],
@@ -60,14 +65,20 @@ class Examples:
         assert process.stdout is not None
         output = LogReader(process.stdout)
         try:
-            output.wait_for("subscribed to ", timeout_s=TIMEOUT_S)
-            yield output
-            process.send_signal(stop)
-            status = process.wait(TIMEOUT_S)
+            yield process, output
         finally:
             process.kill()
             process.wait()
             output.join(TIMEOUT_S)
+
+    @contextmanager
+    def running(self, task: str, *words: str, stop: signal.Signals = signal.SIGTERM) -> Iterator[LogReader]:
+        """Yield the program's output from the time it subscribes. It must exit cleanly on the signal `stop`."""
+        with self.started(task, *words) as (process, output):
+            output.wait_for("subscribed to ", timeout_s=TIMEOUT_S)
+            yield output
+            process.send_signal(stop)
+            status = process.wait(TIMEOUT_S)
         assert (status, "Traceback" in output.text) == (0, False), (task, output.text)
 
 
@@ -100,6 +111,68 @@ def test_publish_subscribe_durable_worker_and_replay_examples_work(
             all_of_them.wait_for("#4 four", timeout_s=TIMEOUT_S)
         assert len(messages(all_of_them)) == 4
     assert sorted(messages(one) + messages(other)) == ["#1 one", "#2 two", "#3 three", "#4 four"]
+
+
+def has_stan_go() -> bool:
+    """Return whether Go finds stan.go without a download. Debian does not package it."""
+    if shutil.which("go") is None:
+        return False
+    command = ["go", "list", "github.com/nats-io/stan.go"]
+    done = subprocess.run(command, env=os.environ | {"GOPROXY": "off"}, capture_output=True, check=False)
+    return done.returncode == 0
+
+
+def publish_through_a_leader_kill(cluster: ThreeNodes, examples: dict[str, Examples]) -> dict[str, list[str]]:
+    """Return each language's jobs, up to the one that its publisher had to retry."""
+    jobs = [f"job-{number:05}" for number in range(30_000)]  # more than a publisher can finish
+    published = {}
+    with ExitStack() as stack:
+        publishers = {name: stack.enter_context(one.started("publish", name, *jobs)) for name, one in examples.items()}
+        for _, output in publishers.values():
+            output.wait_for(f"published {jobs[10]}", timeout_s=TIMEOUT_S)
+        leader = cluster.wait_leader()
+        follower = next(node for node in cluster.running if node is not leader)
+        follower.pause()  # delays the election until every publisher has timed out
+        leader.kill()
+        for name, (_, output) in publishers.items():
+            output.wait_for("stan: publish ack timeout", timeout_s=TIMEOUT_S)
+            published[name] = jobs[: output.text.count("published ") + 1]
+        follower.resume()
+        for name, (process, output) in publishers.items():
+            output.wait_for(f"published {published[name][-1]}", timeout_s=TIMEOUT_S)
+            process.kill()
+    return published
+
+
+@pytest.mark.parametrize("languages", ["go-node-python" if has_stan_go() else "node-python"])
+def test_examples_lose_no_job_in_a_leader_kill_a_restart_of_all_nodes_or_a_lost_session(languages: str) -> None:
+    """The languages share a cluster, and each has its own channel. The test's name shows whether Go took part."""
+    cluster = ThreeNodes(cluster_id="test-cluster", options=("-allow_data_requests",), is_patient=True)
+    examples = {name: Examples(name, cluster.url) for name in languages.split("-")}
+    for one in examples.values():
+        one.program("publish")  # no build may delay a publisher while the others run
+    with cluster, ExitStack() as stack:
+        workers = {name: stack.enter_context(one.running("worker", name)) for name, one in examples.items()}
+        published = publish_through_a_leader_kill(cluster, examples)
+
+        for node in cluster.running:
+            node.kill()
+        cluster.nats.kill()
+        cluster.start()
+        for name, one in examples.items():
+            one.publish(name, "after-restart")
+        for output in workers.values():
+            output.wait_for("after-restart", timeout_s=TIMEOUT_S)
+
+        for name, output in workers.items():
+            client_id = output.wait_for("subscribed to ", timeout_s=TIMEOUT_S).split()[-1]
+            closed = in_process("clients", "close", client_id, "--yes", "--server", cluster.url)
+            assert closed.out == f'client "{client_id}" closed\n'
+            examples[name].publish(name, "after-close")
+        for name, output in workers.items():
+            output.wait_for("after-close", timeout_s=TIMEOUT_S)
+            assert "reconnecting: " in output.text
+            assert {line.split()[1] for line in messages(output)} >= set(published[name])
 
 
 def test_long_job_example_processes_a_job_once_although_it_takes_ten_ack_waits() -> None:
