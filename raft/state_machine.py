@@ -86,7 +86,7 @@ class SnapshotStore(Protocol):
     def copy_key(self) -> bytes:
         """Return the keys with which another node can decrypt the snapshots written so far. Thread-safe."""
 
-    def prepare(self, directory: Path, key: bytes = b"") -> PreparedSnapshot:
+    def prepare(self, directory: Path, key: bytes = b"", *, may_mend: bool = False) -> PreparedSnapshot:
         """Verify and load another node's snapshot, which `key` decrypts, and durably mark it as this node's data.
 
         The store takes ownership of `directory`, which must be on the same file system as the data directory. The

@@ -366,33 +366,32 @@ class Store:
 
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot of the durable state into `directory`. Return its index and term. Blocks; thread-safe."""
-        if self.state.recounts:  # release 0.8.0 would take the channel's size as exact, and remove too much
+        # Release 0.8.0 would take the channel's size as exact, and remove too much. It rejects a snapshot with gaps.
+        if any(not recount.gaps for recount in list(self.state.recounts.values())):
             raise StoreError("a channel with damaged messages is being measured again")
         return self._backend.copy(directory)
 
     def copy_bytes(self) -> int:
         """Estimate the size of a snapshot in bytes. An SQL database reports no size, so its messages are added up."""
         space = self.space()
-        return (
-            sum(channel.total_bytes for channel in self.state.channels.values()) if space is None else space.live_bytes
-        )
+        return sum(one.total_bytes for one in self.state.channels.values()) if space is None else space.live_bytes
 
     def copy_key(self) -> bytes:
         """Return the data keys that another node needs to read this store's snapshots, if any. Thread-safe."""
         return self._backend.copy_key()
 
-    def prepare(self, directory: Path, key: bytes = b"") -> Prepared:
+    def prepare(self, directory: Path, key: bytes = b"", *, may_mend: bool = False) -> Prepared:
         """Verify and load another node's snapshot in `directory`, and durably give it this node's identity.
 
         `key` decrypts the snapshot, and comes from that node's `copy_key`. The returned object shares nothing with this
         store. It takes ownership of `directory`, which is removed on failure and by `install` or `discard`. For a FILE
         store, `directory` must be on the same file system as the data directory. Blocks, and may be called from any
-        thread.
+        thread. With `may_mend`, a file store accepts a snapshot with damaged messages, and keeps its own copies.
 
         Raises:
             CorruptionError, FormatVersionError, IdentityError, StoreError: the snapshot cannot be used.
         """
-        return self._backend.prepare(directory, key)
+        return self._backend.prepare(directory, key, may_mend=may_mend and self._durable_index == self._index)
 
     def install(self, prepared: object) -> None:
         """Durably replace the state with a snapshot returned by `prepare`. Unwritten changes are discarded.

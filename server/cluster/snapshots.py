@@ -21,6 +21,8 @@ class Snapshots:
     def __init__(self, store: SnapshotStore, data_directory: Path, loop: asyncio.AbstractEventLoop) -> None:
         self.on_create: Callable[[], None] = lambda: None
         """Called whenever another node has requested a new snapshot."""
+        self.may_mend: Callable[[], bool] = lambda: False
+        """Returns whether this node should accept a snapshot with damaged messages."""
         self._store = store
         self._directory = data_directory
         self._files = SnapshotFiles(data_directory / SNAPSHOT_DIRECTORY)
@@ -31,7 +33,8 @@ class Snapshots:
         return self._files.open_sink(size)
 
     def prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:
-        self._run(lambda: self._store.prepare(directory, key), done)
+        may_mend = self.may_mend()
+        self._run(lambda: self._store.prepare(directory, key, may_mend=may_mend), done)
 
     def install(self, prepared: PreparedSnapshot) -> None:
         self._store.install(prepared)

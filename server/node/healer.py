@@ -82,6 +82,7 @@ class Healer:
             self._link = RepairLink(cluster.link, raft, cluster.secret, data.store, self._start_scrub)
             if self.scrubber is not None:  # a member that rejects a snapshot does not say so, but requests another one
                 cluster.snapshots.on_create = self.scrubber.request
+                cluster.snapshots.may_mend = self._may_mend
 
     def start(self, facts: "Callable[[], Mapping[str, NodeFacts]]") -> None:
         """Start the background work. `facts` returns the current status of each node, by node ID."""
@@ -134,6 +135,10 @@ class Healer:
     @property
     def _can_replace(self) -> bool:
         return self._link is not None and self.scrubber is not None
+
+    def _may_mend(self) -> bool:
+        """Return whether this member needs its snapshot only because it lags. Other nodes wait for an intact one."""
+        return self._data.has_joined and not self.set_aside and not self._raft.is_replacing_store
 
     def _record_repair(self, text: str) -> None:
         """Log, count and remember a repair. `text` completes the words "this node has"."""
@@ -287,6 +292,8 @@ class Healer:
     async def _patch(self, damage: Damage) -> bool:
         channel = self._store.state.channels_by_id.get(damage.channel_id)
         blocks = [] if channel is None else await self._fetch(channel, damage.seqs)
+        if channel is not None and blocks is None:
+            blocks = await self._fetch_end(channel, damage.seqs)
         if blocks is None or self._examined is not self._store.state:
             return False
         written: Future[bool] = Future()
@@ -313,7 +320,7 @@ class Healer:
                 break
             found = b"" if self._link is None else await self._link.fetch(channel.channel_id, seq, last)
             if not found or channel is not self._store.state.channels_by_id.get(channel.channel_id):
-                return None
+                return blocks or None
             if isinstance(found, int):  # `max_bytes` can end among the damaged messages, whose sizes this node lacks
                 self._store.remove_before(channel, min(found, last + 1))
             else:
@@ -321,3 +328,17 @@ class Healer:
                 seq += block.count(found)
                 size += len(found)
         return blocks
+
+    async def _fetch_end(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
+        """Return blocks with the last of `seqs`. The other members' damage can end earlier, as their blocks differ."""
+        lacking = max(seqs.start, channel.first_seq)
+        supplied = seqs[-1]
+        if supplied <= lacking or not await self._fetch(channel, range(supplied, seqs.stop)):
+            return None
+        while lacking + 1 < supplied:
+            middle = (lacking + supplied) // 2
+            if await self._fetch(channel, range(middle, middle + 1)):
+                supplied = middle
+            else:
+                lacking = middle
+        return await self._fetch(channel, range(supplied, seqs.stop)) or None

@@ -354,7 +354,7 @@ class LmdbBackend(LmdbReader):
         keyring = self._environment.keyring
         return b"" if keyring is None else keyring.exported()
 
-    def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
+    def prepare(self, directory: Path, key: bytes, *, may_mend: bool = False) -> PreparedCopy:
         """Verify and load the snapshot in `directory`, whose data keys are in `key`. Thread-safe. Raises StoreError."""
         own = self._environment.keyring
         return prepare_copy(
@@ -362,7 +362,12 @@ class LmdbBackend(LmdbReader):
             self._environment.identity,
             is_synced=self._environment.is_synced,
             keyring_of=lambda _: received_keyring(key) if own is None else own.joined(key),
+            own=self._block_on_any_thread if may_mend else None,
         )
+
+    def _block_on_any_thread(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        with self._shared.in_use() as environment:
+            return LmdbReader(environment).block_at(channel_id, seq)
 
     def install(self, prepared: Prepared) -> "LmdbBackend":
         assert isinstance(prepared, PreparedCopy)

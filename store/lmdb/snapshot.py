@@ -20,7 +20,7 @@ import lmdb
 
 from store.constants import NEW_STORE_INDEX
 from store.encryption.keyring import Keyring, open_keyring
-from store.errors import EncryptionKeyError, IdentityError, StoreError, WriteError
+from store.errors import CorruptionError, EncryptionKeyError, IdentityError, StoreError, WriteError
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import MOVES_OPEN_FILES, open_file, sync_directory
 from store.lmdb import layout, records, stored
@@ -41,6 +41,7 @@ from store.lmdb.environment import (
     wrapped_keys,
 )
 from store.lmdb.load import load
+from store.lmdb.mending import BlockAt, mend
 from store.lmdb.structure import check_structure
 from store.machine.state import State
 
@@ -240,12 +241,14 @@ def prepare_copy(
     *,
     is_synced: bool,
     keyring_of: Callable[[bytes | None], Keyring | None] = lambda wrapped: open_keyring(wrapped, None),
+    own: BlockAt | None = None,
 ) -> PreparedCopy:
     """Verify and load the store copy in `directory`, and write `identity` into it, durably if `is_synced`.
 
     The function takes ownership of `directory` and removes it on failure. `keyring_of` receives the copy's wrapped data
     keys and returns the keyring that the copy should use. If that keyring encrypts, unencrypted blocks are encrypted.
-    If this node has no operator's key to wrap the keyring with, all blocks are decrypted.
+    If this node has no operator's key to wrap the keyring with, all blocks are decrypted. With this node's `own`
+    blocks, damaged messages are no reason to reject the copy.
 
     Raises:
         EncryptionKeyError: the copy is encrypted, and the keyring does not decrypt it.
@@ -260,7 +263,7 @@ def prepare_copy(
             environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=keyring_of)
             try:
                 state, index, term = load(environment)
-                check_blocks(environment, state)
+                _check_or_mend(environment, state, own)
                 is_converted, keyring = _convert(environment)
             except BaseException:
                 environment.close()
@@ -274,6 +277,15 @@ def prepare_copy(
         _remove(directory)
         raise
     return PreparedCopy(directory, environment, state, index, term)
+
+
+def _check_or_mend(environment: Environment, state: State, own: BlockAt | None) -> None:
+    try:
+        check_blocks(environment, state)
+    except CorruptionError:
+        if own is None:
+            raise
+        mend(environment, state, own)
 
 
 def _convert(environment: Environment) -> tuple[bool, Keyring | None]:

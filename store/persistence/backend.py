@@ -95,7 +95,7 @@ class Backend(BlockReader, Protocol):
     def copy_key(self) -> bytes:
         """Return the data keys that another node needs to read the snapshots written so far, if any. Thread-safe."""
 
-    def prepare(self, directory: Path, key: bytes) -> Prepared:
+    def prepare(self, directory: Path, key: bytes, *, may_mend: bool = False) -> Prepared:
         """Verify and load a snapshot received from another node, so that it can be installed.
 
         `key` holds the encryption keys for the snapshot, from that node's `copy_key`. Takes ownership of `directory`.

@@ -233,7 +233,7 @@ class SqlBackend:
     def _copies_keyring(self) -> Keyring | None:
         return None if self._encryption is None else self._encryption.copies
 
-    def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
+    def prepare(self, directory: Path, key: bytes, *, may_mend: bool = False) -> PreparedCopy:  # noqa: ARG002
         """Verify, decrypt (with the data keys `key`) and load a received snapshot. Thread-safe. Raises StoreError."""
         own = self._copies_keyring
         keyring = received_keyring(key) if own is None else own.joined(key)

@@ -9,9 +9,11 @@ import pytest_asyncio
 
 from server.node.healer import Healer
 from server.node.healing import Stage
+from store.entries import block
 from store.entries.operations import Expire
 from store.errors import StoreError
 from store.lmdb.check import check_file
+from tests.unit.store.builders import messages
 from tests.unit.store.damaged_pair import COUNT, Pair
 
 pytestmark = pytest.mark.asyncio
@@ -67,3 +69,16 @@ async def test_store_that_cannot_be_scrubbed_is_reported_and_does_not_block_the_
     pair.apply(Expire(1, 31))
     await reach(pair, healer, Stage.INTACT)
     assert healer.status().error == "another layout"
+
+
+async def test_messages_are_repaired_even_if_no_member_has_their_whole_block(pair, healer, monkeypatch):
+    """O911: the other members lack 24 and 25."""
+
+    async def fetch(_channel_id, seq, _last):
+        return b"" if seq in (24, 25) else block.encode(messages(seq, 1, size=1002))
+
+    monkeypatch.setattr(healer, "_link", SimpleNamespace(fetch=fetch))
+    monkeypatch.setattr(Healer, "_can_replace", False)
+    pair.apply(Expire(1, 22))
+    await reach(pair, healer, Stage.WAITING)
+    assert healer.damage == 'messages 24 to 25 of channel "foo" are missing'

@@ -37,10 +37,10 @@ def test_purge_takes_effect_at_once_and_its_recount_survives_a_restart(pair, off
     pair.apply(Expire(1, 25))
     assert pair.channel.first_seq == 25
     assert pair.store.unreadable == {1: 25}
-    with pytest.raises(StoreError, match="being measured"):
-        pair.store.copy(pair.file.parents[1])
     pair.apply(Expire(1, 55))
     pair.restart()
+    with pytest.raises(StoreError, match="being measured"):
+        pair.store.copy(pair.file.parents[1])
     pair.assert_converges()
     assert pair.store.read_messages(pair.channel, 1, 1, 1) == (55, messages(55, 1, size=1005))
 
@@ -79,6 +79,36 @@ def test_channel_can_be_deleted_during_its_recount(pair, offset):
     pair.restart()
     assert not pair.store.state.channels
     assert not pair.store.state.recounts
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_lagging_member_accepts_a_damaged_snapshot_and_keeps_its_own_copies(pair, tmp_path_factory, is_encrypted):
+    """O961: only the sender has messages 121 to 140, and neither has 31 to 40."""
+
+    def prepare(*, may_mend):
+        directory = tmp_path_factory.mktemp("snapshot")
+        pair.store.copy(directory)
+        return lagging.store.prepare(directory, pair.store.copy_key(), may_mend=may_mend)
+
+    lagging = Pair(tmp_path_factory.mktemp("lagging"), is_encrypted=is_encrypted)
+    lagging.damage(31, PAYLOAD)
+    pair.publish(10, 1000)
+    pair.publish(10, 1000)
+    for seq in (21, 31, 41, 121):
+        pair.damage(seq, PAYLOAD)
+    with pytest.raises(CorruptionError):
+        prepare(may_mend=False)
+    lagging.store.install(prepare(may_mend=True))
+    lagging.host.run_until(lambda: lagging.store.unreadable)
+    lagging.restart()
+    lacking = []
+    for recent in pair.expected.tail:
+        try:
+            assert lagging.store.read_block(lagging.channel, recent.first_seq, 140) == recent.data
+        except CorruptionError:
+            lacking.append(recent.first_seq)
+    lagging.store.close()
+    assert lacking == [31, 121]
 
 
 def stored_keys(pair):
