@@ -41,7 +41,7 @@ from store.lmdb.archiver import Archiver
 from store.lmdb.backend import LmdbBackend, Space
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.scrub import Position, Step
+from store.lmdb.scrub import ScrubPosition, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.lmdb.transaction import Patch
 from store.machine import cluster, owners, recounts
@@ -319,7 +319,7 @@ class Store:
 
     # ---- scrubbing and repair
 
-    def scrub(self, position: Position) -> Step | None:
+    def scrub(self, position: ScrubPosition) -> Step | None:
         """Verify a part of the data file, or return None while it is being replaced. Blocks; thread-safe."""
         assert isinstance(self._backend, LmdbBackend)
         return self._backend.scrub(position)

@@ -332,7 +332,7 @@ def _table(durables: Sequence[Entry]) -> Columns:
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class SeekTarget:
     """The parsed value of `--to`. If neither `sequence` nor `time_ns` is set, `text` is first, last or new."""
 
     text: str
@@ -340,15 +340,15 @@ class Position:
     time_ns: int = 0
 
 
-def parse_position(address: ClusterAddress, channel: str, text: str) -> Position:
+def parse_position(address: ClusterAddress, channel: str, text: str) -> SeekTarget:
     if text in ("first", "last", "new"):
-        return Position(text)
+        return SeekTarget(text)
     if (sequence := parse_sequence(text)) is not None:
-        return Position(text, sequence=max(sequence, 1))
-    return Position(text, time_ns=past_time_ns(address, channel, "--to", text, OTHER_FORMS))
+        return SeekTarget(text, sequence=max(sequence, 1))
+    return SeekTarget(text, time_ns=past_time_ns(address, channel, "--to", text, OTHER_FORMS))
 
 
-async def resolve(data: DataLink, channel: str, position: Position) -> int:
+async def resolve(data: DataLink, channel: str, position: SeekTarget) -> int:
     """Return the sequence at which the durable should resume. Raises ServerError if it is beyond the channel's end."""
 
     async def read_range(since: int | None = None) -> tuple[int, int]:

@@ -16,7 +16,7 @@ from server.config.encryption import EncryptionOptions
 from server.config.file_store import FileOptions
 from server.config.files import FileSettings, read_files, read_secret
 from server.config.jetstream import JetStreamOptions
-from server.config.lexer import Position
+from server.config.lexer import FilePosition
 from server.config.model import Evaluation, Options, StoreLimits
 from server.config.nats_jetstream import NatsJetStream
 from server.config.option import FlagKind
@@ -74,7 +74,7 @@ class _Values:
     """The merged values of the configuration files and the command line, keyed by target."""
 
     by_target: dict[str, object] = field(default_factory=dict)
-    positions: dict[str, Position] = field(default_factory=dict)
+    positions: dict[str, FilePosition] = field(default_factory=dict)
     """The file position of each value that came from a configuration file, keyed by target."""
 
     def group(self, name: str) -> dict[str, object]:
@@ -262,7 +262,7 @@ def _size(name: str, text: str) -> int:
         ) from error
 
 
-def _position_of(option: str, positions: Mapping[str, Position]) -> Position | None:
+def _position_of(option: str, positions: Mapping[str, FilePosition]) -> FilePosition | None:
     """Return the file position of the value of `option`, a flag or key name, or None if no file set it."""
     name = option.lstrip("-").rpartition(".")[2]
     targets = [flag.target for flag in FLAGS if name in flag.names]

@@ -21,7 +21,7 @@ from server.errors import OptionError, os_reason
 from . import nats_section, streaming_section
 from .cluster import SECRET_MAX_BYTES
 from .grammar import ConfigBlock, ParsedFile, parse_file
-from .lexer import Position
+from .lexer import FilePosition
 from .nats_section import NatsSettings
 from .pasted_text import describe_character, plain_text
 from .streaming_section import Settings
@@ -143,6 +143,6 @@ def _read(path: str, *, warnings: list[str]) -> str:
     if quotes is not None:
         line, column = text.count("\n", 0, quotes) + 1, quotes - text.rfind("\n", 0, quotes)
         warnings.append(
-            f"{Position(path, line, column)}: {describe_character(written[quotes])} is read as {text[quotes]}"
+            f"{FilePosition(path, line, column)}: {describe_character(written[quotes])} is read as {text[quotes]}"
         )
     return text

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from .lexer import END, NEW_LINES, GrammarError, IgnoredNumber, Position, Reference, Scalar, Scanner, excerpt
+from .lexer import END, NEW_LINES, FilePosition, GrammarError, IgnoredNumber, Reference, Scalar, Scanner, excerpt
 
 TEXT_MAX: Final = 16 * 1024 * 1024
 """Maximum number of characters in a file and its includes. A file that is included twice counts twice."""
@@ -56,7 +56,7 @@ class ConfigValue:
     """A parsed value with its position. A `$name` reference shares the referenced value instead of copying it."""
 
     value: "Scalar | tuple[ConfigValue, ...] | ConfigBlock"
-    position: Position
+    position: FilePosition
     """The start of the value or, for a value from an environment variable, the position of the reference."""
     is_referenced: bool = False
     """Whether a `$name` reference used this entry. If so, it is a variable and is not reported as an unknown key."""
@@ -70,8 +70,8 @@ class ConfigBlock:
     """
 
     entries: dict[str, ConfigValue]
-    key_positions: dict[str, Position]
-    position: Position
+    key_positions: dict[str, FilePosition]
+    position: FilePosition
     """The position of the opening brace, or the start of the file for the top-level map."""
 
 
@@ -116,7 +116,7 @@ class _Session:
     text_left: int = TEXT_MAX
     copied_left: int = COPIED_MAX
 
-    def warn(self, position: Position, text: str) -> None:
+    def warn(self, position: FilePosition, text: str) -> None:
         """Record a warning. After `WARNINGS_MAX` warnings, record one final notice and discard the rest."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings.append(f"{position}: {text}")
@@ -127,7 +127,7 @@ class _Session:
         """Parse the text of one file into its top-level map. `including` is the include chain, outermost first."""
         self.text_left -= len(text)
         if self.text_left < 0:
-            raise GrammarError(Position(path, 1, 1), f"more than {TEXT_MAX} characters of configuration")
+            raise GrammarError(FilePosition(path, 1, 1), f"more than {TEXT_MAX} characters of configuration")
         return _Document(self, Scanner(path, text), depth=depth, paths=(*including, path)).root()
 
 
@@ -152,7 +152,7 @@ class _Document:
         scanner = self.scanner
         root = ConfigBlock({}, {}, scanner.position(0))
         self.scopes.append(root)
-        open_braces: list[Position] = []
+        open_braces: list[FilePosition] = []
         while True:
             scanner.skip_gap(",;")
             if scanner.char == END:
@@ -184,7 +184,7 @@ class _Document:
             raise scanner.error("expected only one value")
         return node
 
-    def _close_brace(self, open_braces: list[Position], *, is_after_entry: bool) -> None:
+    def _close_brace(self, open_braces: list[FilePosition], *, is_after_entry: bool) -> None:
         """Consume a top-level `}`. An unmatched one causes a warning where nats-server accepts it, else an error."""
         scanner = self.scanner
         start = scanner.offset
@@ -265,7 +265,7 @@ class _Document:
                 return None
         return ConfigValue(scalar, position)
 
-    def _map(self, position: Position) -> ConfigBlock:
+    def _map(self, position: FilePosition) -> ConfigBlock:
         scanner = self.scanner
         block = ConfigBlock({}, {}, position)
         self._enter(position)
@@ -285,7 +285,7 @@ class _Document:
         self.depth -= 1
         return block
 
-    def _array(self, key: str, position: Position, *, is_secret: bool) -> tuple[ConfigValue, ...]:
+    def _array(self, key: str, position: FilePosition, *, is_secret: bool) -> tuple[ConfigValue, ...]:
         scanner = self.scanner
         items: list[ConfigValue] = []
         self._enter(position)
@@ -309,13 +309,13 @@ class _Document:
         self.depth -= 1
         return tuple(items)
 
-    def _enter(self, position: Position) -> None:
+    def _enter(self, position: FilePosition) -> None:
         self.scanner.offset += 1
         self.depth += 1
         if self.depth > NESTING_MAX:
             raise GrammarError(position, f"more than {NESTING_MAX} levels of nested maps and arrays")
 
-    def _include(self, block: ConfigBlock, position: Position) -> None:
+    def _include(self, block: ConfigBlock, position: FilePosition) -> None:
         value = self.scanner.include_path()
         prefix = f"error parsing include file '{excerpt(value)}', "
         if not self.paths:
@@ -337,7 +337,7 @@ class _Document:
         for key, node in included.entries.items():
             _define(block, key, included.key_positions[key], node)
 
-    def _reference(self, name: str, position: Position) -> ConfigValue:
+    def _reference(self, name: str, position: FilePosition) -> ConfigValue:
         if name.startswith(_BCRYPT):
             return ConfigValue("$" + name, position)
         for block in reversed(self.scopes):
@@ -350,7 +350,7 @@ class _Document:
         self._count_reference(found, position)
         return ConfigValue(found.value, position)
 
-    def _environment(self, name: str, position: Position) -> ConfigValue:
+    def _environment(self, name: str, position: FilePosition) -> ConfigValue:
         """Parse and return the value of the environment variable `name`.
 
         The value may be a secret, so errors show neither it nor the name of an undefined variable that it refers to.
@@ -380,7 +380,7 @@ class _Document:
         self.session.from_environ[name] = found
         return found
 
-    def _count_reference(self, target: ConfigValue, position: Position) -> None:
+    def _count_reference(self, target: ConfigValue, position: FilePosition) -> None:
         """Count the values that a `$name` reference to `target` expands to, and check the total and the nesting depth.
 
         Raises GrammarError as soon as a limit is exceeded, so that a huge expansion is never fully traversed.
@@ -401,7 +401,7 @@ class _Document:
                 raise GrammarError(position, f"references expand to more than {COPIED_MAX} values")
 
 
-def _define(block: ConfigBlock, key: str, position: Position, node: ConfigValue) -> None:
+def _define(block: ConfigBlock, key: str, position: FilePosition, node: ConfigValue) -> None:
     earlier = block.entries.get(key)
     # A redefined variable remains a variable, unless that would leave the block without an ordinary setting. `render`
     # needs such a setting to mark the variables as used.

@@ -72,7 +72,7 @@ _INVALID_INCLUDE_STARTS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class FilePosition:
     """The location of a character in a file. `line` and `column` start at 1, and columns count characters."""
 
     file: str
@@ -90,7 +90,7 @@ class GrammarError(OptionError):
     the error.
     """
 
-    def __init__(self, position: Position, reason: str, advice: str = "") -> None:
+    def __init__(self, position: FilePosition, reason: str, advice: str = "") -> None:
         super().__init__(
             f"{position}: Parse error on line {position.line}: '{reason}'{advice and ': '}{advice}",
             option="--config",
@@ -124,7 +124,7 @@ class Scanner:
     For text that does not come from a file, pass `origin`, which is then reported as the position of every character.
     """
 
-    def __init__(self, file: str, text: str, origin: Position | None = None) -> None:
+    def __init__(self, file: str, text: str, origin: FilePosition | None = None) -> None:
         self.text, self.offset = text, 0
         self._file, self._origin = file, origin
         self._line_starts: list[int] = [0]
@@ -139,12 +139,12 @@ class Scanner:
     def char(self) -> str:
         return self.text[self.offset : self.offset + 1]
 
-    def position(self, offset: int | None = None) -> Position:
+    def position(self, offset: int | None = None) -> FilePosition:
         if self._origin is not None:
             return self._origin
         offset = self.offset if offset is None else offset
         line = bisect_right(self._line_starts, offset)
-        return Position(self._file, line, offset - self._line_starts[line - 1] + 1)
+        return FilePosition(self._file, line, offset - self._line_starts[line - 1] + 1)
 
     def error(self, reason: str, offset: int | None = None) -> GrammarError:
         return GrammarError(self.position(offset), reason)

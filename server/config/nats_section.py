@@ -25,7 +25,7 @@ from .file_keys import (
     by_name,
 )
 from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
-from .lexer import Position
+from .lexer import FilePosition
 from .nats_adapted import adapted
 from .streaming_section import Settings, converted, error_at, find_section, type_of
 from .units import quote
@@ -135,7 +135,7 @@ def _address(name: str, node: ConfigValue) -> tuple[str | None, int]:
     return match["host6"] or match["host"] or "", int(match["port"])
 
 
-def _read_child(name: str, node: ConfigValue, position: Position, settings: NatsSettings, *, is_flat: bool) -> None:
+def _read_child(name: str, node: ConfigValue, position: FilePosition, settings: NatsSettings, *, is_flat: bool) -> None:
     try:
         value, warnings = adapted(name, plain(node))
     except OptionError as error:

@@ -32,7 +32,7 @@ from .file_keys import (
     by_name,
 )
 from .grammar import ConfigBlock, ConfigValue
-from .lexer import BOOLEANS, Position
+from .lexer import BOOLEANS, FilePosition
 from .nats_urls import split_urls
 from .option_table import CLUSTERED_TARGET
 from .units import DURATION_ALLOWED, parse_duration, parse_size, quote
@@ -62,14 +62,14 @@ class Settings:
     """The values read from a configuration file and their positions, both keyed by setting name, and any warnings."""
 
     values: dict[str, object] = field(default_factory=dict)
-    positions: dict[str, Position] = field(default_factory=dict)
+    positions: dict[str, FilePosition] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     ineffective: list[str] = field(default_factory=list)
     """The keys in the file that have no effect, spelled as in the file."""
     is_flat: bool = False
     """Whether the file has no `streaming` section, so that streaming keys are read from the top level."""
 
-    def put(self, target: str, value: object, position: Position) -> None:
+    def put(self, target: str, value: object, position: FilePosition) -> None:
         """Record the value of the setting `target`, replacing any earlier one (O143)."""
         self.values[target] = value
         self.positions[target] = position
@@ -259,5 +259,5 @@ def _wrong_type(name: str, expected: str, node: ConfigValue, hint: str = "") -> 
     return error_at(node.position, text, name)
 
 
-def error_at(position: Position, text: str, option: str) -> OptionError:
+def error_at(position: FilePosition, text: str, option: str) -> OptionError:
     return OptionError(f"{position}: {text}", option=option)

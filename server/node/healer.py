@@ -24,7 +24,7 @@ from server.storage.opening import Data
 from server.storage.scrubbing import Scrubber
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
-from store.lmdb.scrub import ACCOUNTING, Damage, Position
+from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition
 from store.lmdb.transaction import Patch
 from store.machine.state import Channel
 
@@ -77,7 +77,7 @@ class Healer:
             self.scrubber = Scrubber(data.store, data.directory / STORE_DIRECTORY, interval_ns, self._found.set)
         self._link = None
         if cluster is not None:
-            from server.cluster.repair import RepairLink  # noqa: PLC0415  only clusters need it
+            from server.cluster.repair_link import RepairLink  # noqa: PLC0415  only clusters need it
 
             self._link = RepairLink(cluster.link, raft, cluster.secret, data.store, self._start_scrub)
             if self.scrubber is not None:  # a member that rejects a snapshot does not say so, but requests another one
@@ -281,7 +281,7 @@ class Healer:
         """Check some of the known damage again, and return whether any of it is gone."""
         known = set(scrubber.damages)
         has_repaired = False
-        positions = [Position.of_message(*place) for place in islice(self._store.unreadable.items(), ROUND_PLACES)]
+        positions = [ScrubPosition.of_message(*place) for place in islice(self._store.unreadable.items(), ROUND_PLACES)]
         positions += islice((place for place in scrubber.damages if place.stage != ACCOUNTING), ROUND_PLACES)
         for damage in dict.fromkeys([(await scrubber.check(position)).damage for position in positions]):
             if damage is not None and damage.seqs and await self._patch(damage):

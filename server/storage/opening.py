@@ -45,7 +45,7 @@ from server.storage.location import (
 )
 from server.storage.lock import FileLock, StoreLock
 from server.storage.release import record_release
-from server.storage.repair import Repair
+from server.storage.repair_option import Repair
 from stan_common.memory_budget import MIB
 from store.encryption.key_file import open_key_file, read_key_file
 from store.encryption.keyring import Keyring, stored_keyring

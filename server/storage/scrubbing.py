@@ -16,7 +16,7 @@ from server.clock import now_ns
 from store.errors import CorruptionError, StoreError
 from store.files.system import open_file, sync_data
 from store.lmdb import records
-from store.lmdb.scrub import ACCOUNTING, Damage, Position, Step
+from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, Step
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -63,8 +63,8 @@ class Scrubber:
 
     def __init__(self, store: Store, directory: Path, interval_ns: int, on_damage: Callable[[], None]) -> None:
         self.history = History()
-        self.damages: dict[Position, Damage] = {}
-        self.position: Position | None = None
+        self.damages: dict[ScrubPosition, Damage] = {}
+        self.position: ScrubPosition | None = None
         """The place at which the current pass continues, or None between passes."""
         self.error = ""
         """Why the last step could not verify anything, or "" if it could."""
@@ -108,7 +108,7 @@ class Scrubber:
             await self.save()
         self._thread.shutdown(wait=False)
 
-    async def check(self, position: Position) -> Step:
+    async def check(self, position: ScrubPosition) -> Step:
         """Verify one step from `position`, and update `damages` and `error`."""
         count = 0
         state = self._store.state
@@ -131,7 +131,7 @@ class Scrubber:
         await self._record(position, step.damage)
         return step
 
-    async def _record(self, position: Position, damage: Damage | None) -> None:
+    async def _record(self, position: ScrubPosition, damage: Damage | None) -> None:
         known = set(self.damages)
         self.damages.pop(position, None)
         if damage is not None:
@@ -146,7 +146,7 @@ class Scrubber:
             await self.save()
 
     async def save(self) -> None:
-        def encode(position: Position) -> tuple[int, str, int]:
+        def encode(position: ScrubPosition) -> tuple[int, str, int]:
             return position.stage, position.key.hex(), position.last_seq
 
         damages = [(encode(position), damage.text) for position, damage in self.damages.items()]
@@ -154,7 +154,7 @@ class Scrubber:
         await asyncio.wrap_future(self._thread.submit(self._write, content, is_synced=bool(damages)))
 
     def _begin(self) -> None:
-        self.position, self.history.began_ns = Position(), now_ns()
+        self.position, self.history.began_ns = ScrubPosition(), now_ns()
 
     async def _wait(self, timeout_s: float | None) -> None:
         with suppress(TimeoutError):
@@ -184,15 +184,15 @@ class Scrubber:
         logger.log(level, "scrub finished: findings=%d", history.found)
         await self.save()
 
-    def _step(self, position: Position) -> Step | None:
+    def _step(self, position: ScrubPosition) -> Step | None:
         began_s = time.perf_counter()
         step = self._store.scrub(position)
         self._busy_s = time.perf_counter() - began_s
         return step
 
     def _load(self) -> None:
-        def decode(stage: int, key: str, last_seq: int) -> Position:
-            return Position(stage, bytes.fromhex(key), last_seq)
+        def decode(stage: int, key: str, last_seq: int) -> ScrubPosition:
+            return ScrubPosition(stage, bytes.fromhex(key), last_seq)
 
         try:
             history, position, damages = json.loads(records.unseal(b"", self._path.read_bytes(), str(self._path)))

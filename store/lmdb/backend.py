@@ -20,7 +20,7 @@ from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.load import load
-from store.lmdb.scrub import Position, Step, scrub_step
+from store.lmdb.scrub import ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
 from store.lmdb.transaction import Patch, write, write_patch
 from store.machine.state import State
@@ -240,7 +240,7 @@ class LmdbBackend(LmdbReader):
                 self._archiver.begin()  # it finds the files that it has written, as after a crash
         return write(environment, batch, self._archiver, has_bad_page=True)
 
-    def scrub(self, position: Position) -> Step | None:
+    def scrub(self, position: ScrubPosition) -> Step | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""
         if (shared := self._at_path) is None:
             return None

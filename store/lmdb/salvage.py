@@ -1,4 +1,4 @@
-"""Copies the readable records of a data file that LMDB cannot use into a new file, for `store.lmdb.repair` (O556).
+"""Copies the readable records of a data file that LMDB cannot use into a new file, for a repair (O556).
 
 LMDB keeps its last two commits. The older one is used if the newer one has lost its list of databases or a record that
 describes the whole store. The caller then applies the missing entries from the journal.

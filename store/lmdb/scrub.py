@@ -36,7 +36,7 @@ ACCOUNTING: Final = len(_TREES)
 _DAMAGE_CODES: Final = (errno.EIO, errno.ENOENT, errno.EBADMSG)
 
 
-class Position(NamedTuple):
+class ScrubPosition(NamedTuple):
     """The place at which a step begins: a database, or `ACCOUNTING`, and a key in it."""
 
     stage: int = 0
@@ -45,7 +45,7 @@ class Position(NamedTuple):
     """The end of the key's channel when the pass reached it, or 0. The pass stops there, or it might never catch up."""
 
     @classmethod
-    def of_message(cls, channel_id: int, seq: int, last_seq: int = 0) -> "Position":
+    def of_message(cls, channel_id: int, seq: int, last_seq: int = 0) -> "ScrubPosition":
         return cls(_TREES.index(layout.MESSAGES), layout.MESSAGE_KEY.pack(channel_id, seq), last_seq)
 
 
@@ -53,7 +53,7 @@ class Position(NamedTuple):
 class Damage:
     """Damage that a step from `position` finds again. Unless `seqs` is empty, replacing those messages repairs it."""
 
-    position: Position
+    position: ScrubPosition
     text: str
     channel_id: int = 0
     seqs: range = range(0)
@@ -62,14 +62,14 @@ class Damage:
 class Step(NamedTuple):
     """The result of a step, which ends at the first damage. A pass is over when `following` is beyond `ACCOUNTING`."""
 
-    following: Position
+    following: ScrubPosition
     damage: Damage | None = None
     read_bytes: int = 0
 
 
-def scrub_step(environment: Environment, position: Position) -> Step:
+def scrub_step(environment: Environment, position: ScrubPosition) -> Step:
     """Verify the next records. Blocks, and raises StoreError or OSError."""
-    path, next_stage = environment.data_path, Position(position.stage + 1)
+    path, next_stage = environment.data_path, ScrubPosition(position.stage + 1)
     try:
         with translate_errors(path), FileIO(open_file(Path(path), os.O_RDONLY)) as file, environment.view() as view:
             try:
@@ -103,17 +103,17 @@ def _check_accounting(path: Path) -> None:
             raise
 
 
-def _check_records(environment: Environment, pages: Pages, position: Position) -> Step:
+def _check_records(environment: Environment, pages: Pages, position: ScrubPosition) -> Step:
     name = _TREES[position.stage]
     for count, node in enumerate(pages.nodes(name, position.key)):
         if node.key > position.key and (count >= STEP_RECORDS or pages.read_bytes >= STEP_BYTES):
-            return Step(Position(position.stage, node.key))
+            return Step(ScrubPosition(position.stage, node.key))
         if name != FREE_LIST:
             records.unseal(node.key, pages.value(node), environment.data_path)
-    return Step(Position(position.stage + 1))
+    return Step(ScrubPosition(position.stage + 1))
 
 
-def _check_blocks(environment: Environment, pages: Pages, position: Position) -> Step:
+def _check_blocks(environment: Environment, pages: Pages, position: ScrubPosition) -> Step:
     """Verify blocks, and that they hold each message that the channels' records promise exactly once."""
     path = environment.data_path
     start = layout.MESSAGE_KEY.unpack(position.key) if position.key else placement.START
@@ -128,8 +128,8 @@ def _check_blocks(environment: Environment, pages: Pages, position: Position) ->
             last_seqs[channel_id] = 0 if (channel := _channel(pages, path, channel_id)) is None else channel.last_seq
         if place > start and (count >= STEP_RECORDS or pages.read_bytes >= STEP_BYTES):
             if 0 < last_seqs[channel_id] < seq:
-                return Step(Position.of_message(channel_id + 1, 0))
-            return Step(Position.of_message(channel_id, seq, last_seqs[channel_id]))
+                return Step(ScrubPosition.of_message(channel_id + 1, 0))
+            return Step(ScrubPosition.of_message(channel_id, seq, last_seqs[channel_id]))
         value = pages.value(node)
         try:
             stored.verify(node.key, value, environment.keyring)
@@ -139,7 +139,7 @@ def _check_blocks(environment: Environment, pages: Pages, position: Position) ->
                 return step
         else:
             end = placement.span(node.key, value).end
-    return _find_missing(pages, path, max(start, end), placement.END) or Step(Position(position.stage + 1))
+    return _find_missing(pages, path, max(start, end), placement.END) or Step(ScrubPosition(position.stage + 1))
 
 
 def _channel(pages: Pages, path: str, channel_id: int) -> Channel | None:
@@ -156,7 +156,7 @@ def _find_missing(pages: Pages, path: str, start: placement.Place, end: placemen
         if channel_id > end[0]:
             break
         if count > STEP_RECORDS:
-            return Step(Position.of_message(channel_id, 0))
+            return Step(ScrubPosition.of_message(channel_id, 0))
         channel = records.decode_channel(channel_id, records.unseal(node.key, pages.value(node), path))
         seqs = placement.retained(channel, start, end)
         if seqs:
@@ -177,5 +177,5 @@ def _damaged_block(pages: Pages, path: str, key: bytes, error: CorruptionError) 
 def _damaged_messages(channel_id: int, channel: Channel | None, seqs: range, reason: str) -> Step:
     name = channel_id if channel is None else f'"{channel.name}"'
     text = f"messages {seqs[0]} to {seqs[-1]} of channel {name} are {reason}"
-    damage = Damage(Position.of_message(channel_id, seqs.start), text, channel_id, seqs)
-    return Step(Position.of_message(channel_id, seqs.stop), damage)
+    damage = Damage(ScrubPosition.of_message(channel_id, seqs.start), text, channel_id, seqs)
+    return Step(ScrubPosition.of_message(channel_id, seqs.stop), damage)

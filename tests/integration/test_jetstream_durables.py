@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.consumer_plans import Position, start_settings
+from server.extensions.jetstream.consumer_plans import DurablePosition, start_settings
 from server.extensions.jetstream.consumers import BATCH_MAX, create_consumer
 from server.extensions.jetstream.reading import sequence_of
 from server.nats.dial import Security
@@ -384,7 +384,9 @@ async def test_move_that_is_interrupted_after_any_request_is_completed_by_the_ne
     for count in range(1, 100):
         await scene.api("CONSUMER.DELETE", "d")
         with pytest.raises(CrashError):
-            await create_consumer(Crashing(scene.jetstream.link, count), scene.stream, config, Position(2, ((3, 4),)))
+            await create_consumer(
+                Crashing(scene.jetstream.link, count), scene.stream, config, DurablePosition(2, ((3, 4),))
+            )
         moved = await scene.moved(*words)
         assert await scene.drain("d") == [2, 5]
         if moved.get("existed"):
@@ -404,7 +406,7 @@ class Slow(JetStream):
 async def test_move_slower_than_the_ack_wait_repeats_no_message_and_uses_no_attempt(scene: Scene) -> None:
     """O742."""
     await scene.publish(4)
-    position = Position(1, ((2, 4),))
+    position = DurablePosition(1, ((2, 4),))
     config = start_settings("d", position) | {"ack_wait": S // 100, "max_deliver": 2, "metadata": {}}
     await create_consumer(Slow(scene.jetstream.link), scene.stream, config, position)
     assert await scene.drain("d") == [1]

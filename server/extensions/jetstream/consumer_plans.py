@@ -64,14 +64,14 @@ class Origin:
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class DurablePosition:
     """What a durable has acknowledged: every sequence below `first`, and the ranges `acked` above it."""
 
     first: int
     acked: tuple[tuple[int, int], ...] = ()
 
     @classmethod
-    def of(cls, durable: Subscription | Group, offset: int) -> "Position":
+    def of(cls, durable: Subscription | Group, offset: int) -> "DurablePosition":
         """Return the position of a durable in a stream whose sequences exceed the channel's by `offset`."""
         if isinstance(durable, Group):
             floor, held = durable.holders.floor, durable.holders.held()
@@ -89,11 +89,15 @@ class Position:
         ranges = b"".join(b"%d-%d," % span for span in self.acked)
         return f"{self.first}+{hashlib.sha256(ranges).hexdigest()[:16]}" if ranges else str(self.first)
 
-    def starting_at(self, seq: int) -> "Position":
+    def starting_at(self, seq: int) -> "DurablePosition":
         """Return this position without the sequences below `seq`."""
         first = max(self.first, seq)
         acked = tuple(span for span in self.acked if span[1] >= first)
-        return Position(acked[0][1] + 1, acked[1:]) if acked and acked[0][0] <= first else Position(first, acked)
+        return (
+            DurablePosition(acked[0][1] + 1, acked[1:])
+            if acked and acked[0][0] <= first
+            else DurablePosition(first, acked)
+        )
 
     def unacked_before(self, seq: int) -> int:
         acked = sum(min(last + 1, seq) - first for first, last in self.acked if first < seq)
@@ -115,7 +119,9 @@ def next_of(found: dict[str, Any]) -> int:
     return int(max(found["config"].get("opt_start_seq", 1), found["ack_floor"]["stream_seq"] + 1))
 
 
-def choose(origin: Origin, position: Position, wanted: str | None, existing: Consumers) -> tuple[str, bool, list[str]]:
+def choose(
+    origin: Origin, position: DurablePosition, wanted: str | None, existing: Consumers
+) -> tuple[str, bool, list[str]]:
     """Choose the consumer for a durable, given the name that the operator `wanted` and the stream's consumers.
 
     Returns its name, whether it is already finished, and the consumers that interrupted moves of the durable left
@@ -151,12 +157,12 @@ def outdated(name: str, reason: str) -> ServerError:
     )
 
 
-def finished_metadata(origin: Origin, durable_id: int, position: Position) -> dict[str, str]:
+def finished_metadata(origin: Origin, durable_id: int, position: DurablePosition) -> dict[str, str]:
     identity = {f"stan_{key}": value for key, value in asdict(origin).items()}
     return identity | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
 
 
-def start_settings(name: str, position: Position) -> Config:
+def start_settings(name: str, position: DurablePosition) -> Config:
     """Return the settings of a durable consumer that starts at the first unacknowledged message of `position`."""
     start = {"deliver_policy": "by_start_sequence", "opt_start_seq": position.first}
     return {"durable_name": name, "ack_policy": "explicit", **start}

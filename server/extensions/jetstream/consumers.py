@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from server.config.units import quote
 from server.extensions.jetstream.api import POLL_INTERVAL_S, REQUEST_TIMEOUT_S, JetStream, JetStreamError, stream_info
-from server.extensions.jetstream.consumer_plans import STATE, Config, Consumers, Position, metadata_of
+from server.extensions.jetstream.consumer_plans import STATE, Config, Consumers, DurablePosition, metadata_of
 from server.extensions.jetstream.reading import numbers_of, sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
@@ -50,7 +50,7 @@ async def list_consumers(jetstream: JetStream, stream: str) -> Consumers:
             return found
 
 
-async def create_consumer(jetstream: JetStream, stream: str, config: Config, position: Position) -> None:
+async def create_consumer(jetstream: JetStream, stream: str, config: Config, position: DurablePosition) -> None:
     """Create a consumer with `config` that delivers what is unacknowledged at `position`. Raises JetStreamError.
 
     The stream must have reached `position.last_acked`. JetStream refuses the creation if the name is taken.
@@ -71,7 +71,7 @@ class _Creation:
     this server, which controls the flow by adjusting `max_ack_pending`.
     """
 
-    def __init__(self, jetstream: JetStream, stream: str, config: Config, position: Position) -> None:
+    def __init__(self, jetstream: JetStream, stream: str, config: Config, position: DurablePosition) -> None:
         self._jetstream, self._stream, self._final, self._position = jetstream, stream, config, position
         self._name: str = config["durable_name"]
         self._is_push = "deliver_subject" in config

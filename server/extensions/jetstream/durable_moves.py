@@ -15,7 +15,7 @@ from server.config.units import quote
 from server.errors import RequestError, ServerError
 from server.extensions.jetstream import consumer_plans
 from server.extensions.jetstream.api import stream_info
-from server.extensions.jetstream.consumer_plans import Config, Consumers, Origin, Position, metadata_of, next_of
+from server.extensions.jetstream.consumer_plans import Config, Consumers, DurablePosition, Origin, metadata_of, next_of
 from server.extensions.jetstream.consumers import create_consumer, list_consumers
 from server.extensions.jetstream.mirrors import Mirrors
 from server.protocol.data_api import InvalidValueError
@@ -50,7 +50,7 @@ class Move:
             return await self._find_moved()
         # If a purge overtakes the new consumer, that is replaced, but only once: limits may remove messages constantly.
         for is_final in (False, True):
-            position = Position.of(self._durable(), 0).starting_at(self._channel.first_seq)
+            position = DurablePosition.of(self._durable(), 0).starting_at(self._channel.first_seq)
             await self._mirror.wait_for_sequence(position.last_acked)  # JetStream may lower a start beyond its end
             offset = self._mirror.offset
             plan = await self._provide_consumer(position.first, dry_run=False)
@@ -102,7 +102,7 @@ class Move:
         stream_first: int = (await stream_info(self._jetstream, stream))["state"]["first_seq"]
         durable = self._durable()
         origin = Origin.of(port.options.cluster_id, request.channel, durable)
-        whole = Position.of(durable, mirror.offset)
+        whole = DurablePosition.of(durable, mirror.offset)
         name, existed, leftovers = consumer_plans.choose(origin, whole, request.consumer, consumers)
         position = whole.starting_at(max(first + mirror.offset, stream_first))
         stored = whole.starting_at(self._channel.first_seq + mirror.offset)
@@ -119,7 +119,7 @@ class Move:
             config, notes, next_seq, pending = found["config"], [], next_of(found), found["num_ack_pending"]
             if whole.starting_at(max(next_seq, stream_first)).first < position.first:
                 raise consumer_plans.outdated(name, "it would deliver messages that the channel has removed")
-        elif (unacked := Position.of(durable, 0).starting_at(first).first) < mirror.start:
+        elif (unacked := DurablePosition.of(durable, 0).starting_at(first).first) < mirror.start:
             raise ServerError(
                 f"the stream matches the channel only from message {mirror.start} on, but the durable has yet to"
                 f" acknowledge message {unacked}: let its application catch up first"
@@ -181,6 +181,8 @@ class Move:
         return durable
 
 
-def _usage(durable: Durable) -> tuple[Position, int]:
+def _usage(durable: Durable) -> tuple[DurablePosition, int]:
     """Return a durable's position in its channel, and the time at which it went offline."""
-    return Position.of(durable, 0), (durable.last_member if isinstance(durable, Group) else durable).offline_since_ns
+    return DurablePosition.of(durable, 0), (
+        durable.last_member if isinstance(durable, Group) else durable
+    ).offline_since_ns

@@ -60,7 +60,7 @@ class StreamState:
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class SourcePosition:
     """How far a stream has been copied into a channel. It is committed together with the messages."""
 
     stream: str
@@ -92,19 +92,19 @@ class Position:
         return b"".join((fixed, *(_RANGE.pack(*span) for span in self.losses.ranges), self.stream.encode()))
 
 
-def decode(record: bytes) -> Position:
+def decode(record: bytes) -> SourcePosition:
     seq, time_ns, passed, highest, newest, holes, holes_to, copied_to, lost, is_exact, count = _FIXED.unpack_from(
         record
     )
     end = _FIXED.size + count * _RANGE.size
     stream, losses = record[end:].decode(), Losses(lost, tuple(_RANGE.iter_unpack(record[_FIXED.size : end])))
-    return Position(stream, (seq, time_ns), passed, highest, newest, is_exact, holes, holes_to, losses, copied_to)
+    return SourcePosition(stream, (seq, time_ns), passed, highest, newest, is_exact, holes, holes_to, losses, copied_to)
 
 
-def position_in(values: Mapping[str, bytes], stream: str) -> Position:
+def position_in(values: Mapping[str, bytes], stream: str) -> SourcePosition:
     """Return the position in a channel's extension state if `stream` was its last source, or else an empty one."""
     record = values.get(POSITION_KEY)
-    return position if record and (position := decode(record)).stream == stream else Position(stream)
+    return position if record and (position := decode(record)).stream == stream else SourcePosition(stream)
 
 
 def anchor_of(message: StreamMessage | None) -> Anchor:
@@ -114,17 +114,19 @@ def anchor_of(message: StreamMessage | None) -> Anchor:
 # ---- finding the place
 
 
-def beginning(stream: str, state: StreamState) -> Position:
+def beginning(stream: str, state: StreamState) -> SourcePosition:
     """Return the position of a source that is new to a stream. Messages removed before now do not count as lost."""
-    return Position(stream, passed=state.removed_to, newest_ns=state.created_ns, holes=state.holes, holes_to=state.last)
+    return SourcePosition(
+        stream, passed=state.removed_to, newest_ns=state.created_ns, holes=state.holes, holes_to=state.last
+    )
 
 
-def is_renumbered(position: Position, state: StreamState, new: Anchor) -> bool:
+def is_renumbered(position: SourcePosition, state: StreamState, new: Anchor) -> bool:
     """Return whether the stream lost its newest messages or was recreated. `new` is a new message, or NO_ANCHOR."""
     return state.last < position.passed or 0 < new[0] <= position.passed
 
 
-def is_recreated(position: Position, state: StreamState, last_old: Anchor, first_new: Anchor) -> bool:
+def is_recreated(position: SourcePosition, state: StreamState, last_old: Anchor, first_new: Anchor) -> bool:
     """Return whether a stream that lacks the anchor is another one than that in which `position` was reached."""
     if last_old != NO_ANCHOR or state.created_ns <= position.newest_ns:
         return False
@@ -132,7 +134,7 @@ def is_recreated(position: Position, state: StreamState, last_old: Anchor, first
     return is_renumbered(position, state, first_new) or (state.is_created_exact and not was_written_earlier)
 
 
-def relocated(position: Position, state: StreamState, last_old: Anchor, first_new: Anchor) -> Position:
+def relocated(position: SourcePosition, state: StreamState, last_old: Anchor, first_new: Anchor) -> SourcePosition:
     """Return the position in a stream that lacks the anchor, given its last old and its first new message, if any."""
     found = replace(position, anchor=last_old, is_exact=False)
     if not is_renumbered(position, state, first_new):
@@ -153,7 +155,7 @@ def relocated(position: Position, state: StreamState, last_old: Anchor, first_ne
 class Step:
     """The messages to append to the channel, and the position to commit with them."""
 
-    position: Position
+    position: SourcePosition
     payloads: list[bytes] = field(default_factory=list)
     removed: list[tuple[int, int]] = field(default_factory=list)
     """The ranges of sequences that were removed from the stream before they could be read."""
@@ -173,7 +175,10 @@ class Step:
 
 
 def take(
-    position: Position, messages: Sequence[StreamMessage], max_bytes: int, is_mirrored: Callable[[StreamMessage], bool]
+    position: SourcePosition,
+    messages: Sequence[StreamMessage],
+    max_bytes: int,
+    is_mirrored: Callable[[StreamMessage], bool],
 ) -> Step:
     """Return which of the stream's next `messages` to append to the channel, and the position after them.
 

@@ -18,7 +18,7 @@ from typing import Final
 from server.broker.loading import read_loaded
 from server.extensions.jetstream.api import JetStreamError, time_ns
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
-from server.extensions.jetstream.position import Position, decode
+from server.extensions.jetstream.position import SourcePosition, decode
 from server.extensions.jetstream.reading import open_consumer, read_batches
 from server.extensions.jetstream.resume import CLOCK_SLACK_NS
 from server.extensions.jetstream.reversal import is_mirrored_from
@@ -49,7 +49,7 @@ def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[Store
     return [StoredMessage.FromString(data) for seq in sequences if (data := stored_message(port.store, channel, seq))]
 
 
-async def read(shared: Shared, name: str, info: Info, last_error: str) -> Position | None:
+async def read(shared: Shared, name: str, info: Info, last_error: str) -> SourcePosition | None:
     """Return the position that an earlier release left for channel `name`, or None. Raises JetStreamError.
 
     `last_error` is the source's previous error. If it asked the operator for a sequence, no search is repeated.
@@ -59,8 +59,12 @@ async def read(shared: Shared, name: str, info: Info, last_error: str) -> Positi
     clock_lead_ns = max(time_ns(info["ts"]) - port.shell.wall_ns(), 0)  # never too high, which could skip messages
     copied_to = 0 if target is None else target.last_seq
 
-    def after(seq: int) -> Position | None:
-        return Position(stream, passed=seq, highest=seq, newest_ns=state.last_ns, copied_to=copied_to) if seq else None
+    def after(seq: int) -> SourcePosition | None:
+        return (
+            SourcePosition(stream, passed=seq, highest=seq, newest_ns=state.last_ns, copied_to=copied_to)
+            if seq
+            else None
+        )
 
     if channel is None or not channel.last_seq:
         if last_error.startswith(_UNKNOWN):  # the search is expensive, and would have the same result
@@ -75,7 +79,7 @@ async def read(shared: Shared, name: str, info: Info, last_error: str) -> Positi
     return await _convert(shared, channel, info, channel.last_timestamp_ns + clock_lead_ns)
 
 
-async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int) -> Position:
+async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int) -> SourcePosition:
     """Return the position that an earlier release stored in the internal `channel`, last written at `written_ns`.
 
     Releases before 0.4.0 stored only a sequence, which is trusted if the stream appears unchanged. Otherwise messages
@@ -92,9 +96,11 @@ async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int
             "continuing with the messages that are newer than the last copy", name, stream,
         )  # fmt: skip
         highest = state.removed_to + state.holes + copied_to
-        return Position(stream, passed=state.removed_to, highest=highest, newest_ns=written_ns, copied_to=copied_to)
+        return SourcePosition(
+            stream, passed=state.removed_to, highest=highest, newest_ns=written_ns, copied_to=copied_to
+        )
     (former, _, created), sequence = stored[-1].reply.decode().rpartition(" "), int(stored[-1].data)
-    position = Position(former, passed=sequence, highest=sequence, newest_ns=written_ns, copied_to=copied_to)
+    position = SourcePosition(former, passed=sequence, highest=sequence, newest_ns=written_ns, copied_to=copied_to)
     if former != stream or state.last < sequence:
         return position
     async with await open_consumer(shared.jetstream, stream, sequence) as consumer:

@@ -18,7 +18,7 @@ from server.extensions.jetstream.api import JetStream, stream_info
 from server.extensions.jetstream.binding import CHECKPOINT_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import stamp_of
 from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
-from server.extensions.jetstream.position import Position, position_in
+from server.extensions.jetstream.position import SourcePosition, position_in
 from server.extensions.jetstream.reading import StreamMessage, probe
 from server.extensions.jetstream.resume import ChannelView, resume
 from server.extensions.jetstream.runner import Shared
@@ -70,7 +70,7 @@ class Reversal:
         await self._commit(binding.ended(end, last))
         return True
 
-    async def check_end(self, info: Info, position: Position) -> None:
+    async def check_end(self, info: Info, position: SourcePosition) -> None:
         """Record the mirrored messages after `position` that JetStream has lost since the mirror ended."""
         binding = binding_of(self.channel) or Binding()
         end = binding.mirrored_to(self.stream)
@@ -210,7 +210,7 @@ async def past_copies(jetstream: JetStream, info: Info, channel: Channel, bindin
 def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
     remove = f"remove its last message (nats stream rmm {stream} {seq}), and mirroring will continue after it"
     remedy = f"Stop that publisher and {remove}"
-    if position_in(channel.extension_state, stream) != Position(stream):
+    if position_in(channel.extension_state, stream) != SourcePosition(stream):
         remedy = (
             f'Stop that publisher, run the source "{channel.name}={stream}" until its lag is 0, and then mirror again. '
             f"Only if nobody needs it, {remove}"

@@ -31,7 +31,15 @@ from server.extensions.jetstream.binding import (
 )
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.mirror_pb2 import Recreations
-from server.extensions.jetstream.position import NO_ANCHOR, POSITION_KEY, Position, Step, StreamState, anchor_of, decode
+from server.extensions.jetstream.position import (
+    NO_ANCHOR,
+    POSITION_KEY,
+    SourcePosition,
+    Step,
+    StreamState,
+    anchor_of,
+    decode,
+)
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
 from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
@@ -65,7 +73,7 @@ class Source(Runner):
     def __init__(self, shared: Shared, name: str, stream: str, new_mirror: Callable[[Channel, str], Mirror]) -> None:
         super().__init__(shared, name)
         self.stream, self._new_mirror = stream, new_mirror
-        self._position: Position | None = None
+        self._position: SourcePosition | None = None
         """The committed position as this source last read or wrote it. Only a channel move changes it otherwise."""
         self._seen: StreamState | None = None
         """The stream's state at the last check."""
@@ -87,7 +95,7 @@ class Source(Runner):
         return f'stream "{self.stream}" to channel "{self.name}"'
 
     def copy_status(self) -> CopyStatus:
-        passed, lag = (self._stored_position() or Position(self.stream)).passed, None
+        passed, lag = (self._stored_position() or SourcePosition(self.stream)).passed, None
         if self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
         progress = {"direction": "from", "last_sequence": passed, "lag": lag, "trouble": self.trouble}
@@ -168,7 +176,7 @@ class Source(Runner):
                 'source is detached: use "limits"', self.stream, self.name,
             )  # fmt: skip
 
-    async def _end_mirror(self, info: Info, before: Position | None) -> Info:
+    async def _end_mirror(self, info: Info, before: SourcePosition | None) -> Info:
         """End the mirror if this source has just replaced one, and return the stream's current config and state."""
         remains = remains_of(values_of(self._port.state, self.name))
         if (found := await checked(self._jetstream, info, remains)) != remains:
@@ -189,7 +197,7 @@ class Source(Runner):
                 await streams.claim(self._jetstream, info, self._port.options.cluster_id, releases_limits=True)
         return info
 
-    async def _place(self, before: Position | None, state: StreamState) -> Position:
+    async def _place(self, before: SourcePosition | None, state: StreamState) -> SourcePosition:
         first, end = positions.beginning(self.stream, state), self._binding().mirrored_to(self.stream)
         if end is None or (before and (before.stream != self.stream or before.passed >= end)):
             return await self._locate(before or first, state)
@@ -197,7 +205,7 @@ class Source(Runner):
         found = await self._locate(before or replace(first, passed=0), state)
         return replace(found, passed=max(found.passed, min(end, state.removed_to)))
 
-    async def _locate(self, position: Position, state: StreamState) -> Position:
+    async def _locate(self, position: SourcePosition, state: StreamState) -> SourcePosition:
         """Return `position` if the stream has its anchor, and otherwise the position before the first new message."""
         stream, anchor = self.stream, await stream_view.anchor_in(self._jetstream, self.stream, state, position.anchor)
         if NO_ANCHOR != anchor == position.anchor and state.last >= position.passed:
@@ -228,7 +236,7 @@ class Source(Runner):
             )  # fmt: skip
         return found
 
-    async def _change_stream(self, former: Position, state: StreamState) -> Position:
+    async def _change_stream(self, former: SourcePosition, state: StreamState) -> SourcePosition:
         """Save `former`, the position in the previously configured stream, and return the position in the new one."""
         channel, record = self._channel, None
         if channel is not None and self._position is not None:
@@ -241,7 +249,7 @@ class Source(Runner):
         )  # fmt: skip
         return positions.beginning(self.stream, state) if record is None else decode(record)
 
-    def _is_mirrored(self, position: Position, message: StreamMessage) -> bool:
+    def _is_mirrored(self, position: SourcePosition, message: StreamMessage) -> bool:
         assert self._seen is not None
         store, channel = self._port.store, self._channel
         is_strict = position.highest > 0 or self._seen.owner not in ("", self._port.options.cluster_id)
@@ -286,7 +294,7 @@ class Source(Runner):
 
     # ---- the stored position
 
-    def _stored_position(self) -> Position | None:
+    def _stored_position(self) -> SourcePosition | None:
         record = values_of(self._port.state, self.name).get(POSITION_KEY)
         return None if record is None else decode(record)
 

@@ -11,7 +11,14 @@ from typing import Final
 
 from server.extensions.jetstream.api import JetStream, JetStreamError, if_found, time_ns
 from server.extensions.jetstream.frames import Stamp, stamp_of
-from server.extensions.jetstream.position import NO_ANCHOR, Anchor, Position, StreamState, anchor_of, is_renumbered
+from server.extensions.jetstream.position import (
+    NO_ANCHOR,
+    Anchor,
+    SourcePosition,
+    StreamState,
+    anchor_of,
+    is_renumbered,
+)
 from server.extensions.jetstream.reading import StreamMessage, probe, read_batches
 from server.extensions.jetstream.resume import StreamView
 from server.extensions.jetstream.runner import Shared
@@ -112,7 +119,7 @@ async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, ancho
     return found if found[0] == anchor[0] else NO_ANCHOR
 
 
-async def has_reused_sequences(jetstream: JetStream, position: Position, state: StreamState) -> bool:
+async def has_reused_sequences(jetstream: JetStream, position: SourcePosition, state: StreamState) -> bool:
     """Return whether the stream has lost its end or was recreated since a source was at `position`."""
     found = (state.last, state.last_ns)
     if found != position.anchor:  # an idle stream needs no probe

@@ -30,7 +30,7 @@ from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, wr
 from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
-from server.storage.repair import owner_of, read_trimmed
+from server.storage.repair_option import owner_of, read_trimmed
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring
@@ -40,8 +40,8 @@ from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, hol
 from store.files.temporary import TemporaryDirectory
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
-from store.lmdb.repair import repair_store
 from store.lmdb.salvage import read_chunks
+from store.lmdb.store_repair import repair_store
 from store.machine.tail import Block
 from store.store import Callbacks, Store, open_store
 

@@ -7,7 +7,7 @@ from server.broker.channels import Copier
 from server.broker.retention import holds, work_queues
 from server.extensions.jetstream import position_channel, streams
 from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.consumer_plans import Position
+from server.extensions.jetstream.consumer_plans import DurablePosition
 from server.extensions.jetstream.mirrors import Mirrors
 from tests.simulation.defects import DEFECTS, Defect
 
@@ -48,7 +48,7 @@ DEFECTS |= {
     ),
     "consumer_before_a_purge": Defect(
         "a consumer starts at its durable's last ack, although the channel has removed later messages",
-        lambda: [(Position, "starting_at", lambda position, _seq: position)],
+        lambda: [(DurablePosition, "starting_at", lambda position, _seq: position)],
         "durable_moves_after_a_purge",
         ("consumer",),
     ),

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raft.node import RaftNode
-from server.cluster.repair import RepairLink
+from server.cluster.repair_link import RepairLink
 from server.storage import crashes
 from store.errors import CorruptionError
 from store.lmdb import backend, layout, scrub, stored
@@ -108,7 +108,7 @@ DEFECTS["no_messages_for_peers"] = Defect(
 )
 DEFECTS["blocks_not_scrubbed"] = Defect(
     "a scrub skips the messages",
-    lambda: [(scrub, "_check_blocks", lambda _environment, _pages, at: scrub.Step(scrub.Position(at.stage + 1)))],
+    lambda: [(scrub, "_check_blocks", lambda _environment, _pages, at: scrub.Step(scrub.ScrubPosition(at.stage + 1)))],
     "aborts_with_damaged_messages",
     ("R19",),
 )

@@ -9,8 +9,8 @@ import pytest
 from raft.errors import CorruptionError
 from raft.journal.extent import Extent, read_extent
 from raft.journal.identity import read_identity
+from raft.journal.journal_repair import repair_identity, repair_journal
 from raft.journal.reader import read_journal
-from raft.journal.repair import repair_identity, repair_journal
 from raft.journal.writer import FileWriter
 from store.files.fence import Fence
 from tests.unit.raft.journal.journals import append, open_small, segments

@@ -11,8 +11,8 @@ from raft.journal import overlay
 from raft.journal.extent import read_extent, write_extent
 from raft.journal.files import open_journal
 from raft.journal.identity import read_identity, write_identity
+from raft.journal.journal_repair import repair_identity
 from raft.journal.reader import read_journal
-from raft.journal.repair import repair_identity
 from store.files.fence import NO_FENCE
 from tests.unit.raft.journal.journals import append, open_small, segments
 

@@ -1,4 +1,4 @@
-"""Covers raft/journal/repair.py: which entries of a damaged journal survive, and that the result is usable."""
+"""Covers raft/journal/journal_repair.py: which entries of a damaged journal survive, and that the result is usable."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from raft.errors import CorruptionError
 from raft.journal.files import JournalFiles
 from raft.journal.frame import FRAME_ALIGNMENT
+from raft.journal.journal_repair import repair_journal
 from raft.journal.log import BASE_COMMAND
 from raft.journal.reader import read_journal
-from raft.journal.repair import repair_journal
 from raft.journal.replay import Salvage
 from tests.unit.raft.journal.journals import INCARNATION, append, command, open_small, segments, write
 

@@ -4,8 +4,8 @@ import pytest
 
 from raft.errors import CorruptionError
 from raft.journal.files import open_journal
+from raft.journal.journal_repair import repair_journal
 from raft.journal.reader import read_last_index
-from raft.journal.repair import repair_journal
 from store.encryption.ciphers import Cipher
 from store.encryption.keyring import Keyring
 from tests.unit.raft.journal.journals import INCARNATION, append, segments, state

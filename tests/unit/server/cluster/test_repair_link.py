@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.cluster import repair
-from server.cluster.repair import RepairLink, is_block_of
+from server.cluster import repair_link
+from server.cluster.repair_link import RepairLink, is_block_of
 from server.cluster.subjects import RaftSubjects
 from store.entries import block, message
 from tests.unit.store.builders import SETUP, fill, log_entry, messages, opened
@@ -36,7 +36,7 @@ class Bus:
 @pytest.mark.parametrize("other", [{}, {"secret": b"x"}, {"genesis": b"x"}, {"members": "b"}, {"is_diverged": True}])
 async def test_only_members_with_one_history_and_secret_exchange_messages(other, monkeypatch):
     """O911: the block arrives in chunks that fit in max_payload."""
-    monkeypatch.setattr(repair, "TIMEOUT_S", 0)  # the bus delivers at once
+    monkeypatch.setattr(repair_link, "TIMEOUT_S", 0)  # the bus delivers at once
     with opened(None) as (store, _):
         store.apply([log_entry(1, SETUP)])
         fill(store, 20)

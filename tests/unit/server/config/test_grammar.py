@@ -20,7 +20,7 @@ from server.config.grammar import (
     parse_file,
     plain,
 )
-from server.config.lexer import GrammarError, Position
+from server.config.lexer import FilePosition, GrammarError
 from server.errors import ConfigError
 
 MIB = 1 << 20
@@ -227,8 +227,8 @@ def test_includes_merge_into_the_map_around_them() -> None:
         y="c: 9",
     )
     assert plain(parsed.root) == {"a": 2, "b": 5, "c": 9, "m": {"c": 9, "a": 2, "b": 3, "d": 4}, "e": 6}
-    assert parsed.root.key_positions["a"] == Position("/etc/x.conf", 1, 1)
-    assert parsed.root.entries["c"].position == Position("/etc/y.conf", 1, 4)
+    assert parsed.root.key_positions["a"] == FilePosition("/etc/x.conf", 1, 1)
+    assert parsed.root.entries["c"].position == FilePosition("/etc/y.conf", 1, 4)
 
 
 def test_an_included_file_without_values_is_warned_about() -> None:
@@ -395,7 +395,7 @@ def test_keys_that_are_referenced_are_marked_as_variables() -> None:
 
 def test_referenced_value_has_the_position_of_the_reference() -> None:
     root = parse("v: {x: 1}\n\na: $v").root
-    assert root.entries["a"].position == Position("/etc/f.conf", 3, 4)
+    assert root.entries["a"].position == FilePosition("/etc/f.conf", 3, 4)
     assert root.entries["a"].value is root.entries["v"].value
 
 
@@ -404,7 +404,7 @@ def test_each_use_of_a_variable_gets_its_own_copy() -> None:
     assert isinstance(tree, dict)
     assert tree["a"] == tree["v"]
     assert tree["a"] is not tree["v"]
-    assert plain(ConfigValue(5, Position("f", 1, 1))) == 5
+    assert plain(ConfigValue(5, FilePosition("f", 1, 1))) == 5
 
 
 LIMIT_OF_NESTING = f"more than {NESTING_MAX} levels of nested maps and arrays"

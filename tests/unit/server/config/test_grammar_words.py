@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from server.config.grammar import parse_file, plain
-from server.config.lexer import GrammarError, Position, Scalar, Scanner
+from server.config.lexer import FilePosition, GrammarError, Scalar, Scanner
 
 READ: list[tuple[str, Scalar]] = [
     ("0", 0),
@@ -111,7 +111,7 @@ def test_invalid_token_gives_its_position_and_the_message_of_the_original(word: 
     """O131 to O137."""
     with pytest.raises(GrammarError) as caught:
         Scanner("f", f"{word}\n").scalar(is_secret=False)
-    assert caught.value.position == Position("f", 1, column)
+    assert caught.value.position == FilePosition("f", 1, column)
     assert caught.value.reason == reason
     assert str(caught.value) == f"f:1:{column}: Parse error on line 1: '{reason}'"
 

@@ -27,7 +27,7 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitCluster, SetExtensionState
 from store.errors import CorruptionError
-from store.lmdb import layout, repair, salvage
+from store.lmdb import layout, salvage, store_repair
 from store.lmdb.check import check_file
 from store.lmdb.pages import DATABASE_RECORD
 from tests.unit.store.builders import START_NS, UNLIMITED, LogEntry, append, connect, log_entry, subscribe
@@ -249,8 +249,8 @@ def test_repair_without_disk_space_changes_nothing_and_can_be_repeated(node, cap
     node.overwrite(node.pages()[0][layout.MESSAGES])
     before = node.file.read_bytes()
     with monkeypatch.context() as patch:
-        patch.setattr(repair, "read_volume", lambda _: SimpleNamespace(free_bytes=1000))
-        with pytest.raises(repair.NoSpaceError, match="found 1000: enlarge the volume"):
+        patch.setattr(store_repair, "read_volume", lambda _: SimpleNamespace(free_bytes=1000))
+        with pytest.raises(store_repair.NoSpaceError, match="found 1000: enlarge the volume"):
             node.repair(caplog)
     assert node.file.read_bytes() == before
     node.file.with_name("compact.mdb").write_bytes(b"left by a crash")
@@ -260,6 +260,6 @@ def test_repair_without_disk_space_changes_nothing_and_can_be_repeated(node, cap
 def test_repair_that_was_interrupted_before_the_journal_can_be_repeated(node, caplog):
     """O556."""
     node.overwrite(node.pages()[0][b"main"])
-    repair.repair_store(node.file.parent, node.key())
+    store_repair.repair_store(node.file.parent, node.key())
     assert not node.repair(caplog)
     assert "searching the journal" in caplog.text

@@ -15,7 +15,7 @@ from server.errors import DataError
 from server.storage.damage_advice import with_advice
 from server.storage.location import ClusterRecord, write_record
 from server.storage.opening import open_data
-from server.storage.repair import MARKER_FILE, REPEATED_TEXT
+from server.storage.repair_option import MARKER_FILE, REPEATED_TEXT
 from store.encryption.key_file import KEY_FILE
 from store.entries.operations import CreateChannel
 from tests.unit.store.builders import SETUP, UNLIMITED, log_entry

@@ -6,7 +6,7 @@ import pytest
 
 from server.storage import scrubbing
 from server.storage.scrubbing import STATE_FILE, Scrubber, pause_after
-from store.lmdb.scrub import Position
+from store.lmdb.scrub import ScrubPosition
 from tests.unit.store.builders import SETUP, fill, opened
 from tests.unit.store.lmdb.test_scrub import SIZE, apply, damage_message
 
@@ -44,10 +44,13 @@ async def test_position_findings_and_schedule_survive_restarts(tmp_path, monkeyp
         damage_message(tmp_path / "store" / "data.mdb", 5)
         first = restart()
         first.request()
-        first.position = (await first.check(Position.of_message(1, 1))).following
+        first.position = (await first.check(ScrubPosition.of_message(1, 1))).following
         await first.close()
         second = restart()
-        assert (second.position, list(second.damages)) == (Position.of_message(1, 11), [Position.of_message(1, 1)])
+        assert (second.position, list(second.damages)) == (
+            ScrubPosition.of_message(1, 11),
+            [ScrubPosition.of_message(1, 1)],
+        )
         await run_until(second, lambda: second.history.finished_ns)
         assert (restart().history.found, restart().history.began_ns) == (1, first.history.began_ns)
         assert (restart().is_overdue, restart(0).is_overdue, restart(1).is_overdue) == (False, False, True)

@@ -14,8 +14,8 @@ from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from store.lmdb.check import check_file
 from store.lmdb.pages import Pages
-from store.lmdb.repair import repair_store
 from store.lmdb.salvage import Owner
+from store.lmdb.store_repair import repair_store
 from store.lmdb.transaction import Patch
 from store.machine import recounts
 from tests.unit.store.builders import START_NS, UNLIMITED, messages

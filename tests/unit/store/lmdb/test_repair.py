@@ -7,7 +7,7 @@ from store.entries.operations import CreateChannel, Expire, InitCluster, Limits,
 from store.errors import CorruptionError
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, open_handle
-from store.lmdb.repair import repair_store
+from store.lmdb.store_repair import repair_store
 from tests.unit.store.builders import START_NS, UNLIMITED, connect, fill, log_entry, messages, opened, subscribe
 
 PER_BLOCK = 100

@@ -14,7 +14,7 @@ from store.entries.operations import CreateChannel, Expire, Limits, SetExtension
 from store.errors import CorruptionError
 from store.lmdb import layout, scrub, stored
 from store.lmdb.check import check_file
-from store.lmdb.scrub import ACCOUNTING, Damage, Position
+from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition
 from store.lmdb.transaction import Patch
 from store.store import Store
 from tests.unit.store.builders import SETUP, UNLIMITED, append, connect, fill, log_entry, messages, opened
@@ -66,7 +66,7 @@ def damage_message(file: Path, seq: int) -> None:
 
 
 def findings(store: Store, between=lambda: None, last_stage=ACCOUNTING - 1) -> list[Damage]:
-    position, found = Position(), []
+    position, found = ScrubPosition(), []
     while position.stage <= last_stage:
         if (step := store.scrub(position)) is not None:
             position = step.following

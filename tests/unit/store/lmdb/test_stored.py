@@ -14,8 +14,8 @@ from store.lmdb.batch import collect
 from store.lmdb.check import check_file
 from store.lmdb.conversion import compact, convert, data_key_ids
 from store.lmdb.environment import StoreIdentity, open_environment, open_handle
-from store.lmdb.repair import repair_store
 from store.lmdb.snapshot import copy_environment, prepare_copy
+from store.lmdb.store_repair import repair_store
 from store.lmdb.transaction import write
 from tests.unit.store.builders import SETUP, Machine, message
 

@@ -11,8 +11,8 @@ from server.errors import ServerError
 from server.extensions.jetstream.consumer_plans import (
     FINISHED,
     STATE,
+    DurablePosition,
     Origin,
-    Position,
     choose,
     delivery_settings,
     finished_metadata,
@@ -22,7 +22,7 @@ from store.entries.holders import Holders
 from store.machine.state import FormerMember, Group
 
 ME = Origin("cluster", "orders", "billing", "main", "")
-HERE = Position(2, ((3, 3),))
+HERE = DurablePosition(2, ((3, 3),))
 UNIQUE = ME.consumer_names()[-1]
 S = 1_000_000_000
 
@@ -49,7 +49,7 @@ UNFINISHED = made(state="preparing")
         ({}, None, choice("main")),
         ({"main": made()}, None, choice("main", is_finished=True)),
         ({"main": UNFINISHED}, None, choice("main", leftovers=("main",))),
-        ({"main": made(position=Position(1), state="preparing")}, None, choice("main", leftovers=("main",))),
+        ({"main": made(position=DurablePosition(1), state="preparing")}, None, choice("main", leftovers=("main",))),
         ({"mine": UNFINISHED}, None, choice("main", leftovers=("mine",))),
         ({"main": OTHER}, None, choice(UNIQUE)),
         ({"main": OTHER | {STATE: "preparing"}}, None, choice(UNIQUE)),
@@ -57,15 +57,15 @@ UNFINISHED = made(state="preparing")
         ({"main": made(replace(ME, channel="other"))}, None, choice(UNIQUE)),
         ({UNIQUE: made()}, None, choice(UNIQUE, is_finished=True)),
         ({"main": {}, "mine": made()}, None, choice("mine", is_finished=True)),
-        ({"main": made(position=Position(1)), "mine": made()}, None, choice("mine", is_finished=True)),
-        ({"main": made(position=Position(1))}, "mine", choice("mine")),
+        ({"main": made(position=DurablePosition(1)), "mine": made()}, None, choice("mine", is_finished=True)),
+        ({"main": made(position=DurablePosition(1))}, "mine", choice("mine")),
         ({"main": {}}, "mine", choice("mine")),
         ({"main": {}}, None, f'"main" already exists, and does not record a durable.*such as "{UNIQUE}"'),
         ({"mine": {"_nats.level": "1"}}, "mine", '"mine" already exists'),
         ({"mine": OTHER}, "mine", '"mine" belongs to another durable'),
         ({"main": OTHER, UNIQUE: OTHER}, None, "belongs to another durable"),
-        ({"main": made(position=Position(2))}, None, "position has changed"),
-        ({"main": made(position=Position(2, ((4, 4),)))}, "main", "position has changed"),
+        ({"main": made(position=DurablePosition(2))}, None, "position has changed"),
+        ({"main": made(position=DurablePosition(2, ((4, 4),)))}, "main", "position has changed"),
     ],
 )
 def test_consumer_name_is_chosen_or_refused_according_to_the_existing_consumers(existing, wanted, expected):
@@ -101,7 +101,7 @@ def group(last=0, pending=(), **fields):
 
 @given(st.sets(st.integers(1, 12)), st.integers(0, 3), st.integers(1, 18))
 def test_position_is_the_set_of_unacknowledged_sequences(pending, offset, start):
-    position = Position.of(group(12, pending), offset).starting_at(start)
+    position = DurablePosition.of(group(12, pending), offset).starting_at(start)
     expected = [seq + offset for seq in (*sorted(pending), *range(13, 30)) if start <= seq + offset < 20]
     acked = {seq for first, last in position.acked for seq in range(first, last + 1)}
     assert [seq for seq in range(position.first, 20) if seq not in acked] == expected

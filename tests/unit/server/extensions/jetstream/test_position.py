@@ -8,7 +8,7 @@ from server.extensions.jetstream.api import time_ns
 from server.extensions.jetstream.position import (
     NO_ANCHOR,
     Anchor,
-    Position,
+    SourcePosition,
     StreamState,
     beginning,
     decode,
@@ -20,7 +20,7 @@ from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses
 from store.machine.extension_state import VALUE_MAX_BYTES
 
-AT_TEN = Position("S", (10, 110), passed=10, highest=10, newest_ns=110, is_exact=True)
+AT_TEN = SourcePosition("S", (10, 110), passed=10, highest=10, newest_ns=110, is_exact=True)
 """A source that has taken the messages 1 to 10, which JetStream stored at the times 101 to 110."""
 
 MARKER = b"NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\n\r\n"
@@ -114,7 +114,7 @@ def test_copying_from_a_stream_counts_gaps_and_oversized_messages_as_lost_but_no
 
 def test_a_marker_does_not_end_the_mirrored_messages() -> None:
     messages = [message(1, 0, b"", MARKER), message(2, headers=MIRRORED), message(3)]
-    assert take(Position("S"), messages, 9, is_mirrored).payloads == [b"3"]
+    assert take(SourcePosition("S"), messages, 9, is_mirrored).payloads == [b"3"]
 
 
 def test_gaps_that_a_stream_had_before_copying_started_do_not_count_as_lost_messages() -> None:
@@ -126,7 +126,7 @@ def test_gaps_that_a_stream_had_before_copying_started_do_not_count_as_lost_mess
 
 def test_the_largest_record_fits() -> None:
     losses = Losses(2**62, ((2**61, 2**62),) * SHOWN_RANGES_MAX)
-    position = Position("é" * 127, (1, 2), 3, 4, 5, is_exact=True, holes=6, holes_to=7, losses=losses)
+    position = SourcePosition("é" * 127, (1, 2), 3, 4, 5, is_exact=True, holes=6, holes_to=7, losses=losses)
     assert decode(position.encode()) == position
     assert len(position.encode()) <= VALUE_MAX_BYTES
 

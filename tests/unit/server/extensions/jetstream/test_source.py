@@ -8,7 +8,7 @@ import pytest
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel
 from server.extensions.jetstream.binding import BINDING_KEY, Binding
-from server.extensions.jetstream.position import Position, take
+from server.extensions.jetstream.position import SourcePosition, take
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.reversal import is_mirrored_from
 from server.extensions.jetstream.runner import Shared
@@ -43,7 +43,7 @@ def test_position_of_a_jetstream_source_is_read_from_the_internal_channel_of_ear
     record, even if an abbreviated record follows it.
     """
     leader, port = parts
-    ours = Position("S", (7, 77), passed=8, highest=7, newest_ns=77, is_exact=True)
+    ours = SourcePosition("S", (7, 77), passed=8, highest=7, newest_ns=77, is_exact=True)
     port.append(POSITIONS, "", ours.encode())
     port.append(POSITIONS, "S CREATED", b"8")
     leader.loop.run()
@@ -93,7 +93,7 @@ def test_copying_from_a_stream_skips_only_the_messages_that_were_mirrored_from_t
 
     def copied(*messages: StreamMessage) -> list[bytes]:
         is_mirrored = partial(is_mirrored_from, port.store, channel, "S", needs_binding=False)
-        return take(Position("S", passed=messages[0].sequence - 1), messages, 9, is_mirrored).payloads
+        return take(SourcePosition("S", passed=messages[0].sequence - 1), messages, 9, is_mirrored).payloads
 
     own = mirrored(3, channel.last_timestamp_ns)
     assert copied(StreamMessage(4, 1, b"foo", b"", b"foreign"), own) == [b"foreign"]
@@ -109,7 +109,7 @@ def test_copying_from_a_stream_skips_only_the_messages_that_were_mirrored_from_t
 def test_a_placeholder_is_a_loss() -> None:
     """O732."""
     placeholder = StreamMessage(1, 1, b"foo", b"NATS/1.0\r\nStan-Sequence: 1\r\nStan-Lost: true\r\n\r\n", b"")
-    step = take(Position("S"), [placeholder], 9, lambda _: False)
+    step = take(SourcePosition("S"), [placeholder], 9, lambda _: False)
     assert (step.payloads, step.position.losses.ranges) == ([], ((1, 1),))
 
 

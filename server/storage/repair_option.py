@@ -13,8 +13,8 @@ from typing import Final
 import raft.errors
 from raft.journal.files import open_journal
 from raft.journal.identity import JournalIdentity, read_identity
+from raft.journal.journal_repair import repair_identity, repair_journal
 from raft.journal.reader import read_journal
-from raft.journal.repair import repair_identity, repair_journal
 from raft.journal.replay import ReplayedLog, Salvage
 from raft.journal.sealing import EntryCipher
 from raft.membership import GENESIS_BYTES, Configuration, Member
@@ -27,8 +27,8 @@ from store.errors import CorruptionError
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 from store.lmdb.environment import StoreIdentity, read_store_identity
-from store.lmdb.repair import NoSpaceError, repair_store
 from store.lmdb.salvage import Owner
+from store.lmdb.store_repair import NoSpaceError, repair_store
 
 logger = logging.getLogger(__name__)
 
