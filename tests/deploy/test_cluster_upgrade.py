@@ -146,7 +146,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", "8c19e3f"], indirect=True)  # a lower feature level, and the last release
+@pytest.mark.parametrize("former", ["1a748bf", "fd849eb"], indirect=True)  # a lower feature level, and the last release
 def test_rolling_upgrade_and_downgrade_lose_no_message(former: Release, tmp_path: Path) -> None:
     """O690, O693: order is preserved, and duplicates are marked as redelivered.
 

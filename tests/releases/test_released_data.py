@@ -3,7 +3,7 @@
 `<commit>/*.tar.xz` holds the files that servers of that release left when they were killed after the same workload.
 `expected.json` describes the workload: the stored sequences (`orders`: the last one, `odd`: sizes, `limited`: first and
 last), the sequences that the durable `billing` and the queue group `crew` acknowledged, and the messages that the queue
-members received first. The tests of the `jetstream` and `queue` archives describe their own workloads.
+members received first. The tests of the other archives describe their own workloads.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from tests.support.three_nodes import BAD_LINE, PATIENT, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
-*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f")
+*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f", "fd849eb")
 RELEASES = [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), NEWEST]
 
 each_release = pytest.mark.parametrize("release", RELEASES)
@@ -175,7 +175,7 @@ async def test_cluster_groups_open_after_a_channel_move(release: str, tmp_path: 
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", [*RELEASES[1:-2], "b5e0044"])
+@pytest.mark.parametrize("release", [*RELEASES[1:5], "b5e0044"])
 async def test_jetstream_mirrors_and_sources_resume_where_an_earlier_release_stopped(
     release: str, tmp_path: Path
 ) -> None:
@@ -252,3 +252,20 @@ async def test_work_queue_keeps_its_jobs_its_active_member_and_a_delay(
         async with await RawClient.connect(server.url, "successor") as client:
             assert await work(client, 2) == [(b"job 2", True), (b"job 4", True)]
         wait_page(server.monitoring_url + jobs, lambda queue: queue["msgs"] == 0)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_work_queue_keeps_the_jobs_of_each_service_in_keep_for(tmp_path: Path) -> None:
+    """The queue is full with six jobs. Two services did some of them and unsubscribed, and `late` has not come yet."""
+    folder = extracted("fd849eb", "services", tmp_path)
+    options = ("-sc", str(folder / "stan.conf"))
+    unfinished = {("billing", ""): [3, 5, 6], ("work", "crew"): [5, 6], ("late", ""): [1, 2, 3, 4, 5, 6]}
+    with ServerProcess(directory=folder / "store", options=options, monitoring=True) as server:
+        async with await RawClient.connect(server.url, "app") as client:
+            for (durable, group), sequences in unfinished.items():
+                assert (await client.publish("jobs", b"job 7")).error == "stan: publish refused, the channel is full"
+                worker = await client.subscribe("jobs", durable_name=durable, queue_group=group)
+                await worker.wait_count(len(sequences), timeout_s=DEADLINE_S)
+                assert [one.data for one in worker.received] == [b"job %d" % seq for seq in sequences]
+        wait_page(f"{server.monitoring_url}/streaming/channelsz?channel=jobs", lambda queue: queue["msgs"] == 0)
