@@ -209,6 +209,10 @@ class Unapplied:
         group = self.state.groups_by_key.get(key)
         return group is not None and (self._keeps_members(group) if group.members else key not in self._by_key)
 
+    def founder(self, key: GroupKey) -> Subscribe | None:
+        """Return the unapplied subscribe that is creating this queue group, if there is one."""
+        return self._by_key[key][0] if key in self._by_key and key not in self.state.groups_by_key else None
+
     def can_add_subscription(self, channel_id: int, max_subs: int) -> bool:
         """Return whether the channel has fewer than `max_subs` subscriptions, so that another may be added.
 

@@ -28,7 +28,7 @@ from server.protocol.tokens import new_token
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseSubscription, Progress, Subscribe, Unsubscribe
 from store.errors import CorruptionError, NotLoadedError
-from store.machine.state import DurableKey, Refusal, Result, State
+from store.machine.state import DurableKey, Refusal, Result, State, group_key
 
 logger = logging.getLogger(__name__)
 
@@ -169,14 +169,14 @@ class Subscriptions:
             max_subs = self.channels.limits_of(channel.name).max_subs
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
-        is_joining = self.unapplied.will_exist((channel.channel_id, request.durableName, request.qGroup))
+        key = (channel.channel_id, request.durableName, request.qGroup)
+        is_joining = self.unapplied.will_exist(key)
         is_new = durable is None and not is_joining
         last_sent = self.resolve_start(request, channel, received_ns) if is_new else 0
         subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
         maybe_sent_to = 0
         if is_new and request.durableName and self.channels.limits_of(channel.name).is_work_queue:
-            name = ":".join(filter(None, (request.durableName, request.qGroup)))
-            last_sent, maybe_sent_to = self.work_queues.begin(channel, name, subscription_id, last_sent)
+            last_sent, maybe_sent_to = self.work_queues.begin(channel, key, subscription_id, last_sent)
         operation = self._operation(request, channel, subscription_id, last_sent, maybe_sent_to)
         self._register(request, message, channel, operation, is_resumed=durable is not None)
 
@@ -196,7 +196,7 @@ class Subscriptions:
             self.batches.add(Progress(former.subscription_id, 0, 0, ()), lambda _: self.batches.shell.call_soon(retry))
             return True
         subscription_id = self.unapplied.new_subscription_id()
-        _, sent_to = self.work_queues.begin(channel, request.durableName, subscription_id, former.floor)
+        _, sent_to = self.work_queues.begin(channel, group_key(former), subscription_id, former.floor)
         operation = self._operation(request, channel, subscription_id, former.floor, sent_to)
         self._register(request, message, channel, operation, is_resumed=True)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:

@@ -23,7 +23,7 @@ from server.broker.retention.holds import Record, full_name, holds, oldest_hold,
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.config.units import quote
 from store.entries.operations import SetExtensionState, Subscribe
-from store.machine.state import Channel, Group, State, Subscription
+from store.machine.state import Channel, Group, GroupKey, State, Subscription
 
 logger = logging.getLogger(__name__)
 
@@ -121,8 +121,12 @@ class WorkQueues:
         if not limits.is_work_queue:
             live.mark = None  # rule 2 does not apply, so `_load` must check the durables if it becomes a queue again
 
-    def begin(self, live: LiveChannel, name: str, subscription_id: int, requested: int) -> tuple[int, int]:
+    def begin(self, live: LiveChannel, key: GroupKey, subscription_id: int, requested: int) -> tuple[int, int]:
         """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
+        founder = self.unapplied.founder(key)
+        if founder is not None:  # examining the durables again for each member would make a burst quadratic
+            return max(min(requested, founder.last_sent), self._removed_to(live)), founder.maybe_sent_to
+        name = ":".join(filter(None, key[1:]))
         mark = self._mark(live)
         durables = self._advance(live, name)
         sent = [one.sent_to for one in durables if one.name == name]

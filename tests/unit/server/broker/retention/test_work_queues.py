@@ -299,3 +299,13 @@ def test_subscription_ids_of_another_cluster_group_do_not_vouch_for_a_namesake(m
         restart(leader)
         old.end("unsub", "foo", "in.old")
         assert owners(leader) == ["old", "skips"]
+
+
+def test_members_that_create_a_queue_group_together_cause_one_search_of_the_durables():
+    with leading(limits=limits()) as leader:
+        me = leader.client("me")
+        me.publish("foo", 2)
+        with patch.object(WorkQueues, "_durables", autospec=True, side_effect=WorkQueues._durables) as search:
+            leader.feed(b"".join(me.subscribe_bytes("foo", f"in.{n}", group="g", **SERVICE) for n in range(5)))
+        assert search.call_count == 1
+        assert sorted(seq for n in range(5) for seq in leader.seqs(f"in.{n}")) == [1, 2]
