@@ -9,8 +9,8 @@ from typing import Final
 
 from benchmarks.cluster import OPENED_TEXT, ThreeNodes
 from benchmarks.cluster_loads import cluster_target
-from benchmarks.processes import memory
 from benchmarks.uniform_loads import Load, Row, run_load
+from tests.support.load_programs import memory
 
 SNAPSHOT_TEXT: Final = "snapshot transfer started"
 

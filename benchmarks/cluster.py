@@ -12,12 +12,12 @@ from typing import Final
 
 import lmdb
 
-from benchmarks.processes import cpu_s, settle
 from store.errors import CorruptionError
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb import layout, records
 from tests.support import three_nodes
 from tests.support.cluster.leadership import BECAME_TEXT, LEADS_TEXT
+from tests.support.load_programs import cpu_s, settle
 from tests.support.nats_process import NatsProcess
 
 CLUSTER_ID: Final = "three"

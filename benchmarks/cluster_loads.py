@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from benchmarks.cluster import ThreeNodes
-from benchmarks.processes import Generator
 from benchmarks.uniform_loads import WINDOW, Row, Target
+from tests.support.load_programs import Generator
 
 SPINNERS: Final = 2
 

@@ -18,8 +18,8 @@ from typing import Final
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from benchmarks.processes import settle
 from store.files.system import allocated_bytes
+from tests.support.load_programs import settle
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 

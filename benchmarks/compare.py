@@ -22,11 +22,11 @@ from benchmarks import run
 from benchmarks.cluster import ThreeNodes
 from benchmarks.failover import failover_row
 from benchmarks.loads import Steady
-from benchmarks.processes import GeneratorError, tree_written_bytes
 from benchmarks.results import Row, aligned, significant
 from benchmarks.systems import Streaming
 from benchmarks.verdicts import PAIRS_MIN, Figure, judge
 from tests.support.installations import InstallationError, install
+from tests.support.load_programs import GeneratorError, tree_written_bytes
 from tests.support.nats_process import NatsProcess
 
 FIGURES: Final = {

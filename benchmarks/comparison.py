@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks.processes import settle
 from benchmarks.uniform_loads import Load, Row, Target, run_load
+from tests.support.load_programs import settle
 
 CHANNEL_INACTIVITY_S: Final = 1
 """An unused channel is deleted after this many seconds, so that the store files grow no more than the journals.

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from benchmarks.comparison import Side, compare
-from benchmarks.processes import Crowd, cpu_s, memory, settle
 from benchmarks.uniform_loads import Load, Row, Target
 from benchmarks.workloads import fill, first_ack_s
+from tests.support.load_programs import Crowd, cpu_s, memory, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
 

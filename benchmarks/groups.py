@@ -18,10 +18,10 @@ from typing import Final
 from benchmarks.cluster import NODE_NAMES, ThreeNodes
 from benchmarks.comparison import RECYCLING, Side, compare
 from benchmarks.crowds import Scale
-from benchmarks.processes import Crowd, cpu_s, settle
 from benchmarks.routes import subscription_rows, two_connected
 from benchmarks.uniform_loads import Load, Row, Target
 from benchmarks.workloads import fill
+from tests.support.load_programs import Crowd, cpu_s, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.raw_nats import RawNats

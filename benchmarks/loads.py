@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
-from benchmarks.processes import LoadProgram, memory, settle, tree_cpu_s, tree_written_bytes
+from tests.support.load_programs import LoadProgram, memory, settle, tree_cpu_s, tree_written_bytes
 
 WINDOW: Final = 4096
 """The number of publishes that an asynchronous publisher of `traffic.c` has outstanding."""

@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from benchmarks.processes import cpu_s, memory, settle
 from benchmarks.uniform_loads import Row
+from tests.support.load_programs import cpu_s, memory, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.processes import wait_until

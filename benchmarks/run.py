@@ -24,10 +24,10 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.loads import AnyLoad, Clients, Load, Row, Steady, Target, alternating
-from benchmarks.processes import OUT, GeneratorError, build, build_applications, settle
 from benchmarks.results import summary
 from benchmarks.systems import JetStream, Setup, Streaming, System, checkout_server, prepare_checkout
 from tests.support.databases import program
+from tests.support.load_programs import OUT, GeneratorError, build, build_applications, settle
 from tests.support.log_reader import WaitError
 from tests.support.nats_process import nats_server_binary
 from tests.support.server_process import REPOSITORY

@@ -20,12 +20,12 @@ from benchmarks import catchup, cluster_loads, crowds, failover, groups, takeove
 from benchmarks.cluster import NODE_NAMES, ThreeNodes
 from benchmarks.comparison import RECYCLING, Side, compare
 from benchmarks.crowds import Scale
-from benchmarks.processes import Responder, build, settle
 from benchmarks.report import header, table
 from benchmarks.systems import NATS_CONFIGURATION, UNLIMITED
 from benchmarks.uniform_loads import Load, Row, Target
 from benchmarks.workloads import OUR_CLUSTER, YARDSTICK_CLUSTER
 from tests.support.ft_pair import FtPair
+from tests.support.load_programs import Responder, build, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import INTERPRETER, ServerProcess
 

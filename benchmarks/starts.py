@@ -25,8 +25,8 @@ from typing import Final, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from benchmarks.processes import tree_cpu_s
 from server.nats.embedded.binary import find
+from tests.support.load_programs import tree_cpu_s
 from tests.support.ports import HOST, free_port
 from tests.support.processes import START_TIMEOUT_S
 from tests.support.raw_client import RawClient

@@ -20,12 +20,12 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.cluster import ThreeNodes
-from benchmarks.processes import build, cpu_s
 from benchmarks.systems import NATS_CONFIGURATION, UNLIMITED, Streaming, checkout_server, prepare_checkout
 from benchmarks.uniform_loads import Row
 from benchmarks.workloads import fill
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse
 from server.protocol.tokens import new_token
+from tests.support.load_programs import build, cpu_s
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import page
 from tests.support.raw_client import RawClient

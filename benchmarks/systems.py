@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from benchmarks.loads import AnyLoad, Application, Clients, Load, Row, Steady, Target, Traffic
-from benchmarks.processes import GeneratorError
 from benchmarks.routes import cluster_section, free_routes
 from tests.support.cluster.leadership import LEADS_TEXT, READY_TEXT
 from tests.support.databases import PostgresServer
+from tests.support.load_programs import GeneratorError
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.processes import LoggedProcess, wait_until

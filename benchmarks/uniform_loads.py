@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from benchmarks.processes import Generator, cpu_s, settle
+from tests.support.load_programs import Generator, cpu_s, settle
 from tests.support.nats_process import NatsProcess
 
 WINDOW: Final = 16384

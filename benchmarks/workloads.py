@@ -5,8 +5,8 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from benchmarks.processes import Generator, Memory, memory, settle
 from benchmarks.uniform_loads import WINDOW, Load, Row
+from tests.support.load_programs import Generator, Memory, memory, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError

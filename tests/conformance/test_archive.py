@@ -1,23 +1,15 @@
 """Messages that limits remove reach the archive script, however the server stops (O62, O551 to O553)."""
 
 import os
-import struct
 from pathlib import Path
 
 import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, publish_numbered
+from tests.support.archives import SCRIPT, archived, numbered
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import ThreeNodes
-
-SCRIPT = """#!/bin/sh
-set -e
-[ -z "$NATS_STREAMING_ENCRYPTION_KEY" ]
-mkdir -p "$TARGET/$1"
-mv "$2" "$3" "$TARGET/$1"
-echo "took $1"
-"""
 
 KILLS = 3
 
@@ -34,24 +26,6 @@ def script(tmp_path: Path) -> Path:
 def options(script: Path, unit: int = 10) -> list[str]:
     """Return the options for a server that archives slices of the given size and keeps two."""
     return ["-mm", f"{2 * unit}", "-file_slice_max_msgs", f"{unit}", "-file_slice_archive_script", str(script)]
-
-
-def archived(folder: Path) -> list[tuple[int, bytes]]:
-    """Return the sequences and payloads of the archived messages, in file order."""
-    found = []
-    for index in sorted(folder.glob("msgs.*.idx.bak"), key=lambda path: int(path.name.split(".")[1])):
-        data = Path(str(index).replace(".idx.", ".dat.")).read_bytes()
-        for seq, offset, timestamp, size in struct.iter_unpack("<QQqI", index.read_bytes()):
-            assert data[offset : offset + 4] == struct.pack("<I", size)
-            message = pb.MsgProto.FromString(data[offset + 4 : offset + 4 + size])
-            assert (message.sequence, message.timestamp, message.subject) == (seq, timestamp, folder.name)
-            found.append((seq, message.data))
-    return found
-
-
-def numbered(last: int) -> list[tuple[int, bytes]]:
-    """Return the expected result of `archived` for messages 1 to `last`."""
-    return [(number, b"%d" % number) for number in range(1, last + 1)]
 
 
 async def publish(url: str, first: int, count: int, *channels: str, cluster_id: str = "test-cluster") -> None:

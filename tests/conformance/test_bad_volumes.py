@@ -1,7 +1,6 @@
 """Full, unmounted or inaccessible volumes, and unknown names: the log explains what to change."""
 
 import asyncio
-import contextlib
 import os
 import shutil
 import subprocess
@@ -12,11 +11,12 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, publish_unless_lost, settle
-from tests.conformance.test_start_and_stop import MIB, fatal_line, mount_tmpfs, refused_start
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
+from tests.support.failed_starts import fatal_line, refused_start
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.volumes import MIB, fill, mount_tmpfs
 
 pytestmark = pytest.mark.slow
 
@@ -70,16 +70,6 @@ def test_missing_raft_log_volume_prevents_startup_and_missing_store_volume_logs_
             f'"{data}" contained no store, but this node has a journal in "{log}/test-cluster": is its volume mounted?'
         )
         assert text in server.log
-
-
-def fill(disk: Path) -> None:
-    """Use up all free space, even while other processes are writing."""
-    with (disk / "filler").open("wb") as filler:
-        size = 0
-        while free := os.statvfs(disk).f_bavail * os.statvfs(disk).f_frsize:
-            with contextlib.suppress(OSError):
-                os.posix_fallocate(filler.fileno(), size, free)
-                size += free
 
 
 @pytest.mark.asyncio

@@ -10,8 +10,9 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from store.lmdb.check import check_file
-from tests.conformance.cluster_steps import all_follow, leader_of, make_lead
+from tests.conformance.cluster_steps import make_lead
 from tests.conformance.steps import Clients
+from tests.support.cluster.agreement import all_follow, leader_of
 from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.three_nodes import ClusterNode, ThreeNodes

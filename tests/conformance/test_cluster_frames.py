@@ -13,9 +13,10 @@ import pytest_asyncio
 
 from raft.membership import Member
 from raft.peers.frame import Frame, FrameKind, Header, NodeInfo, decode_frame, derive_key, encode_frame, encode_info
-from tests.conformance.cluster_steps import Publisher, all_follow, leader_of, read_all, wait_said
+from tests.conformance.cluster_steps import Publisher, read_all, wait_said
 from tests.conformance.hostile import payloads
 from tests.conformance.steps import Clients
+from tests.support.cluster.agreement import all_follow, leader_of
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage

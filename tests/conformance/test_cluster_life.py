@@ -12,8 +12,9 @@ import pytest
 import pytest_asyncio
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.cluster_steps import all_follow, leader_of, make_lead, nobody_answers, publish_again, read_all
+from tests.conformance.cluster_steps import make_lead, nobody_answers, publish_again, read_all
 from tests.conformance.steps import Clients, publish_numbered
+from tests.support.cluster.agreement import all_follow, leader_of
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError

@@ -14,9 +14,10 @@ from raft.peers.frame import FrameKind, decode_frame
 from raft.peers.links import HELLO_S, SILENCE_S
 from raft.peers.wire import decode
 from server.cluster.cluster_pb2 import JoinRequest
-from tests.conformance.cluster_steps import all_follow, leader_of, publish_again, read_all, wait_said
+from tests.conformance.cluster_steps import publish_again, read_all, wait_said
 from tests.conformance.hostile import payloads
 from tests.conformance.steps import Clients, listen, publish_numbered, until
+from tests.support.cluster.agreement import all_follow, leader_of
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage
 from tests.support.three_nodes import NO_QUORUM, ClusterNode, ThreeNodes, bad_lines

@@ -12,8 +12,8 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, publish_numbered, publish_unless_lost
-from tests.conformance.test_start_and_stop import fatal_line, refused_start
 from tests.support.admin_process import in_process
+from tests.support.failed_starts import fatal_line, refused_start
 from tests.support.pages import fetch, wait_page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess

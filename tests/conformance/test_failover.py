@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from tests.integration.test_client_failover import kill_leader, loaded
 from tests.support.client_builds import python_client
+from tests.support.failovers import kill_leader, loaded
 from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
 

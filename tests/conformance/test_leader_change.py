@@ -16,13 +16,11 @@ from tests.conformance.cluster_steps import (
     WAYS,
     Publisher,
     Way,
-    all_follow,
     bring_back,
     changed_leader,
     client_connections,
     end_leader,
     has_no_responders,
-    leader_of,
     nobody_answers,
     numbers,
     publish_again,
@@ -42,6 +40,7 @@ from tests.conformance.steps import (
     until,
     wait_total,
 )
+from tests.support.cluster.agreement import all_follow, leader_of
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import free_port
 from tests.support.raw_client import ClientIdentity, RawClient

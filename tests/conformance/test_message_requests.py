@@ -7,15 +7,10 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.virtual_time import in_virtual_time
+from tests.support.message_requests import OK, ask
 
-OK = {"ok": True}
 LIMITED = ("--max_deliveries", "2", "--dead_letters", "dead")
 either_kind = pytest.mark.parametrize("group", ["", "g"])
-
-
-async def ask(sender, action, sequence=1, **fields):
-    request = {"action": action, "client": sender.identity.client_id, "channel": "jobs", "sequence": sequence} | fields
-    return json.loads((await sender.nats.request(f"{sender.connect_subject}.pings", json.dumps(request).encode())).data)
 
 
 async def holding(client, group, count=1, ack_wait_s=1):

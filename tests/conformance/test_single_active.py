@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from tests.conformance.steps import join, publish_numbered
-from tests.conformance.test_message_requests import OK, ask
-from tests.conformance.virtual_time import in_virtual_time
+from tests.conformance.virtual_time import in_virtual_time, reload
+from tests.support.message_requests import OK, ask
 
 
 async def members(clients, count, **options):
@@ -18,10 +18,6 @@ async def members(clients, count, **options):
 async def received(workers, after_s=1):
     await asyncio.sleep(after_s)
     return [worker.sequences for worker in workers]
-
-
-def reload(server, **settings):
-    server.leader.leadership.adopt_limits(server.leader.options.limits.model_copy(update=settings))
 
 
 @in_virtual_time("--single_active")

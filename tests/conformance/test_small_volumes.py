@@ -5,7 +5,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -15,33 +14,21 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from store.archive.files import INDEX
 from tests.conformance.steps import Clients, until
-from tests.conformance.test_archive import SCRIPT, archived
-from tests.conformance.test_bad_volumes import fill
-from tests.conformance.test_start_and_stop import LOW_SPACE, MIB, mount_tmpfs
-from tests.integration.test_jetstream_storage import ask
 from tests.support.admin_process import in_process
+from tests.support.archives import SCRIPT, archived
+from tests.support.jetstream import ask
 from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.volumes import LOW_SPACE, MIB, fill, volume
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 
 BODY = os.urandom(500_000)
 CHANNEL = "logs"
 OPTIONS = ("-allow_data_requests",)
-
-
-@contextmanager
-def volume(directory: Path, size_mib: int) -> Iterator[Path]:
-    """Mount a tmpfs of the given size on the directory."""
-    directory.mkdir(parents=True)
-    mount_tmpfs(directory, f"size={size_mib}m")
-    try:
-        yield directory
-    finally:
-        subprocess.run(["umount", str(directory)], check=True)
 
 
 @contextmanager

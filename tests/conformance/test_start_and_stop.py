@@ -22,45 +22,13 @@ from tests.conformance.steps import (
     settle,
     until,
 )
+from tests.support.failed_starts import fatal_line, refused_start
 from tests.support.history import History, Outcome, check
-from tests.support.log_reader import WaitError
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawSubscription
-from tests.support.server_process import READY_TEXT, ServerProcess
-
-LOW_SPACE = "stan: publish refused, disk space is low"
-MIB = 1024 * 1024
-
-
-def refused_start(process: ServerProcess) -> str:
-    """Start a server that must exit with status 1 (O233, O255), and return its log. Its NATS server must exit too."""
-    process.spawn()
-    try:
-        process.wait_for_log(READY_TEXT)
-    except WaitError as error:
-        log = error.log
-        status = process.wait_end()
-    else:
-        process.stop()
-        pytest.fail(f"the server started:\n{process.log}")
-    finally:
-        process.remove()
-    assert (status, "Traceback" in log) == (1, False), log
-    return log
-
-
-def fatal_line(log: str) -> str:
-    """Return the reason from the single log line that explains the failed start (O255)."""
-    lines = [line for line in log.splitlines() if "[FTL] STREAM: " in line]
-    assert len(lines) == 1, log
-    return lines[0].partition("[FTL] STREAM: Failed to start: ")[2]
-
-
-def exit_status(arguments: list[str]) -> tuple[int, str]:
-    """Run the server's command until it exits, and return its status and output."""
-    done = subprocess.run(arguments, capture_output=True, text=True, timeout=60, check=False)
-    return done.returncode, done.stdout + done.stderr
+from tests.support.server_process import ServerProcess
+from tests.support.volumes import LOW_SPACE, MIB, mount_tmpfs, remount
 
 
 @pytest.mark.asyncio
@@ -176,22 +144,6 @@ def test_start_fails_if_the_data_directory_is_a_file(tmp_path: Path) -> None:
     """O255."""
     (tmp_path / "file").write_bytes(b"")
     assert str(tmp_path / "file") in fatal_line(refused_start(ServerProcess(directory=tmp_path / "file")))
-
-
-def mount_tmpfs(directory: Path, options: str) -> None:
-    """Mount a tmpfs, or skip the test where that is not allowed."""
-    mount = shutil.which("mount")
-    if os.geteuid() != 0 or mount is None:
-        pytest.skip("mounting a small file system needs root")
-    status, output = exit_status([mount, "-t", "tmpfs", "-o", options, "tmpfs", str(directory)])
-    if status != 0:
-        pytest.skip(f"mounting a small file system is not allowed here: {output.strip()}")
-
-
-def remount(directory: Path, options: str) -> None:
-    """Change the options of a mounted tmpfs."""
-    status, output = exit_status(["mount", "-o", f"remount,{options}", str(directory)])
-    assert status == 0, output
 
 
 @pytest.fixture

@@ -8,8 +8,7 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import publish_numbered
-from tests.conformance.test_single_active import reload
-from tests.conformance.virtual_time import in_virtual_time
+from tests.conformance.virtual_time import in_virtual_time, reload
 
 QUEUE = ("--remove_acked", "--refuse_when_full")
 either_kind = pytest.mark.parametrize("group", ["", "g"])

@@ -135,3 +135,7 @@ async def logged(caplog: pytest.LogCaptureFixture, text: str) -> None:
     async with asyncio.timeout(60):
         while not any(text in message for message in caplog.messages):
             await asyncio.sleep(0.01)
+
+
+def reload(server, **settings):
+    server.leader.leadership.adopt_limits(server.leader.options.limits.model_copy(update=settings))

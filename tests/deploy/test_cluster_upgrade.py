@@ -1,14 +1,12 @@
 """A rolling upgrade and downgrade of a cluster, while a client library publishes, subscribes and acknowledges."""
 
 import asyncio
-import io
 import os
 import subprocess
 import sys
-import tarfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,40 +14,34 @@ import pytest
 from server.broker.requests.marks import unproven
 from server.broker.requests.registration_check import FRESH_NS
 from server.protocol.dead_letter import DeadLetter
-from server.version import COMMIT, COMMIT_VARIABLE, VERSION
+from server.version import COMMIT, VERSION
 from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import FormerMember
 from store.store import Store
-from tests.conformance import test_cluster_reverts
-from tests.conformance.cluster_steps import all_follow, end_alike, publish_again, read_all
-from tests.conformance.test_message_requests import OK, ask
-from tests.integration.test_client_failover import loaded
-from tests.integration.test_cluster_groups import group_of
-from tests.integration.test_moving_channels import command
+from tests.conformance import revert_steps
+from tests.conformance.cluster_steps import publish_again, read_all
 from tests.releases.streams import DEADLINE_S, RETRIED, numbered, publish_to_stream, pull, read_stream, request
 from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import PROGRAMS, python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.cluster.agreement import all_follow, end_alike
 from tests.support.cluster.offline import StoppedNode, compare
+from tests.support.cluster_groups import command, group_of
+from tests.support.failovers import loaded
+from tests.support.message_requests import OK, ask
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
-from tests.support.server_process import REPOSITORY, SIGTERM_STATUS
+from tests.support.releases import Release, former, levels
+from tests.support.server_process import SIGTERM_STATUS
 from tests.support.store_digest import digest
 from tests.support.three_nodes import PATIENT, ClusterNode, ThreeNodes, bad_lines
-from tests.support.warm_python import Host, host_for
+
+__all__ = ["former"]  # a fixture
 
 ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options without effect")
-
-
-@dataclass(frozen=True, slots=True)
-class Release:
-    """The commit that a node of one release logs, and the fork server that starts it."""
-
-    commit: str
-    host: Host | None = None
 
 
 OURS = Release(COMMIT)
@@ -59,22 +51,6 @@ ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c1
 
 REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0"}
 """The version of each earlier release whose nodes send reports to each other."""
-
-
-@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f"])
-def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """Provide an earlier release from the Git history of this checkout."""
-    commit = request.param
-    command = ["git", "archive", commit, "server", "raft", "st*"]  # store, and stan_common if the release has it
-    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
-    if done.returncode:
-        pytest.skip(f"{' '.join(command)}: {done.stderr.decode()}")
-    folder = tmp_path_factory.mktemp(commit)
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
-        archive.extractall(folder)
-    variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: commit}
-    return Release(commit, host_for("tests.deploy.warm_release", **variables))
 
 
 def is_ready(node: ClusterNode) -> bool:
@@ -121,12 +97,6 @@ def roll(nodes: ThreeNodes, release: Release, client: ClientWorker) -> None:
     start(nodes, last, release)
 
 
-def levels(node: ClusterNode) -> tuple[int | None, int | None]:
-    """Return the feature level in effect and the one that was used, as `stan-admin status` shows them."""
-    (status,) = in_process("status", "--json", "--monitor", node.monitoring_url).document
-    return status["feature_level"], status["feature_level_used"]
-
-
 def await_problems(node: ClusterNode, *kinds: str) -> None:
     url = f"{node.monitoring_url}/streaming/statusz"
     wait_page(url, lambda status: tuple(one["kind"] for one in status["problems"]) == kinds, timeout_s=60)
@@ -170,20 +140,20 @@ def test_node_whose_log_diverged_under_an_older_release_detects_that_after_its_u
     former: Release, tmp_path: Path
 ) -> None:
     """O656: the upgraded leader ignores the node, which keeps its data and reports that it is not ready."""
-    nodes = test_cluster_reverts.monitored()
+    nodes = revert_steps.monitored()
     for node in nodes.nodes.values():
         node.fork_host = former.host
     with nodes:
-        test_cluster_reverts.fork(nodes, tmp_path)
+        revert_steps.fork(nodes, tmp_path)
         start(nodes, nodes["a"], OURS)
         while nodes.wait_leader() is not nodes["a"]:
             start(nodes, nodes["b"], former)
         nodes["c"].fork_host = None
         nodes["c"].spawn()
-        test_cluster_reverts.wait_problems(nodes["c"], ("diverged", "c"))
-        test_cluster_reverts.publish(nodes, range(106, 107))
+        revert_steps.wait_problems(nodes["c"], ("diverged", "c"))
+        revert_steps.publish(nodes, range(106, 107))
         nodes.wait_until(lambda: [*map(is_ready, nodes.nodes.values())] == [True, True, False], "only c is not ready")
-        test_cluster_reverts.wait_messages(nodes["c"], 60)
+        revert_steps.wait_messages(nodes["c"], 60)
         assert 'ignoring node "c": its history differs' in nodes["a"].log
 
 

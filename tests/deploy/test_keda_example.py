@@ -11,8 +11,8 @@ import yaml
 
 from tests.deploy.chart import notes, render
 from tests.deploy.kubernetes import complaints
-from tests.integration.test_prometheus import prometheus, target, until, value
 from tests.support.pages import fetch, wait_page
+from tests.support.prometheus import prometheus, target, until, value
 from tests.support.raw_client import RawClient
 from tests.support.three_nodes import CLUSTER_ID, PATIENT, ThreeNodes
 

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.steps import Clients, publish_numbered, restart
-from tests.deploy.test_cluster_upgrade import Release, former
-from tests.integration.test_work_queues import BOUNDED, configure, reload, wait_problem, wait_stored
 from tests.support.nats_process import NatsProcess
+from tests.support.releases import Release, former
 from tests.support.server_process import ServerProcess
+from tests.support.work_queues import BOUNDED, configure, reload, wait_problem, wait_stored
 
 __all__ = ["former"]
 

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.cluster_steps import all_follow, end_alike
 from tests.conformance.steps import Clients, join, publish_numbered, restart
-from tests.deploy.test_cluster_upgrade import Release, former, levels
-from tests.integration.test_work_queues import BOUNDED, FULL, admin, configure, wait_stored
+from tests.support.cluster.agreement import all_follow, end_alike
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import free_port
+from tests.support.releases import Release, former, levels
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import PATIENT, ThreeNodes
+from tests.support.work_queues import BOUNDED, FULL, admin, configure, wait_stored
 
 __all__ = ["former"]
 

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks import processes
 from benchmarks.loads import AnyLoad, Row, Steady, Target
 from benchmarks.run import APPLICATIONS
 from benchmarks.systems import Streaming
+from tests.support import load_programs
 from tests.support.ports import free_port
 from tests.support.server_process import REPOSITORY
 
@@ -25,11 +25,11 @@ def _built_with_the_fake(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
     library.mkdir(parents=True)
     shutil.copy(REPOSITORY / "tests/support/fake_stan.go", library)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(processes, "OUT", directory / "out")
+        patch.setattr(load_programs, "OUT", directory / "out")
         patch.setenv("GO111MODULE", "off")
         patch.setenv("GOPATH", str(directory))
         patch.setenv("GOCACHE", str(directory / "cache"))
-        processes.build_applications()
+        load_programs.build_applications()
         yield
 
 
@@ -60,7 +60,7 @@ def test_idle_service_reports_no_latency() -> None:
 
 
 def test_failure_of_the_neighbour_fails_the_load() -> None:
-    with pytest.raises(processes.GeneratorError, match=r"channelsz.*connection refused"):
+    with pytest.raises(load_programs.GeneratorError, match=r"channelsz.*connection refused"):
         rounds(Steady(500, "scrape"), 0.01)
 
 
@@ -72,12 +72,12 @@ def test_refused_altered_or_duplicated_publish_fails_the_load(
     monkeypatch: pytest.MonkeyPatch, load: str, fault: str, text: str
 ) -> None:
     monkeypatch.setenv("FAULT", fault)
-    with pytest.raises(processes.GeneratorError, match=text):
+    with pytest.raises(load_programs.GeneratorError, match=text):
         rounds(load, 0.01)
 
 
 @pytest.mark.parametrize("load", ["fan-out", "workers", "replay", "services-4"])
 def test_unflagged_duplicate_delivery_fails_the_load(monkeypatch: pytest.MonkeyPatch, load: str) -> None:
     monkeypatch.setenv("FAULT", "deliver-twice")
-    with pytest.raises(processes.GeneratorError, match=r"but received 1|1 was received twice"):
+    with pytest.raises(load_programs.GeneratorError, match=r"but received 1|1 was received twice"):
         rounds(load, 30)

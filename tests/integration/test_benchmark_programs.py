@@ -13,16 +13,17 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import document, loads, processes, run
+from benchmarks import document, loads, run
 from benchmarks.comparison import Side, compare, ratios
 from benchmarks.groups import channels_of, client_row, running, target_of
-from benchmarks.processes import Crowd, Generator, GeneratorError, Responder, build, cpu_s, tree_cpu_s
 from benchmarks.report import table
 from benchmarks.scenarios import parse
 from benchmarks.systems import JetStream, Streaming, checkout_server
 from benchmarks.uniform_loads import Load, Row, Target, run_load
 from server.protocol import stan_pb2 as pb
+from tests.support import load_programs
 from tests.support.databases import program
+from tests.support.load_programs import Crowd, Generator, GeneratorError, Responder, build, cpu_s, tree_cpu_s
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage, RawNats
@@ -325,7 +326,7 @@ def test_delivery_that_the_generator_did_not_publish_fails_the_run(nats: NatsPro
 @pytest.fixture
 def _without_settling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Do not wait for idle servers between rounds, which only makes the figures more exact."""
-    monkeypatch.setattr(processes, "SETTLE_STEPS", 0)
+    monkeypatch.setattr(load_programs, "SETTLE_STEPS", 0)
 
 
 @pytest.mark.usefixtures("nats", "_without_settling")

@@ -6,9 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.integration.test_client_restarts import ends, marks, restart
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, Event, data_of, publish_all
+from tests.support.restarts import ends, marks, restart
 from tests.support.server_process import ServerProcess
 
 GROUP = "workers"

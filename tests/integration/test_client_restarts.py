@@ -5,23 +5,13 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-import pytest
-
-from tests.support.client_builds import PROGRAMS, ClientProgram
+from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, Event, data_of, publish_all
 from tests.support.processes import wait_until
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.restarts import ends, marks, restart
+from tests.support.server_process import ServerProcess
 
 GROUP = "workers"
-
-
-def ends(*, killed: tuple[str, ...]) -> pytest.MarkDecorator:
-    """Run a test once per library, killing the server for the given libraries and stopping it for the others.
-
-    The tests choose different libraries, so that each library is tested both ways.
-    """
-    cases = [(name, "killed" if name in killed else "stopped") for name in PROGRAMS]
-    return pytest.mark.parametrize(("program", "end"), cases, indirect=["program"])
 
 
 @contextmanager
@@ -34,17 +24,6 @@ def processes(program: ClientProgram, url: str, names: str, count: int) -> Itera
         yield workers
 
 
-def restart(server: ServerProcess, end: str, workers: list[ClientWorker]) -> None:
-    """Restart the server and its NATS server, and wait until every client has reconnected by itself."""
-    if end == "killed":
-        server.restart()
-    else:
-        assert server.stop() == SIGTERM_STATUS
-        server.start()
-    for worker in workers:
-        worker.wait(lambda event: event["event"] == "reconnected", "reconnect to NATS")
-
-
 def publish_new(client: ClientWorker, channel: str) -> str:
     """Publish until a message is acked, and return its payload. A library may lose publishes while it reconnects."""
     for number in itertools.count():
@@ -52,11 +31,6 @@ def publish_new(client: ClientWorker, channel: str) -> str:
         if client.publish(channel, f"new{number}") == "":
             break
     return f"new{number}"
-
-
-def marks(events: list[Event]) -> list[tuple[object, object]]:
-    """Return the payload and the redelivered flag of each message."""
-    return [(event["data"], event["redelivered"]) for event in events]
 
 
 def of_all(workers: list[ClientWorker], name: str) -> list[Event]:

@@ -3,7 +3,7 @@
 Clients see one cluster, and each cluster group has its own leader.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import product
 from pathlib import Path
@@ -13,28 +13,12 @@ import pytest
 from tests.support.admin_process import in_process
 from tests.support.client_builds import c_client
 from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
+from tests.support.cluster_groups import CLUSTER_ID, configuration, group_of
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
-CLUSTER_ID = "shared"
 GROUPS = {"eu": ("orders.eu", "bills.*"), "us": ("orders.us", "stock")}
-
-
-def configuration(folder: Path, *channels: str, more: str = "") -> tuple[str, str]:
-    """Write a configuration file with this channel list and `more` settings, and return the options that name it."""
-    folder.mkdir(exist_ok=True)
-    entries = ", ".join(f'"{channel}": {{}}' for channel in channels)
-    file = folder / f"{channels[0]}.conf"
-    file.write_text(f"streaming {{ partitioning: true, store_limits {{ channels {{ {entries} }} }}, {more} }}")
-    return "-c", str(file)
-
-
-def group_of(nats: NatsProcess, folder: Path, name: str, channels: Sequence[str], more: str = "") -> ThreeNodes:
-    """Create a cluster group of three nodes. Every cluster group uses the same node IDs."""
-    options = (*configuration(folder, *channels, more=more), "-cluster_group", name, "-allow_data_requests")
-    options += ("-hbi", "1h")  # or a client that one test leaves behind times out during a later one
-    return ThreeNodes(nats=nats, cluster_id=CLUSTER_ID, options=options)
 
 
 def test_status_shows_leaders_and_lag_per_cluster_group(tmp_path: Path) -> None:

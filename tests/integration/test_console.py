@@ -18,6 +18,7 @@ from store.machine.state import State
 from tests.support import browser
 from tests.support.admin_process import in_process
 from tests.support.browser import Browser, Page
+from tests.support.console_page import BANNER, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
 from tests.support.monitoring_source import GROUPED, MonitoringSource
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
@@ -33,28 +34,17 @@ pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),
 ]
 
-PATH = "/streaming/console"
 HOSTILE = "<img/src=x/onerror=document.title='taken'>"
 
-ROWS = "[...document.querySelectorAll('#{} tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText))"
-"""A JavaScript expression for the texts of a table's cells."""
 
 TOTALS = "Object.fromEntries([...totals.children].map((one) => one.innerText.split('\\n')))"
 """A JavaScript expression for the totals at the top of the page, by label."""
 
-BANNER = """[...document.querySelectorAll('#problems:not([hidden]) li')]
-  .map((row) => ['.place', '.text', '.advice'].map((part) => row.querySelector(part)))
-  .map((parts) => parts.map((part) => part.title || part.innerText))
-  .filter(([, text]) => !text.includes('event loop was busy'))"""
-"""The place, text and advice of each problem. High load is left out, because a busy test machine can cause it."""
 
 TRUNCATED = """[...document.querySelectorAll('.truncated > :first-child')]
   .filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.closest('.name').title)"""
 """The tooltips of the names that do not fit into their cells."""
 
-OVERFLOWING = """[document.documentElement, ...document.querySelectorAll('section')]
-  .filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.id)"""
-"""The parts of the page that need horizontal scrolling."""
 
 TROUBLED = """streaming {
   cluster { raft_heartbeat_timeout: "3s", raft_election_timeout: "3s", raft_lease_timeout: "2800ms" }
@@ -86,29 +76,6 @@ COLORS = (
 )
 """A JavaScript expression that lists the distinct text colors of all values and labels."""
 
-FAINT = """(() => {
-  const parts = (color) => color.match(/[0-9.]+/g).map(Number)
-  const light = (color) => parts(color).slice(0, 3)
-    .map((part) => part / 255)
-    .map((part) => part <= 0.04045 ? part / 12.92 : ((part + 0.055) / 1.055) ** 2.4)
-    .reduce((sum, part, index) => sum + part * [0.2126, 0.7152, 0.0722][index], 0)
-  const ground = (one) => {
-    const color = getComputedStyle(one).backgroundColor
-    return parts(color)[3] === 0 ? ground(one.parentElement) : color
-  }
-  const walker = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT)
-  const found = new Set()
-  while (walker.nextNode()) {
-    const one = walker.currentNode.parentElement
-    if (!walker.currentNode.data.trim() || !one.checkVisibility()) continue
-    const style = getComputedStyle(one)
-    const [low, high] = [light(one.closest('svg') ? style.fill : style.color), light(ground(one))].sort((a, b) => a - b)
-    if ((high + 0.05) / (low + 0.05) < 4.5) found.add(one.outerHTML)
-  }
-  return [...found]
-})()"""
-"""A JavaScript expression for the elements with less contrast than level AA of WCAG 2.2 (1.4.3) requires."""
-
 
 @pytest_asyncio.fixture(loop_scope="module", scope="module")
 async def chromium() -> AsyncIterator[Browser]:
@@ -128,11 +95,6 @@ async def serving(state: State, port: int = -1, shown: Options | None = None) ->
         yield opened.url + PATH
     finally:
         await monitoring.stop()
-
-
-async def rows(page: Page, table: str, count: int) -> list[list[str]]:
-    """Wait until a table has the given number of rows, and return them."""
-    return await page.until(ROWS.format(table), lambda found: len(found) == count)
 
 
 async def search(page: Page, text: str) -> None:
@@ -164,17 +126,6 @@ async def test_console_shows_channels_durables_and_clients(chromium: Browser) ->
             assert "secret" not in await page.run("document.documentElement.outerHTML")
             assert page.complaints == []
             assert {url[: len(server.monitoring_url)] for url in page.requests} == {server.monitoring_url}
-
-
-async def banner(page: Page, *expected: tuple[str, str]) -> list[list[str]]:
-    """Wait until the banner has exactly these problems, each given by a part of its place and of its text."""
-
-    def is_expected(found: list[list[str]]) -> bool:
-        return len(found) == len(expected) and all(
-            any(place in row[0] and text in row[1] for row in found) for place, text in expected
-        )
-
-    return await page.until(BANNER, is_expected)
 
 
 async def check_status(url: str, shown: list[list[str]]) -> None:

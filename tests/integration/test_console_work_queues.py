@@ -7,10 +7,10 @@ from subprocess import PIPE
 import pytest
 
 from server.monitoring.console.page import WEB_DIRECTORY
-from tests.integration.test_console import FAINT, OVERFLOWING, PATH, ROWS, banner, rows
 from tests.support import browser
 from tests.support.admin_process import in_process
 from tests.support.browser import Browser
+from tests.support.console_page import FAINT, OVERFLOWING, PATH, ROWS, banner, rows
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes

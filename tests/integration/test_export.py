@@ -13,20 +13,15 @@ from server.storage.migrate import exporting
 from store.entries.operations import SetDelays
 from store.original.stored import read_snapshot
 from tests.conformance.steps import settle
-from tests.integration.test_import import import_folder
-from tests.integration.test_jetstream_source import Application
 from tests.support.admin_process import Terminal
+from tests.support.jetstream import Application
+from tests.support.migration_commands import export, import_folder
 from tests.support.nats_process import NatsProcess
 from tests.support.original_store import OriginalStore
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
-from tests.support.warm_python import run
-from tests.unit.store.test_counts import pending
-
-
-def export(*words):
-    return run("server", ["export", "stan-file", *map(str, words)])
+from tests.unit.store.progress_reports import pending
 
 
 @pytest.mark.asyncio

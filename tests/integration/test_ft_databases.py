@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_ft import CHANNEL, partitioned, published, take_over_under_load, told_when_it_wakes
 from tests.support.databases import DRIVERS, created
 from tests.support.ft_pair import FtPair
+from tests.support.ft_takeovers import CHANNEL, partitioned, published, take_over_under_load, told_when_it_wakes
 from tests.support.nats_process import NatsProcess
 
 

@@ -10,10 +10,10 @@ import pytest
 from server.admin import data_requests
 from server.admin.groups import balancing, listing
 from server.protocol.group_requests import ChannelTraffic, Traffic
-from tests.integration.test_cluster_groups import CLUSTER_ID, configuration
 from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import c_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.cluster_groups import CLUSTER_ID, configuration
 from tests.support.nats_process import NatsProcess
 from tests.support.three_nodes import PATIENT, ThreeNodes
 

@@ -9,22 +9,15 @@ from tests.conformance.steps import settle
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker
 from tests.support.former_server import leave_as_original
+from tests.support.migration_commands import import_folder
 from tests.support.nats_process import NatsProcess
 from tests.support.original_store import OriginalStore
 from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import ServerProcess
-from tests.support.warm_python import run
 
 ACK_WAIT_S = 4
 """A pending message is redelivered this long after it was sent, even across a restart."""
-
-
-def import_folder(source: Path, target: Path, *options: str) -> str:
-    """Run the import command as an operator does, and return its output."""
-    done = run("server", ["import", "stan-file", str(source), "--dir", str(target), *options])
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 @pytest.mark.asyncio

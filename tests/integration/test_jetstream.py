@@ -3,20 +3,16 @@
 import asyncio
 import os
 import subprocess
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.reading import read_batches
-from server.nats.dial import Security
-from server.nats.link import Link
 from tests.support.admin_process import stan_admin
 from tests.support.client_builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
 from tests.support.client_worker import ClientWorker
+from tests.support.jetstream import stream_of
 from tests.support.log_reader import LogReader
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch as fetch_page
@@ -33,32 +29,6 @@ def server(tmp_path: Path) -> ServerProcess:
     """A server with JetStream enabled in its embedded NATS server."""
     (tmp_path / "stan.conf").write_text(CONFIGURATION)
     return ServerProcess(directory=tmp_path / "data", monitoring=True, options=("-c", str(tmp_path / "stan.conf")))
-
-
-@asynccontextmanager
-async def jetstream_at(url: str) -> AsyncIterator[JetStream]:
-    """Connect to JetStream as an application does."""
-    link = Link(name="test", servers=(url,), security=Security(), follows_announced=False, on_closed=lambda _: None)
-    await link.connect()
-    try:
-        yield JetStream(link)
-    finally:
-        await link.close()
-
-
-async def stream_of(url: str, name: str, count: int) -> list[tuple[int, bytes]]:
-    """Wait until the stream has `count` messages, and return all of them."""
-    async with jetstream_at(url) as jetstream:
-        async with asyncio.timeout(60):
-            while True:
-                try:
-                    found = await jetstream.request(f"STREAM.INFO.{name}")
-                except JetStreamError:
-                    found = {"state": {"last_seq": 0}}
-                if found["state"]["last_seq"] >= count:
-                    break
-                await asyncio.sleep(0.05)
-        return [(one.sequence, one.payload) async for batch in read_batches(jetstream, name) for one in batch]
 
 
 def test_mirror_equals_its_channel_after_kills_under_load(server: ServerProcess) -> None:

@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.integration.test_jetstream_mirror import jetstream_in
-from tests.integration.test_jetstream_source import Application, configure
+from tests.support.jetstream import Application, configure, jetstream_in
 from tests.support.pages import wait_page
 from tests.support.server_process import ServerProcess
 

@@ -18,6 +18,7 @@ from server.extensions.jetstream.names import candidates
 from server.nats.reader import header_value
 from server.protocol.data_api import subject
 from tests.support.admin_process import Done, in_process
+from tests.support.jetstream import jetstream_in
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import DEFAULT_CLUSTER_ID, RawClient
@@ -117,10 +118,6 @@ async def scene_of(server: ServerProcess, nats: NatsProcess) -> AsyncIterator[Sc
         await RawNats.connect(nats.url) as js,
     ):
         yield Scene(client, js)
-
-
-def jetstream_in(directory: Path, more: str = "") -> NatsProcess:
-    return NatsProcess(configuration=f'jetstream {{ store_dir: "{directory}/js", max_file: 200MB }}\n{more}')
 
 
 def server_in(directory: Path, nats_url: str | None, settings: str = "") -> ServerProcess:

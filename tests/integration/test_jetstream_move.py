@@ -8,10 +8,10 @@ import pytest
 from server.extensions.jetstream.reading import sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
-from tests.integration.test_jetstream import jetstream_at, stream_of
 from tests.support.admin_process import Done, stan_admin
 from tests.support.client_builds import ClientProgram, c_client
 from tests.support.client_worker import ClientWorker
+from tests.support.jetstream import jetstream_at, stream_of
 from tests.support.nats_process import NatsProcess
 from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess

@@ -2,9 +2,7 @@
 
 from contextlib import ExitStack
 
-from tests.integration.test_jetstream_mirror import jetstream_in
-from tests.integration.test_jetstream_reversal import payloads, trouble
-from tests.integration.test_jetstream_source import TIMEOUT_S, Application, configure
+from tests.support.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads, trouble
 from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 

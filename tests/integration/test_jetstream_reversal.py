@@ -3,26 +3,13 @@
 import os
 import shutil
 import signal
-from base64 import b64decode
 from pathlib import Path
 
-from tests.integration.test_jetstream_source import TIMEOUT_S, Application, configure
+from tests.support.jetstream import Application, configure, payloads, trouble
 from tests.support.nats_process import NatsProcess
-from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 
 MIRRORED = ("late", "raced", "again", "back", "restored", "few", "a.b", "a-b")
-
-
-def payloads(jetstream: Application, stream: str) -> str:
-    state = jetstream.api(f"STREAM.INFO.{stream}")["state"]
-    sequences = range(state["first_seq"], state["last_seq"] + 1)
-    found = (jetstream.api(f"STREAM.MSG.GET.{stream}", seq=seq)["message"]["data"] for seq in sequences)
-    return b" ".join(map(b64decode, found)).decode()
-
-
-def trouble(app: Application, channel: str, text: str) -> None:
-    wait_until(lambda: text in app.statuses().get(channel, {}).get("trouble", ""), text, timeout_s=TIMEOUT_S)
 
 
 def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp_path: Path) -> None:

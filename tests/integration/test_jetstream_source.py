@@ -1,101 +1,14 @@
 """Tests sources, which copy JetStream streams into channels, while NATS fails and the streams change."""
 
-import asyncio
-import json
 import shutil
-from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from server.admin.connection import ClusterAddress
-from server.admin.messages import fetch
-from server.protocol.stan_pb2 import MsgProto
-from tests.support.admin_process import Done, in_process
+from tests.support.jetstream import TIMEOUT_S, Application, configure
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
-from tests.support.processes import WaitError, wait_until
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
+from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 from tests.support.tcp_line import TcpLine
-
-TIMEOUT_S = 60
-
-
-@dataclass
-class Application:
-    """Uses JetStream and the channels through one NATS server. Each stream's subject is its name."""
-
-    url: str
-
-    def request(self, subject: str, *payloads: bytes) -> Any:
-        """Send one request for each payload, and return the last reply."""
-
-        async def send() -> Any:
-            async with await RawNats.connect(self.url) as nats:
-                replies = [json.loads((await nats.request(subject, one, timeout_s=TIMEOUT_S)).data) for one in payloads]
-            assert not any("error" in one for one in replies), replies
-            return replies[-1]
-
-        return asyncio.run(send())
-
-    def api(self, verb: str, **fields: object) -> Any:
-        return self.request(f"$JS.API.{verb}", json.dumps(fields).encode() if fields else b"")
-
-    def create(self, stream: str, *texts: str, **config: object) -> None:
-        self.api(f"STREAM.CREATE.{stream}", name=stream, subjects=[stream], **config)
-        if texts:
-            self.write(stream, *texts)
-
-    def write(self, stream: str, *texts: str) -> None:
-        self.request(stream, *map(str.encode, texts))
-
-    def publish(self, channel: str, *texts: str, reply: str = "") -> str:
-        """Publish to a channel as a STAN client, and return the last error."""
-
-        async def send() -> str:
-            async with await RawClient.connect(self.url, "app", timeout_s=TIMEOUT_S) as client:
-                acks = [await client.publish(channel, one.encode(), reply=reply, timeout_s=TIMEOUT_S) for one in texts]
-            return str(acks[-1].error)
-
-        return asyncio.run(send())
-
-    def admin(self, *words: str) -> Done:
-        return in_process(*words, "--server", self.url)
-
-    def statuses(self) -> dict[str, dict[str, Any]]:
-        return {one["channel"]: one for one in json.loads(self.admin("jetstream", "status", "--json").out or "[]")}
-
-    def settled(self, channel: str, last: int) -> dict[str, Any]:
-        """Wait until the channel's status is clean at the stream sequence `last`, and return it."""
-        found: dict[str, Any] = {}
-
-        def is_settled() -> bool:
-            found.update(self.statuses().get(channel, {}))
-            return [found.get(key) for key in ("last_sequence", "lag", "trouble")] == [last, 0, ""]
-
-        try:
-            wait_until(is_settled, f"{channel} at {last}", timeout_s=TIMEOUT_S)
-        except WaitError as error:
-            error.add_note(f"its status: {found}")
-            raise
-        return found
-
-    def copied(self, channel: str, last: int) -> tuple[list[str], list[list[int]]]:
-        """Return the channel's messages and the lost ranges, once its source has reached the sequence `last`."""
-        lost = self.settled(channel, last).get("lost_sequences", [])
-        messages = fetch(ClusterAddress(server=self.url), channel, count=None)
-        return [one.data.decode() for one in messages if isinstance(one, MsgProto)], lost
-
-
-def configure(path: Path, sources: Sequence[str], *, jetstream: str = "", streaming: str = "") -> tuple[str, ...]:
-    """Write a configuration file, and return the options that use it. A source without `=` has its channel's name."""
-    entries = json.dumps([one if "=" in one else f"{one}={one}" for one in sources])
-    path.write_text(
-        f"streaming {{\n allow_data_requests: true\n {streaming}\n jetstream {{ source: {entries}\n {jetstream} }} }}"
-    )
-    return ("-c", str(path))
 
 
 def test_source_behind_a_leaf_node_survives_link_and_hub_failures(tmp_path: Path) -> None:

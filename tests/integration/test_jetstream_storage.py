@@ -1,7 +1,6 @@
 """Tests where the embedded JetStream stores its streams, how they are encrypted, and what a backup reports."""
 
 import asyncio
-import json
 import os
 import re
 import signal
@@ -11,6 +10,7 @@ from typing import Any
 
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from tests.support.admin_process import in_process
+from tests.support.jetstream import ask
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import page
 from tests.support.raw_nats import NatsMessage, RawNats
@@ -21,20 +21,6 @@ COUNT = 40
 STALL = re.compile("took|processing time")
 """Matches the warnings that nats-server logs on a busy machine."""
 MIRROR = 'streaming { jetstream { mirror: ["orders"] } }\n'
-
-
-def ask(url: str, *requests: tuple[str, object]) -> Any:
-    """Send requests with bytes or JSON as the payload, and return the last reply."""
-
-    async def run() -> bytes:
-        async with await RawNats.connect(url) as nats:
-            for subject, body in requests:
-                payload = body if isinstance(body, bytes) else json.dumps(body).encode()
-                reply = (await nats.request(subject, payload)).data
-                assert b'"error"' not in reply
-            return reply
-
-    return json.loads(asyncio.run(run()))
 
 
 def fill(url: str) -> None:

@@ -16,7 +16,7 @@ from server.admin.connection import ClusterAddress
 from server.admin.messages import fetch
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.integration.test_jetstream_source import TIMEOUT_S, Application, configure
+from tests.support.jetstream import TIMEOUT_S, Application, configure
 from tests.support.nats_process import NatsProcess
 from tests.support.processes import wait_until
 from tests.support.raw_client import RawClient

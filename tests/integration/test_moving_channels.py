@@ -2,23 +2,22 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 
-from tests.integration.test_cluster_groups import group_of
-from tests.support.admin_process import Done, in_process, stan_admin
+from tests.support.admin_process import stan_admin
 from tests.support.client_builds import c_client
 from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
+from tests.support.cluster_groups import CLUSTER_ID, command, group_of, more_publishes, move
 from tests.support.history import History, Outcome, check
 from tests.support.load import Worker, id_of, read_channel
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.three_nodes import NO_QUORUM, PATIENT, ThreeNodes, bad_lines
 
-CLUSTER_ID = "shared"
 GROUPS = {"eu": ("orders.>",), "us": ("stock",)}
 
 
@@ -35,18 +34,6 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
         yield found
         for group in found.values():
             assert bad_lines(group.nodes.values()) == []
-
-
-def command(url: str, *names: str, to: str, run: Callable[..., Done] = in_process) -> Done:
-    """Run `channels move` as an operator does."""
-    return run("channels", "move", *names, "--to", to, "--server", url, "--cluster", CLUSTER_ID)
-
-
-def move(url: str, *names: str, to: str) -> None:
-    """Move the channels and wait until the move is complete."""
-    found = command(url, *names, to=to)
-    assert found.status == 0, found
-    assert all(line.startswith("stan-admin: Moving channel") for line in found.err.splitlines()), found
 
 
 def test_moving_a_channel_there_and_back_is_invisible_to_clients(groups: dict[str, ThreeNodes], names: str) -> None:
@@ -80,14 +67,6 @@ async def test_dry_run_moves_nothing_and_refuses_an_invalid_cluster_group(groups
         assert done.out.startswith(effect), done
     refused = await asyncio.to_thread(command, url, channel, "--dry-run", to="e u")
     assert (refused.status, refused.out) == (1, "")
-
-
-async def more_publishes(history: History) -> None:
-    """Wait until each publisher has had several windows of messages acknowledged."""
-    wanted = len(history.publishes) + 200
-    async with asyncio.timeout(30):
-        while len(history.publishes) < wanted:
-            await asyncio.sleep(0.01)
 
 
 def seen_once(subscriptions: Sequence[RawSubscription]) -> list[str]:

@@ -11,9 +11,9 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import listen
-from tests.integration.test_nats_security import use_everything
 from tests.support.admin_process import stan_admin
 from tests.support.ft_pair import FtPair
+from tests.support.full_session import use_everything
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient

@@ -24,6 +24,7 @@ from tests.support.certificates import (
     write_certificate,
     write_weak_certificate,
 )
+from tests.support.full_session import use_everything
 from tests.support.nats_jwt import Operator, user_key
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
@@ -358,23 +359,6 @@ def permitting(cluster_id: str, *, without: str = "") -> str:
     permissions = json.dumps({"publish": [*subjects, CLIENT_ACKS], "subscribe": subjects})
     users = f"{{ user: stan, password: p, permissions: {permissions} }}, {{ user: anybody, password: p }}"
     return f"authorization {{ users: [ {users} ] }}\nno_auth_user: anybody\n"
-
-
-async def use_everything(url: str, cluster_id: str) -> None:
-    """Run a client through every kind of request, and send messages in both directions."""
-    async with await RawClient.connect(url, "c", cluster_id=cluster_id) as client:
-        plain = await client.subscribe("foo")
-        durable = await client.subscribe("foo", durable_name="d")
-        group = await client.subscribe("foo", queue_group="q")
-        assert (plain.error, durable.error, group.error) == ("", "", "")
-        for number in range(10):
-            ack = await client.publish("foo", b"%d" % number)
-            assert ack.error == ""
-        for subscription in (plain, durable, group):
-            assert [message.data for message in await subscription.take(10)] == [b"%d" % n for n in range(10)]
-        assert (await client.ping()).error == ""
-        assert (await client.close_subscription(durable)).error == ""
-        assert (await client.unsubscribe(plain)).error == ""
 
 
 @pytest.mark.asyncio

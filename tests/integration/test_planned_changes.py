@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.conformance.cluster_steps import all_follow
 from tests.support.admin_process import in_process
+from tests.support.cluster.agreement import all_follow
 from tests.support.raw_client import RawClient
 from tests.support.three_nodes import ThreeNodes, bad_lines
 

@@ -5,19 +5,17 @@ import re
 import shutil
 import subprocess
 import time
-import urllib.parse
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from server.monitoring.metrics.prometheus import METRICS
 from server.protocol import stan_pb2 as pb
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port
+from tests.support.pages import fetch
+from tests.support.prometheus import POLL_S, TIMEOUT_S, prometheus, target, until, value
 from tests.support.raw_client import RawClient
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.three_nodes import ThreeNodes
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "monitoring"
 RULES = FOLDER / "prometheus-rules.yml"
@@ -26,8 +24,6 @@ OURS = ("stan_", "process_")
 """Prefixes of names that follow Prometheus's conventions; inherited ones do not."""
 OF_OWN_NATS = "gnatsd_|stan_nats_server_"
 """The metrics of the embedded NATS server, which are absent because these nodes use an external one."""
-TIMEOUT_S = 25.0
-POLL_S = 0.2
 
 pytestmark = pytest.mark.skipif(
     shutil.which("promtool") is None or shutil.which("prometheus") is None, reason="Prometheus is not installed"
@@ -118,68 +114,11 @@ def nodes() -> Iterator[ThreeNodes]:
         yield running
 
 
-def target(node: ClusterNode) -> str:
-    """Return the `host:port` of a node's monitoring port."""
-    return node.wait_for_log("Starting http monitor on ").rpartition(" ")[2]
-
-
-@contextmanager
-def prometheus(folder: Path, targets: list[str]) -> Iterator[Callable[[str], list[dict]]]:
-    """Run a Prometheus that scrapes `targets` every second, and yield a function that queries it."""
-    config = folder / "prometheus.yml"
-    config.write_text(
-        json.dumps(
-            {
-                "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-                "scrape_configs": [{"job_name": "stan", "static_configs": [{"targets": targets}]}],
-            }
-        )
-    )
-    port = free_port()
-    command = ["prometheus", f"--config.file={config}", f"--web.listen-address={HOST}:{port}"]
-    with (folder / "log").open("w") as log:
-        process = subprocess.Popen(
-            [*command, f"--storage.tsdb.path={folder / 'data'}"], stdout=log, stderr=subprocess.STDOUT
-        )
-    try:
-
-        def ask(query: str) -> list[dict]:
-            answer = page(f"http://{HOST}:{port}/api/v1/query?query={urllib.parse.quote(query)}")
-            return answer["data"]["result"]
-
-        deadline = time.monotonic() + TIMEOUT_S
-        while process.poll() is None and time.monotonic() < deadline:
-            try:
-                if fetch(f"http://{HOST}:{port}/-/ready").status == 200:
-                    break
-            except OSError:
-                pass
-            time.sleep(POLL_S)
-        yield ask
-    finally:
-        process.terminate()
-        process.wait(30)
-
-
-def until(ask: Callable[[str], list[dict]], query: str, condition: Callable[[list[dict]], bool]) -> list[dict]:
-    """Repeat the query until `condition` holds for its result, and return that result."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition(found := ask(query)):
-        assert time.monotonic() < deadline, (query, found)
-        time.sleep(POLL_S)
-    return found
-
-
 def bound(expression: str) -> str:
     """Replace the variables of a dashboard query so that it selects everything over the last few seconds."""
     for name, text in (("__rate_interval", "10s"), ("__interval", "10s"), ("__range", "1m")):
         expression = expression.replace(f"${name}", text)
     return re.sub(r"\$\w+", ".*", expression)
-
-
-def value(result: dict) -> float:
-    """Return the value of one series."""
-    return float(result["value"][1])
 
 
 @pytest.mark.asyncio

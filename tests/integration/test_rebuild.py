@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.cluster_steps import end_alike
 from tests.conformance.steps import publish_numbered
 from tests.support.admin_process import in_process
+from tests.support.cluster.agreement import end_alike
 from tests.support.cluster.damage_rounds import Rounds
 from tests.support.pages import fetch
 from tests.support.ports import free_port

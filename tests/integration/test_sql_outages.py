@@ -7,7 +7,6 @@ from time import monotonic
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.integration.test_sql_store import DEADLINE_S, FULL_COUNT, drivers, sql_options
 from tests.support.client_builds import python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.databases import DRIVERS, DatabaseServer, created, shared_server
@@ -15,6 +14,7 @@ from tests.support.lock_conflicts import QUICK_DETECTION, deadlocked
 from tests.support.pages import page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
+from tests.support.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
 from tools import kill_rounds
 
 OUTAGE_S = 3.0

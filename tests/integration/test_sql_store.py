@@ -22,19 +22,11 @@ from tests.support.original_tables import OriginalTables, fill_as_original
 from tests.support.pages import page
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
 from tests.support.three_nodes import ThreeNodes
 
-drivers = pytest.mark.parametrize("driver", DRIVERS)
-
-DEADLINE_S = 60.0
 ACK_WAIT_S = 4
 """A pending message is redelivered this long after it was sent, even across a restart."""
-FULL_COUNT = 1000
-
-
-def sql_options(driver: str, source: str) -> tuple[str, ...]:
-    """Return the options for a server with the SQL store."""
-    return ("-st", "SQL", "--sql_driver", driver, "--sql_source", source)
 
 
 @pytest.mark.parametrize("place", [*DRIVERS, "pooler"])

@@ -10,12 +10,12 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import subject
-from tests.integration.test_sql_store import sql_options
 from tests.support.databases import created, pause_all_threads, shared_server
 from tests.support.lock_conflicts import wait_until
 from tests.support.pages import page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
+from tests.support.sql_servers import sql_options
 
 HOUR_NS = 3600 * 10**9
 

@@ -13,15 +13,14 @@ from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
 from server.protocol.subjects import ORIGINAL_PING
 from store.files.directory import STOP_FILE
-from tests.integration.test_export import export
-from tests.support.original_cluster import OriginalLog, snapshot
+from tests.support.migration_commands import export
+from tests.support.original_cluster import OriginalLog, publish, snapshot
 from tests.support.original_store import OriginalStore
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
 from tests.support.warm_python import run
-from tests.unit.server.storage.migrate.test_clustered_source import publish
 
 pytestmark = pytest.mark.asyncio
 

@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.conformance.cluster_steps import end_alike
 from tests.support.client_builds import CLIENTS, ClientProgram, ToolMissingError, node_client, stan_client
+from tests.support.cluster.agreement import end_alike
 from tests.support.pages import page, wait_page
 from tests.support.ports import free_port
 from tests.support.processes import LoggedProcess

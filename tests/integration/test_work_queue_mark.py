@@ -6,9 +6,9 @@ import shutil
 import pytest
 
 from tests.conformance.steps import Clients, publish_numbered, restart
-from tests.integration.test_moving_channels import CLUSTER_ID, move
-from tests.integration.test_work_queues import served, two_groups
 from tests.support.admin_process import in_process
+from tests.support.cluster_groups import CLUSTER_ID, move
+from tests.support.work_queues import served, two_groups
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,107 +3,43 @@
 import asyncio
 import os
 import shutil
-import signal
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from tests.conformance.cluster_steps import all_follow, publish_again
+from tests.conformance.cluster_steps import publish_again
 from tests.conformance.steps import Clients, join, payloads, publish_numbered, replicated, restart
-from tests.conformance.test_archive import SCRIPT, archived, numbered
-from tests.conformance.test_message_requests import OK, ask
-from tests.integration.test_encryption import keys
-from tests.integration.test_moving_channels import CLUSTER_ID, move
-from tests.integration.test_sql_store import sql_options
 from tests.releases.streams import DEADLINE_S, publish_to_stream, pull, read_stream, request
-from tests.support.admin_process import Done, Terminal, in_process
-from tests.support.databases import DRIVERS, created
+from tests.support.admin_process import Terminal, in_process
+from tests.support.archives import SCRIPT, archived, numbered
+from tests.support.cluster.agreement import all_follow
+from tests.support.cluster_groups import CLUSTER_ID, move
+from tests.support.databases import DRIVERS
 from tests.support.ft_pair import FtPair
+from tests.support.message_requests import OK, ask
 from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, wait_page
+from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import PATIENT, ThreeNodes
+from tests.support.work_queues import (
+    BOUNDED,
+    FULL,
+    admin,
+    configure,
+    reload,
+    served,
+    two_groups,
+    wait_problem,
+    wait_stored,
+)
 
 pytestmark = pytest.mark.asyncio
 
-FULL = "stan: publish refused, the channel is full"
-BOUNDED = "remove_acked: true, refuse_when_full: true"
 ORDERED = "jobs { single_active: true }"
-
-
-def configure(path: Path, channels: str, more: str = "", limits: str = "") -> tuple[str, ...]:
-    """Write a configuration with these entries of `channels` and global `limits`, and return the options for it."""
-    store_limits = f"store_limits {{ {limits}\n channels {{ {channels} }} }}"
-    path.write_text(f"streaming {{\n allow_data_requests: true\n {more}\n {store_limits} }}")
-    return ("-sc", str(path))
-
-
-@contextmanager
-def served(folder: Path, channels: str, store: str = "file", more: str = "") -> Iterator[ServerProcess]:
-    """Run a server on an external NATS server, so that clients stay connected while it restarts."""
-    options = configure(folder / "stan.conf", channels, more)
-    if store in DRIVERS:
-        options += sql_options(store, created(store))
-    with (
-        NatsProcess(configuration=f'jetstream {{ store_dir: "{folder}" }}' if "jetstream" in more else "") as nats,
-        ServerProcess(
-            store="SQL" if store in DRIVERS else "MEMORY" if store == "memory" else "FILE",
-            nats_url=nats.url,
-            monitoring=True,
-            options=(*options, "-encrypt") if store == "encrypted" else options,
-            environment=keys("secret") if store == "encrypted" else None,
-        ) as server,
-    ):
-        yield server
-
-
-@contextmanager
-def two_groups(folder: Path, limits: str) -> Iterator[list[ServerProcess]]:
-    """Run the single-node cluster groups `one` and `two`. The channels start in `one`."""
-    with ExitStack() as running:
-        nats, nodes = running.enter_context(NatsProcess()), []
-        for name, entries in (("one", '">" {}'), ("two", "")):
-            options = configure(folder / f"{name}.conf", entries, "partitioning: true", limits)
-            options += ("-clustered", "-cluster_bootstrap", "-cluster_node_id", "a", "-cluster_group", name)
-            options += ("-cluster_log_path", str(folder / name / "log"))
-            node = ServerProcess(
-                directory=folder / name, nats_url=nats.url, cluster_id=CLUSTER_ID, monitoring=True, options=options
-            )
-            nodes.append(running.enter_context(node))
-        yield nodes
-
-
-async def wait_stored(server: ServerProcess, channel: str, count: int, last: int) -> None:
-    """Wait until the channel has exactly `count` messages, and `last` is its last sequence."""
-    url = f"{server.monitoring_url}/streaming/channelsz?channel={channel}"
-    await asyncio.to_thread(
-        wait_page, url, lambda found: (found["msgs"], found["last_seq"]) == (count, last), timeout_s=DEADLINE_S
-    )
-
-
-async def admin(url: str, *words: str) -> Done:
-    done = await asyncio.to_thread(in_process, *words, "--server", url)
-    assert done.status == 0, done
-    return done
-
-
-async def wait_problem(server: ServerProcess, kind: str, *, is_listed: bool = True) -> None:
-    url = f"{server.monitoring_url}/streaming/statusz"
-    await asyncio.to_thread(
-        wait_page, url, lambda found: any(one["kind"] == kind for one in found["problems"]) == is_listed
-    )
-
-
-async def reload(server: ServerProcess) -> None:
-    mark = server.mark()
-    os.kill(server.pid, signal.SIGHUP)
-    await asyncio.to_thread(server.wait_for_log, "Reloaded", since=mark)
 
 
 async def publish_when_free(client: RawClient, channel: str, data: bytes) -> None:

@@ -8,7 +8,7 @@ import struct
 from pathlib import Path
 from typing import Self
 
-from tests.support.original_store import protobuf
+from tests.support.original_store import message, protobuf
 
 PAGE_BYTES = 4096
 ENTRIES_A_PAGE = 8
@@ -147,3 +147,8 @@ def msgpack(value: object) -> bytes:
         case dict():
             return bytes([0x80 | len(value)]) + b"".join(msgpack(one) for pair in value.items() for one in pair)
     raise TypeError(value)
+
+
+def publish(channel, *seqs):
+    """Return a Raft log entry that publishes these sequences."""
+    return operation(PUBLISH, 2, b"".join(field(1, message(seq, channel)) for seq in seqs))

@@ -5,7 +5,6 @@ tests/deploy/test_python_client.py runs this file on several Python versions.
 """
 
 import asyncio
-import os
 import socket
 import sys
 import time
@@ -14,31 +13,11 @@ import uuid
 
 import nats
 import pytest
+from sessions import CLUSTER, TIMEOUT_S, URL, run
 
 import stan
 from stan.aio.client import Client as STAN  # noqa: N814  as documents have it
 from stan.aio.errors import ErrConnectReqTimeout, ErrTimeoutError
-
-URL = os.environ["STAN_URL"]
-CLUSTER = "test-cluster"
-TIMEOUT_S = 30  # the default of 2 s, which applies to every request, is too short on a busy machine
-
-
-def run(main, **options):
-    """Run `main` with its own NATS connection, session and channel."""
-
-    async def connected():
-        nc = await nats.connect(URL)
-        sc = STAN()
-        name = uuid.uuid4().hex
-        await sc.connect(CLUSTER, f"client-{name}", nats=nc, connect_timeout=TIMEOUT_S, **options)
-        try:
-            await asyncio.wait_for(main(sc, name), TIMEOUT_S)
-        finally:
-            await sc.close()
-            await nc.close()
-
-    asyncio.run(connected())
 
 
 async def collect(sc, channel, number, **options):

@@ -5,7 +5,7 @@ import json
 from contextlib import suppress
 
 import pytest
-from test_client import run
+from sessions import run
 
 from stan import StanError
 

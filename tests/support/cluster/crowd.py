@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from benchmarks import processes
+from tests.support import load_programs
 from tests.support.cluster.namespaces import Place
 
 CHANNELS: Final = tuple(f"crowd.{number}" for number in range(10_000))
@@ -16,13 +16,13 @@ RATE_PER_S: Final = 1000
 """The publish rate, cycling through the channels. Each message goes to ten subscriptions."""
 
 
-def gather(place: Place, cluster_id: str, groups: int) -> processes.Crowd:
+def gather(place: Place, cluster_id: str, groups: int) -> load_programs.Crowd:
     """Start the crowd, and wait until it has subscribed. Raises GeneratorError if the servers refuse or time out.
 
     `groups` is the number of cluster groups that share the cluster ID, each of which replies.
     """
-    processes.build()
-    return processes.Crowd(
+    load_programs.build()
+    return load_programs.Crowd(
         prefix=place.prefix,
         port=place.client_port,
         cluster=cluster_id,

@@ -19,9 +19,9 @@ from server.protocol import stan_pb2 as pb
 from store.entries import block
 from store.lmdb import layout
 from store.lmdb.environment import open_handle
-from tests.conformance.cluster_steps import end_alike
 from tests.support.admin_process import in_process
 from tests.support.cluster import damage
+from tests.support.cluster.agreement import end_alike
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.disks import ImageDisk, run_directory
 from tests.support.pages import fetch

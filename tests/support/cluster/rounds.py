@@ -14,7 +14,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from benchmarks.processes import Crowd, GeneratorError
 from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
 from store.store import Store
@@ -29,6 +28,7 @@ from tests.support.cluster.node import Node, NodeSettings
 from tests.support.cluster.publishers import UNKNOWN_CLIENT_TEXT
 from tests.support.cluster.scene import Scene
 from tests.support.history import Calm, Conditions, Outcome, Violation, check
+from tests.support.load_programs import Crowd, GeneratorError
 from tests.support.log_reader import WaitError
 from tests.support.store_digest import digest
 

@@ -32,7 +32,7 @@ from store.machine.state import Changes, Channel, State
 from store.sql.load import load as load_sql
 from store.sql.transfer import TABLES
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages, subscribe
-from tests.unit.store.sql.test_collect import begin
+from tests.unit.store.sql.table_rows import begin
 
 CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),

@@ -12,8 +12,8 @@ from tests.support.databases import DRIVERS, created
 from tests.support.tiers import slow
 from tests.unit.store.builders import SETUP, Machine, append, log_entry, messages, opened, subscribe
 from tests.unit.store.places import Tables
-from tests.unit.store.sql.test_collect import begin
-from tests.unit.store.test_counts import LAST, both_kinds, counts, pending, report, sent
+from tests.unit.store.progress_reports import LAST, both_kinds, counts, pending, report, sent
+from tests.unit.store.sql.table_rows import begin
 
 LARGEST = 2**64 - 1
 

@@ -12,31 +12,17 @@ import pytest
 
 from raft.snapshot.files import COPY_FILE, REMOVAL_THREAD, WRITE_OUT_BYTES, FileSink, FileSnapshot, SnapshotFiles
 from store.lmdb.environment import DATA_FILE
+from tests.support.snapshot_threads import at_once, await_removals
 from tests.unit.raft.snapshot.fakes import MemorySink, MemorySnapshot
 
 CONTENT = bytes(range(256)) * 40
 ID = (7).to_bytes(16)
 
 
-def at_once(work, done):
-    """Run `work` synchronously, in place of a worker thread."""
-    try:
-        result = work()
-    except OSError as error:
-        result = error
-    done(result)
-
-
 def write_copy(directory):
     """Write a copy of a store, as a state machine's `copy` does."""
     (directory / COPY_FILE).write_bytes(CONTENT)
     return 10, 2
-
-
-def await_removals():
-    for thread in threading.enumerate():
-        if thread.name == REMOVAL_THREAD:
-            thread.join()
 
 
 def descriptors():

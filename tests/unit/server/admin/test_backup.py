@@ -8,7 +8,7 @@ from typer.testing import CliRunner, Result
 from server.admin.main import app
 from server.storage.backup.restore import restore
 from tests.unit.server.storage.backup.backups import make_backup
-from tests.unit.server.storage.backup.test_create import log_one_more
+from tests.unit.server.storage.backup.log_entries import log_one_more
 
 
 def run(*words: object, status: int = 0, given: bytes | str | None = None) -> Result:

@@ -8,16 +8,10 @@ from server.config.model import StoreLimits
 from server.config.work_queue_checks import KEEP_FOR_MAX_BYTES
 from server.protocol.responses import FULL_CHANNEL
 from tests.support.leader_harness import leading
+from tests.support.leader_steps import elect
 
 QUEUE = StoreLimits(refuse_when_full=True, max_msgs=3)
 OUTDATED = StoreLimits(max_msgs=1, max_age_ns=10**9)
-
-
-def elect(leader, limits):
-    leader.crash()
-    leader.options, leader.are_limits_confirmed = leader.options.model_copy(update={"limits": limits}), False
-    leader.restart()
-    leader.loop.move(3)
 
 
 def in_effect(leader):

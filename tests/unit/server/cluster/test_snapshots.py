@@ -17,7 +17,7 @@ from server.storage.opening import Data, open_data
 from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume, read_volume
-from tests.unit.raft.snapshot.test_files import await_removals
+from tests.support.snapshot_threads import await_removals
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from store.entries.operations import (
     Limits,
     Progress,
 )
-from store.machine.state import State
+from store.machine.state import Channel, State
 from tests.support.monitoring_source import MonitoringSource
 from tests.unit.store.builders import Machine, connect, messages, subscribe
 
@@ -134,3 +134,13 @@ def odd() -> Machine:
         )
     )
     return machine
+
+
+def crowded(count: int) -> State:
+    """Create `count` channels, each with two messages of 100 bytes in total and 40 bytes of overhead each."""
+    state = State()
+    for number in range(1, count + 1):
+        name = f"c{number}"
+        channel = Channel(number, name, Limits(0, 0, 40), first_seq=4, last_seq=5, total_bytes=100)
+        state.channels[name] = state.channels_by_id[number] = channel
+    return state

@@ -12,7 +12,7 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseSubscription, DeleteChannel, Expire, GroupProgress, Limits, Progress
 from store.machine.state import Channel, State
 from tests.support.leader_harness import Leader, leading
-from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, busy
+from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, busy, crowded
 from tests.unit.store.builders import SETUP, Machine, messages, subscribe
 
 KEPT = 3
@@ -31,16 +31,6 @@ def summed(state, between=lambda: None):
         assert part.text == ""
         number += 1
         between()
-
-
-def crowded(count: int) -> State:
-    """Create `count` channels, each with two messages of 100 bytes in total and 40 bytes of overhead each."""
-    state = State()
-    for number in range(1, count + 1):
-        name = f"c{number}"
-        channel = Channel(number, name, Limits(0, 0, 40), first_seq=4, last_seq=5, total_bytes=100)
-        state.channels[name] = state.channels_by_id[number] = channel
-    return state
 
 
 def test_totals_sum_up_all_channels():

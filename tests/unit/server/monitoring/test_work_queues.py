@@ -21,10 +21,9 @@ from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import Reports
 from server.monitoring.status.survey import Survey
 from tests.support.leader_harness import leading
-from tests.unit.server.broker.test_protection import elect
-from tests.unit.server.monitoring.console.test_details import read
+from tests.support.leader_steps import elect
+from tests.support.monitored_leader import losses, read, source_of
 from tests.unit.server.monitoring.overview_harness import LEADER, Node
-from tests.unit.server.monitoring.status.test_survey import losses, source_of
 
 QUEUE = StoreLimits(max_msgs=10, remove_acked=True, refuse_when_full=True)
 ORDERED = StoreLimits(single_active=True)

@@ -5,9 +5,6 @@ import logging
 import os
 import signal
 import threading
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import NoReturn
 
 import pytest
 import pytest_asyncio
@@ -19,7 +16,6 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Evaluation, Options, StoreLimits
 from server.nats.connection import NatsConnection
 from server.node import app, launch, raft_role, routing
-from server.node.app import Server
 from server.node.early_start import EarlyStart
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import LeaderShell
@@ -28,16 +24,12 @@ from server.runtime.loop_timing import TimedSelector
 from server.storage.opening import open_data
 from store.errors import StoreError
 from tests.support.leader_harness import CLUSTER_ID
+from tests.support.opened_server import opened, unread
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.unit.store.builders import append, log_entry, messages
 
 DEADLINE_S = 20
-
-
-def unread() -> NoReturn:
-    """Stand in for reading the configuration, which these tests never reload."""
-    raise AssertionError
 
 
 @pytest.mark.asyncio
@@ -65,21 +57,6 @@ async def test_graceful_stop_exits_with_the_requested_status(monkeypatch):
 
     monkeypatch.setattr(EarlyStart, "open", start)
     assert await launch.run(Options(), unread, TimedSelector(), lambda: None) == 0
-
-
-@asynccontextmanager
-async def opened(options: Options, read_config=unread) -> AsyncIterator[tuple[EarlyStart, Server]]:
-    """Yield a server that has not started yet, and stop it afterwards."""
-    loop = asyncio.get_running_loop()
-    early = EarlyStart(options, read_config, loop)
-    node = Server(early, loop, TimedSelector())
-    try:
-        await early.open()
-        yield early, node
-    finally:
-        await early.begin_stop()
-        await node.stop()
-        await early.stops.aclose()
 
 
 @pytest_asyncio.fixture

@@ -4,8 +4,8 @@ import pytest
 
 from server.config.model import Options
 from tests.support.nats_process import NatsProcess
+from tests.support.opened_server import opened
 from tests.support.ports import HOST, is_served
-from tests.unit.server.node.test_app import opened
 
 
 @pytest.mark.asyncio

@@ -8,7 +8,7 @@ from server.storage import scrubbing
 from server.storage.scrubbing import STATE_FILE, Scrubber, pause_after
 from store.lmdb.scrub import ScrubPosition
 from tests.unit.store.builders import SETUP, fill, opened
-from tests.unit.store.lmdb.test_scrub import SIZE, apply, damage_message
+from tests.unit.store.lmdb.damage_steps import SIZE, apply, damage_message
 
 DAY_NS = 86_400 * 10**9
 

@@ -7,7 +7,6 @@ import pytest
 
 from server.protocol.stan_pb2 import MsgProto
 from store.archive.files import INDEX, LENGTH, unfinished_slices
-from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
@@ -17,45 +16,9 @@ from store.errors import WriteError
 from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from tests.unit.store.builders import UNLIMITED, fill, log_entry, messages, opened
+from tests.unit.store.lmdb.archived_store import Archived, content
 
-BOUNDS = SliceBounds(max_msgs=10)
 MAX_MSGS = 25
-
-
-class Archived:
-    """A store with an archiver, whose reports are collected in `units`."""
-
-    def __init__(self, directory, bounds=BOUNDS, payloads=None, **options):
-        self.units = []
-        self.archiver = Archiver(directory, lambda _name: bounds, self.units.append, payloads)
-        self.opened = opened(directory, archiver=self.archiver, **options)
-
-    def __enter__(self):
-        self.store, self.host = self.opened.__enter__()
-        return self
-
-    def __exit__(self, *error):
-        return self.opened.__exit__(*error)
-
-    def apply(self, *operations):
-        self.store.apply([log_entry(self.store.last_applied()[0] + 1, operations)])
-
-    def fill(self, count, **options):
-        fill(self.store, count, **options)
-        self.store.flush()
-
-
-def content(unit):
-    """Check that a slice's data and index files agree, and return its sequences."""
-    data, index = unit.data_file.read_bytes(), unit.index_file.read_bytes()
-    found = []
-    for seq, offset, timestamp_ns, size in INDEX.iter_unpack(index):
-        assert LENGTH.unpack_from(data, offset) == (size,)
-        message = MsgProto.FromString(data[offset + LENGTH.size : offset + LENGTH.size + size])
-        assert (message.sequence, message.timestamp) == (seq, timestamp_ns)
-        found.append(seq)
-    assert len(data) == sum(LENGTH.size + size for *_, size in INDEX.iter_unpack(index))
-    return found
 
 
 def stored(store):

@@ -12,7 +12,7 @@ import pytest
 
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
-from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitCluster, Limits
+from store.entries.operations import CreateChannel, DeleteChannel, InitCluster, Limits
 from store.lmdb import compaction, layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
@@ -21,47 +21,24 @@ from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.transaction import write
 from tests.support.store_digest import digest
 from tests.support.tiers import slow
-from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, log_entry, messages, opened
+from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, messages, opened
 from tests.unit.store.crash_child import FATAL_STATUS, log
-from tests.unit.store.lmdb.test_archiver import Archived, content
-from tests.unit.store.lmdb.test_live import answer, child
+from tests.unit.store.lmdb.archived_store import Archived, content
+from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted
+from tests.unit.store.lmdb.live_readers import answer, child
 from tests.unit.store.random_log import RandomLog
 
 pytestmark = pytest.mark.slow
 
 REPOSITORY = Path(__file__).resolve().parents[4]
 OWNER = StoreIdentity(**IDENTITY)
-MB = 1024 * 1024
 
 REPLACED_BYTES = 3 * TRUNCATE_STEP_BYTES + 1
-
-
-def apply(store, *operations):
-    store.apply([log_entry(store.last_applied()[0] + 1, operations)])
-
-
-def mostly_deleted(store):
-    """Write 20 MB of messages, and remove all but 2 MB."""
-    apply(store, *SETUP)
-    fill(store, 2000, per_block=5, size=10_000)
-    store.flush()
-    apply(store, Expire(1, 1801))
-    store.flush()
-
-
-def finish(store, host):
-    host.run_until(lambda: not store.space().is_compacting)
-    apply(store)
-    store.flush()
 
 
 def everything(environment):
     with environment.handle.begin() as transaction:
         return {name: list(transaction.cursor(database)) for name, database in environment.databases.items()}
-
-
-def file_names(directory):
-    return sorted(path.name for path in (directory / "store").iterdir())
 
 
 @pytest.mark.parametrize("seed", [0, *slow(range(1, 12))])

@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-import sys
 
 import pytest
 
@@ -14,20 +13,9 @@ from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.transaction import write
 from tests.support.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, messages
+from tests.unit.store.lmdb.live_readers import answer, child
 
 OWNER = StoreIdentity("test-cluster", "a", "i")
-
-
-def child(directory, *arguments, prefix=(), stderr=None):
-    """Start `live_child` in a new process."""
-    command = [*prefix, sys.executable, "-m", "tests.unit.store.lmdb.live_child", str(directory), *map(str, arguments)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True)
-
-
-def answer(process):
-    output, _ = process.communicate(timeout=60)
-    assert process.returncode == 0
-    return output.split()
 
 
 @pytest.fixture

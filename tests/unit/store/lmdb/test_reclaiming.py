@@ -10,9 +10,10 @@ from store.lmdb.compaction import Compaction
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.reclaiming import FreePages
 from store.lmdb.structure import check_structure
+from tests.support.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import opened
-from tests.unit.store.lmdb.test_compaction import MB, apply, digest, file_names, finish, mostly_deleted
+from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted
 
 pytestmark = pytest.mark.slow
 

@@ -17,15 +17,10 @@ from store.lmdb.check import check_file
 from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition
 from store.lmdb.transaction import Patch
 from store.store import Store
-from tests.unit.store.builders import SETUP, UNLIMITED, append, connect, fill, log_entry, messages, opened
+from tests.unit.store.builders import SETUP, UNLIMITED, append, connect, fill, messages, opened
+from tests.unit.store.lmdb.damage_steps import SIZE, apply, change, damage_message
 
-SIZE = 1000
 PAGE = 4096
-
-
-def apply(store: Store, *operations, blocks=()) -> None:
-    store.apply([log_entry(store.last_applied()[0] + 1, operations, blocks)])
-    store.flush()
 
 
 def publish(store: Store, channel_id: int, content: list[bytes]) -> None:
@@ -50,19 +45,8 @@ def file(tmp_path) -> Path:
     return tmp_path / "store" / "data.mdb"
 
 
-def change(file: Path, old: bytes, new: bytes) -> None:
-    data = file.read_bytes()
-    assert old in data
-    with file.open("r+b") as writing:
-        writing.write(data.replace(old, new))
-
-
 def move_key(file: Path, old: tuple[int, int], new: tuple[int, int]) -> None:
     change(file, b"\x10\0" + layout.MESSAGE_KEY.pack(*old), b"\x10\0" + layout.MESSAGE_KEY.pack(*new))
-
-
-def damage_message(file: Path, seq: int) -> None:
-    change(file, bytes([seq]) * SIZE, bytes(SIZE))
 
 
 def findings(store: Store, between=lambda: None, last_stage=ACCOUNTING - 1) -> list[Damage]:

@@ -3,8 +3,9 @@
 from dataclasses import dataclass, field
 
 from store.sql import rows_pb2 as pb
-from store.sql.collect import RowBatch
+from store.sql.collect import RowBatch, Tables
 from store.sql.load import MessageFigures, StoredRows
+from store.sql.rows import new_info
 from store.sql.write import message_rows
 
 
@@ -88,3 +89,10 @@ class TableRows:
 def _add(table, key, row):
     assert key not in table, key
     table[key] = row
+
+
+def begin(*, is_caching=True):
+    info = new_info("c", "a")
+    info.position.incarnation = "i"
+    info_bytes = info.SerializeToString()
+    return TableRows(info=info_bytes), Tables(info, info_bytes, is_caching=is_caching)

@@ -10,20 +10,11 @@ from store.machine import cluster
 from store.machine.apply import apply_entry
 from store.machine.state import State
 from store.sql import rows_pb2 as pb
-from store.sql.collect import Tables
 from store.sql.load import load
-from store.sql.rows import new_info
 from tests.support.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, NoReader, append, messages, subscribe
 from tests.unit.store.random_log import RandomLog
-from tests.unit.store.sql.table_rows import TableRows
-
-
-def begin(*, is_caching=True):
-    info = new_info("c", "a")
-    info.position.incarnation = "i"
-    info_bytes = info.SerializeToString()
-    return TableRows(info=info_bytes), Tables(info, info_bytes, is_caching=is_caching)
+from tests.unit.store.sql.table_rows import begin
 
 
 @pytest.mark.slow

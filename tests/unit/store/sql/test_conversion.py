@@ -16,8 +16,7 @@ from tests.support.original_tables import fill_as_original
 from tests.support.original_tables import message as original
 from tests.unit.store.builders import START_NS, append, fill, log_entry, message, messages, no_op, opened
 from tests.unit.store.places import Tables
-from tests.unit.store.sql.test_keys import REQUIRED, WRONG, info_of, key, refused
-from tests.unit.store.sql.test_sealing import LOOKS
+from tests.unit.store.sql.encrypted_tables import LOOKS, REQUIRED, WRONG, info_of, key, refused
 
 pytestmark = pytest.mark.slow
 

@@ -5,43 +5,20 @@ from contextlib import ExitStack
 import pytest
 
 from store.encryption.ciphers import Cipher
-from store.encryption.operator_key import OperatorKey
-from store.errors import EncryptionKeyError
 from store.lmdb.environment import DATA_FILE
 from tests.support.databases import DRIVERS, created
 from tests.support.original_tables import fill_as_original, message
 from tests.support.store_digest import digest
 from tests.unit.store.builders import SETUP, fill, log_entry, messages, no_op, opened
 from tests.unit.store.places import Tables
+from tests.unit.store.sql.encrypted_tables import REQUIRED, WRONG, key, refused
 
 pytestmark = pytest.mark.slow
-
-REQUIRED, WRONG = "^store is encrypted, key required$", "^encryption key does not match the store$"
 
 
 @pytest.fixture(params=DRIVERS)
 def tables(request):
     return Tables(request.param, created(request.param))
-
-
-def key(text, *older, cipher=Cipher.AES, must_encrypt=True):
-    return OperatorKey(text, older=older, cipher=cipher, must_encrypt=must_encrypt)
-
-
-def info_of(tables):
-    database = tables.connect()
-    with database.transaction() as connection:
-        ((info,),) = connection.rows("SELECT proto FROM ServerInfo")
-    database.close()
-    return info
-
-
-def refused(tables, text, given):
-    """Check that opening the database with this key fails and changes nothing."""
-    before = info_of(tables)
-    with pytest.raises(EncryptionKeyError, match=text), opened(tables._replace(operator_key=given)):
-        pass
-    assert info_of(tables) == before
 
 
 def test_old_rows_stay_readable_when_keys_and_ciphers_change(tables):

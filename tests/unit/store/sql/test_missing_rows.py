@@ -25,7 +25,7 @@ from tests.unit.store.builders import (
     subscribe,
 )
 from tests.unit.store.places import Tables
-from tests.unit.store.sql.test_collect import begin
+from tests.unit.store.sql.table_rows import begin
 
 GAPS = {1: {1, 2}, 2: {4, 5, 7}, 3: {8, 9}, 4: set(range(1, 10))}
 """The deleted sequences of four channels with nine messages each, by channel ID."""

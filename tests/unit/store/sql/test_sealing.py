@@ -9,10 +9,9 @@ from store.entries.message import lost
 from store.errors import CorruptionError
 from store.sql.sealing import ENCRYPTED, ROW_OVERHEAD_BYTES, RowCipher
 from tests.unit.store.builders import START_NS, message
+from tests.unit.store.sql.encrypted_tables import LOOKS
 
 OLD, NEW = master_key("old"), master_key("new")
-LOOKS = b"\1" + bytes(11) + b"\1" + bytes(30)
-"""A plain payload that looks as if the original server had encrypted it."""
 
 
 def rows(*keys, cipher=Cipher.AES, is_sealing=True, has_original_rows=False):

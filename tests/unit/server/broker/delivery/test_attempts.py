@@ -2,10 +2,8 @@
 
 import pytest
 
+from tests.support.delivery_attempts import KINDS, NEVER_NS, attempts, given_up, limits, request
 from tests.support.leader_harness import leading
-from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, limits
-from tests.unit.server.broker.delivery.test_promises import KINDS, request
-from tests.unit.server.broker.delivery.test_retries import given_up
 
 
 @pytest.fixture
@@ -13,12 +11,6 @@ def leader():
     """Return a leader that gives a message up after three attempts, of which the second lasts only a second."""
     with leading(limits=limits(3, redelivery_backoff_ns=(10**9,)), hb_interval_ns=NEVER_NS) as leader:
         yield leader
-
-
-def attempts(leader, seq):
-    state = leader.store.state
-    (record,) = state.groups.values() or state.subscriptions.values()
-    return record.tallies.at(seq) // 4
 
 
 def test_redelivery_to_a_queue_member_busy_with_an_older_message_does_not_count_towards_max_deliveries(leader):

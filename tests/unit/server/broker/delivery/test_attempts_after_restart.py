@@ -4,9 +4,8 @@ from collections import Counter
 
 import pytest
 
+from tests.support.delivery_attempts import KINDS, NEVER_NS, given_up, limits
 from tests.support.leader_harness import leading
-from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, limits
-from tests.unit.server.broker.delivery.test_retries import KINDS, given_up
 
 
 @pytest.fixture

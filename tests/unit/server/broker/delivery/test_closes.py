@@ -4,10 +4,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.delivery_attempts import NEVER_NS, attempts, given_up, limits
 from tests.support.leader_harness import Client, leading
-from tests.unit.server.broker.delivery.test_attempts import attempts
-from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, limits
-from tests.unit.server.broker.delivery.test_retries import given_up
 
 pytestmark = pytest.mark.parametrize("single_active", [False, True])
 

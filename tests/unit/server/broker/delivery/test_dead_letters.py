@@ -8,33 +8,15 @@ from server.config.model import StoreLimits
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.responses import TOO_MANY_CHANNELS
 from store.entries.operations import Append, GroupProgress, Progress
+from tests.support.delivery_attempts import NEVER_NS, letters, limits
 from tests.support.leader_harness import leading
 from tests.support.timeline import Timeline
-
-NEVER_NS = 10**18
 
 
 @pytest.fixture(autouse=True)
 def _every_delivery_is_an_attempt(monkeypatch):
     """Count every delivery as an attempt. test_retries.py covers the real rule."""
     monkeypatch.setattr("server.broker.delivery.attempts.Buffer.is_attempt", lambda *_: True)
-
-
-def limits(max_deliveries=3, dead_letters="dead.{channel}", **others):
-    """Return store limits that set `max_deliveries` and the dead-letter channel for channel foo."""
-    policy = ChannelLimits(max_deliveries=max_deliveries, dead_letters=dead_letters)
-    return StoreLimits(channels={"foo": policy}, **others)
-
-
-def letters(leader, name="dead.foo"):
-    """Return the origin and the data of each message in a dead-letter channel."""
-    if name not in leader.store.state.channels:
-        return []
-    client = leader.client(f"reader-{leader.loop.now_ns}")
-    client.subscribe(name, "reader", max_in_flight=100_000)
-    found = [(DeadLetter.decode(one.reply), one.data) for one in leader.received("reader")]
-    client.close()
-    return found
 
 
 @pytest.mark.parametrize("group", ["", "g"])

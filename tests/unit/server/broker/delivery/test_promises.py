@@ -1,28 +1,16 @@
 """A job in progress ends when its holder leaves, whenever the leader crashes. The tests use simulated time."""
 
-import json
-
 import pytest
 
 from server.config.model import StoreLimits
-from server.protocol.subjects import Subjects
-from tests.support.leader_harness import CLUSTER_ID, leading
-from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS
-
-KINDS = pytest.mark.parametrize("group", ["", "g"])
+from tests.support.delivery_attempts import KINDS, NEVER_NS, request
+from tests.support.leader_harness import leading
 
 
 @pytest.fixture
 def leader():
     with leading(hb_interval_ns=NEVER_NS) as leader:
         yield leader
-
-
-def request(leader, action, sequence=1, **fields):
-    """Send a request of client "me" about a message of channel foo, and check that it succeeds."""
-    payload = json.dumps({"action": action, "client": "me", "channel": "foo", "sequence": sequence, **fields})
-    leader.feed(leader.message(Subjects(CLUSTER_ID).ping, payload.encode(), "reply"))
-    assert [json.loads(frame.payload) for frame in leader.take("reply")] == [{"ok": True}]
 
 
 def start_job(leader, group):

@@ -8,21 +8,15 @@ import pytest
 from server.config.model import StoreLimits
 from server.protocol.responses import OUTCOME_UNKNOWN
 from server.protocol.subjects import Subjects
+from tests.support.delivery_attempts import KINDS, NEVER_NS, given_up, letters, limits
 from tests.support.leader_harness import CLUSTER_ID, leading
 from tests.support.tiers import slow
-from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, letters, limits
-
-KINDS = pytest.mark.parametrize("group", ["", "g"])
 
 
 @pytest.fixture
 def leader():
     with leading(limits=limits(3), hb_interval_ns=NEVER_NS) as leader:
         yield leader
-
-
-def given_up(leader):
-    return [letter.sequence for letter, _ in letters(leader)]
 
 
 def interrupt_twice(leader, count, **options):

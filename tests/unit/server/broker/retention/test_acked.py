@@ -9,6 +9,7 @@ from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Expire
 from tests.support.leader_harness import leading
+from tests.support.leader_steps import apply_all
 
 WORKER = {"durable": "d", "group": "g", "max_in_flight": 1, "start": pb.NewOnly}
 
@@ -33,11 +34,6 @@ def finish(leader, count=3):
 def remove(leader, durable):
     components = leader.leadership.components
     Administration(components.clients, components.subscriptions).remove_durable(durable, lambda _result: None)
-
-
-def apply_all(leader):
-    while leader.log.proposed:
-        leader.log.apply_next()
 
 
 def test_a_subscription_that_is_not_applied_holds_its_start(queue):

@@ -11,7 +11,7 @@ from server.protocol.responses import FULL_CHANNEL
 from store.entries.operations import Append, Expire
 from store.errors import CorruptionError
 from tests.support.leader_harness import leading
-from tests.unit.server.broker.retention.test_acked import apply_all
+from tests.support.leader_steps import apply_all
 
 JOB = bytes(1000)
 

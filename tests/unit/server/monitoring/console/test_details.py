@@ -1,22 +1,15 @@
 """The console's views of a consumer's pending messages and of a channel's messages."""
 
-import json
 from unittest.mock import Mock
 
 import pytest
 
 from server.config.model import Options
-from server.monitoring.console.details import DETAILS, MESSAGES, ROWS_MAX, respond
+from server.monitoring.console.details import DETAILS, MESSAGES, ROWS_MAX
 from server.monitoring.metrics.channels import channel_metric_fragments
 from store.errors import NotLoadedError
 from tests.support.leader_harness import damage, leading
-from tests.unit.server.monitoring.status.test_survey import source_of
-
-
-def read(source, path, query=""):
-    response = respond(source, path, f"channel=foo&callback=f&{query}")
-    assert "Access-Control-Allow-Origin" not in dict(response.headers)
-    return json.loads("".join(response.body))
+from tests.support.monitored_leader import read, source_of
 
 
 @pytest.mark.parametrize("group", ["", "g"])

@@ -12,8 +12,7 @@ from server.version import VERSION
 from store.entries.operations import CloseClient, CloseSubscription, Unsubscribe
 from store.machine.state import State
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE
-from tests.unit.server.monitoring.page_harness import ORDERS, busy, page, pages, source_of, text_of
-from tests.unit.server.monitoring.test_counts import crowded
+from tests.unit.server.monitoring.page_harness import ORDERS, busy, crowded, page, pages, source_of, text_of
 from tests.unit.store.builders import subscribe
 
 GOLDEN = f"""\

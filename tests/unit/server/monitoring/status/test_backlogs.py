@@ -6,8 +6,8 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
 from server.monitoring.status.survey import Survey
 from tests.support.leader_harness import Leader, leading
+from tests.support.monitored_leader import losses, source_of
 from tests.support.monitoring_source import NOW_NS
-from tests.unit.server.monitoring.status.test_survey import losses, source_of
 
 
 def found(leader: Leader, limits: StoreLimits | None = None) -> list[tuple[str, int, int]]:

@@ -14,9 +14,8 @@ from server.monitoring.status.problems import find_problems
 from server.monitoring.status.survey import Survey
 from server.protocol.subjects import Subjects
 from tests.support.leader_harness import CLUSTER_ID, Leader, leading
-from tests.unit.server.monitoring.console.test_details import read
+from tests.support.monitored_leader import losses, read, source_of
 from tests.unit.server.monitoring.page_harness import page
-from tests.unit.server.monitoring.status.test_survey import losses, source_of
 
 either_kind = pytest.mark.parametrize("group", ["", "g"])
 

@@ -9,34 +9,15 @@ from server.broker import recent_counts
 from server.broker.recent_counts import RECENT_NS, GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.monitoring.response import CHUNK_US
 from server.monitoring.status.facts import FutureTimestamp, Loss
 from server.monitoring.status.survey import ROWS_MAX, Survey
 from server.protocol.copy_status import CopyStatus
 from store.machine.state import State
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader_harness import leading
+from tests.support.monitored_leader import losses, source_of
 from tests.support.monitoring_source import MonitoringSource
 from tests.unit.server.monitoring.overview_harness import LEADER
 from tests.unit.server.monitoring.page_harness import busy, page
-
-
-def source_of(leader: Leader) -> MonitoringSource:
-    components = leader.leadership.components
-    served, counts = components.delivery.dispatchers, components.delivery.context.given_up
-    saved = components.channels.offline_counts
-    return MonitoringSource(
-        leader.store.state,
-        served=served,
-        abandoned=counts,
-        opened=leader.store,
-        saved_counts=saved,
-        registry=components.channels,
-    )
-
-
-def losses(survey: Survey) -> list[Loss]:
-    assert all(step.cost_us <= CHUNK_US for step in survey.run())
-    return list(survey.latest.losses)
 
 
 def test_consumers_that_exhaust_max_deliveries_are_listed_for_five_minutes():

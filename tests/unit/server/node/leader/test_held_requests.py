@@ -10,7 +10,7 @@ from server.node.leader import held_requests
 from server.node.leader.held_requests import HeldRequests
 from server.protocol.stan_pb2 import MsgProto, PubMsg
 from tests.support.bare_parser import bare_parser
-from tests.unit.server.broker.ingest.test_parser import NOW, PREFIX, Gate, msg, parser_and_gate
+from tests.support.publish_frames import NOW, PREFIX, Gate, msg, parser_and_gate
 
 
 def sent(guid: str, data: bytes, client: str = "me", sid: int = 1) -> bytes:

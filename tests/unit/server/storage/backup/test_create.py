@@ -18,6 +18,7 @@ from server.storage.backup.verify import verify
 from store.errors import CorruptionError, ForeignDirectoryError
 from store.files.directory import DataDirectory
 from tests.unit.server.storage.backup import backups
+from tests.unit.server.storage.backup.log_entries import log_one_more
 
 
 @pytest.fixture
@@ -25,17 +26,6 @@ def folder(tmp_path):
     """The data directory of a server that shut down cleanly."""
     restore(backups.make_backup(tmp_path), tmp_path / "data")
     return tmp_path / "data"
-
-
-def log_one_more(folder):
-    """Add an entry to the journal only, as if the server was killed before it applied the entry."""
-    identity = verify(folder)
-    opened = open_journal(
-        folder / "journal", cluster_id=identity.cluster_id, node_id=identity.node_id, new_incarnation="0" * 32
-    )
-    opened.log.add(b"\x01", backups.INDEX + 1, backups.TERM)
-    opened.files.write(opened.log.take())
-    opened.files.close()
 
 
 def test_stopped_server_is_backed_up_completely(folder, tmp_path):

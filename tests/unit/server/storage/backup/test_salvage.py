@@ -21,26 +21,17 @@ from server.version import VERSION
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file
 from store.encryption.operator_key import OperatorKey
-from store.entries import entry
 from store.errors import DirectoryInUseError, EncryptionKeyError, StoreError
 from store.files.directory import DataDirectory
 from store.lmdb.check import check_file
 from tests.support.admin_process import in_process
 from tests.unit.server.storage.backup.backups import INDEX, TERM, make_backup
-from tests.unit.store.builders import append, messages
-
-NO_OP, REGULAR, CONFIGURATION = b"\x01", b"\x00", b"\x04"
+from tests.unit.server.storage.backup.log_entries import NO_OP, published
 
 
 def key(text: bytes = b"secret") -> OperatorKey:
     """Return a new operator key. Each key object can be used only once."""
     return OperatorKey(text, cipher=Cipher.AES, must_encrypt=None)
-
-
-def published(first: int, count: int) -> bytes:
-    """Return the command of a log entry that publishes to the channel `foo`."""
-    operation, block = append(1, first, messages(first, count, size=500))
-    return REGULAR + b"".join(entry.encode([operation], [block], time_ns=1))
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from store.errors import CorruptionError
+from tests.support.imported_data import QUIET, imported
 from tests.support.original_cluster import (
     DELETE,
     PROGRESS,
@@ -16,17 +17,12 @@ from tests.support.original_cluster import (
     field,
     of_channel,
     operation,
+    publish,
     snapshot,
 )
 from tests.support.original_store import EPOCH_NS, OriginalStore, message, protobuf, sub_state
-from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 CLIENT = protobuf("me", "hb", b"conn", 1, 5, 3)
-
-
-def publish(channel, *seqs):
-    """Return a Raft log entry that publishes these sequences."""
-    return operation(PUBLISH, 2, b"".join(field(1, message(seq, channel)) for seq in seqs))
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ from store.errors import CorruptionError, EncryptedSourceError, OriginalRunningE
 from store.sql.database import Database
 from store.sql.lock_keeper import LockKeeper
 from tests.support.databases import DRIVERS, created
+from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import EPOCH_NS, message, protobuf, sub_state
 from tests.support.original_tables import original_at_work
-from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 pytestmark = pytest.mark.slow
 

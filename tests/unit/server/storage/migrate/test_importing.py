@@ -1,6 +1,5 @@
 """A directory of the original is imported completely, despite interruptions."""
 
-import asyncio
 import fcntl
 import json
 import os
@@ -12,43 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from raft.membership import Member, decode_configuration
 from server.config.cluster import ClusterOptions
-from server.config.model import Options
 from server.errors import DataError
 from server.storage.migrate.importing import PROGRESS_FILE, examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from server.storage.new_directory import Clustered
-from server.storage.opening import open_data
 from store.errors import CorruptionError
+from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import OriginalStore, message, record
 
 DEADLINE_S = 60
-QUIET = lambda _done, _total: None  # noqa: E731
-
-
-def imported(directory, cluster_id="test-cluster", cluster=None):
-    """Return the state and the messages by channel, as a starting server finds them."""
-    loop = asyncio.new_event_loop()
-    try:
-        options = Options(cluster_id=cluster_id, store="FILE", dir=str(directory), cluster=cluster)
-        data = open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)
-        try:
-            store, messages = data.store, {}
-            configuration = decode_configuration(store.configuration())
-            assert configuration.members == (Member(data.node_id, data.incarnation),)
-            for name, channel in store.state.channels.items():
-                messages[name] = {}
-                seq = channel.first_seq
-                while seq <= channel.last_seq:
-                    first, found = store.read_messages(channel, seq, 10_000, 1 << 24)
-                    messages[name] |= dict(enumerate(found, first))
-                    seq = first + len(found)
-            return store.state, messages
-        finally:
-            data.close()
-    finally:
-        loop.close()
 
 
 def snapshot(directory):

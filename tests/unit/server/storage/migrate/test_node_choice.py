@@ -17,7 +17,7 @@ from store.lmdb.transaction import write
 from store.machine import cluster
 from tests.unit.raft.journal import journals
 from tests.unit.server.storage.backup.backups import GENESIS, machine
-from tests.unit.server.storage.backup.test_salvage import CONFIGURATION, published
+from tests.unit.server.storage.backup.log_entries import CONFIGURATION, published
 
 COMMON, CURRENT, ABANDONED = EntryId(2, 1, 10), EntryId(51, 2, 20), EntryId(51, 4, 30)
 

@@ -20,8 +20,8 @@ from server.storage.migrate.stages import TABLE, Event, Stage
 from server.storage.migrate.takeover import Takeover, import_ahead
 from store.errors import StoreError
 from store.files.directory import STOP_FILE, own_directory
+from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import VERSION, OriginalStore
-from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 
 class Messages(NamedTuple):

@@ -15,8 +15,8 @@ from server.storage.migrate.source import ReadOptions
 from server.storage.migrate.takeover import Takeover, import_ahead
 from store.errors import StoreError
 from store.files.volume import Volume
+from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import OriginalStore, message
-from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Builds and runs the load programs, and reads the CPU time and memory use of a process."""
+"""Builds and runs the load programs in benchmarks/, and reads the CPU time and memory use of a process."""
 
 import json
 import os
@@ -14,8 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-HERE: Final = Path(__file__).resolve().parent
-OUT: Final = HERE / "out"
+SOURCES: Final = Path(__file__).resolve().parents[2] / "benchmarks"
+OUT: Final = SOURCES / "out"
 CPUCLOCK_SCHED: Final = 2
 GO_MODULE: Final = "module applications\n\ngo 1.19\n\nrequire github.com/nats-io/stan.go v0.10.4\n"
 
@@ -38,9 +38,9 @@ def build() -> None:
 
 def _compile(program: str, *parts: str, options: Sequence[str] = ()) -> None:
     OUT.mkdir(exist_ok=True)
-    sources = [str(HERE / f"{name}.c") for name in (program, *parts)]
+    sources = [str(SOURCES / f"{name}.c") for name in (program, *parts)]
     built = OUT / program
-    if built.exists() and built.stat().st_mtime > max(file.stat().st_mtime for file in HERE.glob("*.[ch]")):
+    if built.exists() and built.stat().st_mtime > max(file.stat().st_mtime for file in SOURCES.glob("*.[ch]")):
         return
     partial = OUT / f"{program}.{os.getpid()}"  # Another process may be building or running the same program.
     subprocess.run(["gcc", "-O2", "-Wall", "-Wextra", "-o", str(partial), *sources, *options], check=True)
@@ -52,7 +52,7 @@ def build_applications() -> None:
 
     Go downloads stan.go as a module, or finds it in GOPATH with GO111MODULE=off.
     """
-    source, built = HERE / "applications.go", OUT / "applications"
+    source, built = SOURCES / "applications.go", OUT / "applications"
     if built.exists() and built.stat().st_mtime > source.stat().st_mtime:
         return
     if not shutil.which("go"):

@@ -1,0 +1,35 @@
+"""Reads the monitoring data of a `leader_harness` leader."""
+
+import json
+
+from server.monitoring.console.details import respond
+from server.monitoring.response import CHUNK_US
+from server.monitoring.status.facts import Loss
+from server.monitoring.status.survey import Survey
+from tests.support.leader_harness import Leader
+from tests.support.monitoring_source import MonitoringSource
+
+
+def source_of(leader: Leader) -> MonitoringSource:
+    components = leader.leadership.components
+    served, counts = components.delivery.dispatchers, components.delivery.context.given_up
+    saved = components.channels.offline_counts
+    return MonitoringSource(
+        leader.store.state,
+        served=served,
+        abandoned=counts,
+        opened=leader.store,
+        saved_counts=saved,
+        registry=components.channels,
+    )
+
+
+def losses(survey: Survey) -> list[Loss]:
+    assert all(step.cost_us <= CHUNK_US for step in survey.run())
+    return list(survey.latest.losses)
+
+
+def read(source, path, query=""):
+    response = respond(source, path, f"channel=foo&callback=f&{query}")
+    assert "Access-Control-Allow-Origin" not in dict(response.headers)
+    return json.loads("".join(response.body))

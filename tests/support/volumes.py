@@ -1,0 +1,52 @@
+"""Mounts small volumes, resizes them and fills them."""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.failed_starts import exit_status
+
+LOW_SPACE = "stan: publish refused, disk space is low"
+MIB = 1024 * 1024
+
+
+def mount_tmpfs(directory: Path, options: str) -> None:
+    """Mount a tmpfs, or skip the test where that is not allowed."""
+    mount = shutil.which("mount")
+    if os.geteuid() != 0 or mount is None:
+        pytest.skip("mounting a small file system needs root")
+    status, output = exit_status([mount, "-t", "tmpfs", "-o", options, "tmpfs", str(directory)])
+    if status != 0:
+        pytest.skip(f"mounting a small file system is not allowed here: {output.strip()}")
+
+
+def remount(directory: Path, options: str) -> None:
+    """Change the options of a mounted tmpfs."""
+    status, output = exit_status(["mount", "-o", f"remount,{options}", str(directory)])
+    assert status == 0, output
+
+
+@contextmanager
+def volume(directory: Path, size_mib: int) -> Iterator[Path]:
+    """Mount a tmpfs of the given size on the directory."""
+    directory.mkdir(parents=True)
+    mount_tmpfs(directory, f"size={size_mib}m")
+    try:
+        yield directory
+    finally:
+        subprocess.run(["umount", str(directory)], check=True)
+
+
+def fill(disk: Path) -> None:
+    """Use up all free space, even while other processes are writing."""
+    with (disk / "filler").open("wb") as filler:
+        size = 0
+        while free := os.statvfs(disk).f_bavail * os.statvfs(disk).f_frsize:
+            with suppress(OSError):
+                os.posix_fallocate(filler.fileno(), size, free)
+                size += free
