@@ -92,14 +92,16 @@ def read_last_index(directory: Path) -> int:
     for _ in range(ATTEMPTS_MAX):
         with suppress(FileNotFoundError):
             # The newest segment may be a reused file that still has only old frames, with lower sequence numbers.
-            if ends := [_end_of(directory, number, seed) for number in segment_numbers(directory)[-2:]]:
+            ends = [_end_of(directory, number, seed) for number in segment_numbers(directory)[-2:]]
+            if ends:
                 return max(ends)[1]
     raise CorruptionError(directory, 0, expected=f"files named *{SEGMENT_SUFFIX}", found="none")
 
 
 def _end_of(directory: Path, number: int, seed: int) -> tuple[int, int]:
     """Return the sequence number of a segment's last frame, and the log's last index after that frame."""
-    file, recovery = segment_file(directory, number), JournalRecovery(seed, keeps_commands=False)
+    file = segment_file(directory, number)
+    recovery = JournalRecovery(seed, keeps_commands=False)
     with suppress(CorruptionError):  # a read that the writer overtakes finds a gap
         recovery.feed(number, file, read_segment(file))
     return recovery.sequence, recovery.log.next_index - 1

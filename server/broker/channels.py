@@ -224,7 +224,8 @@ class Channels:
 
     def configure(self, rules: LimitRules, max_channels: int) -> None:
         """Use reloaded limits from now on. `adopt_limits` applies them to the existing channels."""
-        self.rules, self.max_channels = rules, max_channels
+        self.rules = rules
+        self.max_channels = max_channels
         self.awaits_reload = False
 
     def adopt_limits(self) -> Iterator[None]:
@@ -237,7 +238,8 @@ class Channels:
     def _adopt(self, channel: LiveChannel) -> None:
         before = self.stored_limits(channel.name)  # the limits after all proposed entries are applied
         self._configure(channel)
-        if (limits := self.stored_limits(channel.name)) != before:
+        limits = self.stored_limits(channel.name)
+        if limits != before:
             self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None)
         self.record_settings(channel)
 
@@ -283,7 +285,10 @@ class Channels:
     def note_removed(self, channel_id: int) -> None:
         """Report the messages that limits have removed as lost if they are dead letters. A durable reports its own."""
         channel = self.state.channels_by_id.get(channel_id)
-        if channel is not None and (live := self.get(channel.name)) is not None and live.kept_from < channel.first_seq:
+        if channel is None:
+            return
+        live = self.get(channel.name)
+        if live is not None and live.kept_from < channel.first_seq:
             count = live.keep_from(channel.first_seq)
             if self.rules.receives_dead_letters(live.name) and not any(
                 one.durable_name for one in self.state.consumers_of(channel)
@@ -317,7 +322,8 @@ class Channels:
         return responses.TOO_MANY_CHANNELS if 0 < self.max_channels <= len(self.by_name) else ""
 
     def _create(self, name: str, last_seq: int) -> LiveChannel:
-        if refusal := self.creation_refusal(name):
+        refusal = self.creation_refusal(name)
+        if refusal:
             raise self._refused(name, refusal)
         channel = LiveChannel(name, self._next_id, last_seq)
         self._next_id += 1
@@ -338,7 +344,8 @@ class Channels:
     def open(self, name: str) -> LiveChannel:
         """Allow clients to use a frozen channel, and return it."""
         self.frozen.discard(name)
-        live, channel = self.by_name[name], self.state.channels[name]
+        live = self.by_name[name]
+        channel = self.state.channels[name]
         live.keep_from(channel.first_seq)
         self._inherit(channel)
         self._adopt(live)

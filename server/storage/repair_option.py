@@ -74,7 +74,8 @@ class Repair:
         except NoSpaceError:
             self._fence.remove(self._directory / MARKER_FILE)  # nothing was dropped, so the operator may try again
             raise
-        if (stored := read_store_identity(store_directory, self._fence)) is not None:
+        stored = read_store_identity(store_directory, self._fence)
+        if stored is not None:
             identity = JournalIdentity(
                 cluster_id=stored.cluster_id, node_id=stored.node_id, incarnation=stored.incarnation
             )

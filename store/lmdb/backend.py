@@ -44,7 +44,8 @@ class LmdbReader:
         self._switch_to(environment, environment.view())
 
     def _switch_to(self, environment: Environment, view: "lmdb.Transaction[memoryview]") -> None:
-        self._environment, self._view = environment, view
+        self._environment = environment
+        self._view = view
         self._messages = environment.databases[layout.MESSAGES]
 
     def _renew_view(self) -> None:
@@ -119,7 +120,8 @@ class LmdbReader:
             name = self._name(channel_id)
             while cursor.key() == layout.MESSAGE_KEY.pack(channel_id, seq):
                 value = cursor.value()
-                if is_plain := value[:4] != stored.SEALED:
+                is_plain = value[:4] != stored.SEALED
+                if is_plain:
                     self._block(cursor, channel_id, seq, name, needs_payloads=False)
                 else:
                     stored.verify(b"", bytes(value), None)
@@ -206,9 +208,11 @@ class LmdbBackend(LmdbReader):
         batch = self._collector.collect(state, index, term, None if archiver is None else archiver.wanted(state))
 
         replace_file = self._end_compaction()
-        environment, compaction = self._environment, self._compaction
+        environment = self._environment
+        compaction = self._compaction
         self._peak_bytes = max(self._peak_bytes, environment.usage(self._view).live_bytes)
-        patches, self._patches = self._patches, []
+        patches = self._patches
+        self._patches = []
 
         def commit() -> None:
             if replace_file is not None:
@@ -242,7 +246,8 @@ class LmdbBackend(LmdbReader):
 
     def scrub(self, position: ScrubPosition) -> Step | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""
-        if (shared := self._at_path) is None:
+        shared = self._at_path
+        if shared is None:
             return None
         try:
             with shared.in_use() as environment:
@@ -277,14 +282,19 @@ class LmdbBackend(LmdbReader):
         compaction = self._compaction
         if compaction is None or not (compaction.result or compaction.has_failed):
             return None
-        self._compaction, self._has_failed, self._is_withheld = None, compaction.has_failed, compaction.is_withheld
+        self._compaction = None
+        self._has_failed = compaction.has_failed
+        self._is_withheld = compaction.is_withheld
         if compaction.result is None:
             return None
         self._at_path = None
         with self._switching:
-            replaced, self._shared = self._shared, SharedEnvironment(compaction.result)
+            replaced = self._shared
+            self._shared = SharedEnvironment(compaction.result)
         assert self._compacted_view is not None
-        old_views, view, self._compacted_view = [self._view], self._compacted_view, None
+        old_views = [self._view]
+        view = self._compacted_view
+        self._compacted_view = None
         self._switch_to(compaction.result, view)
         self._peak_bytes = compaction.peak_bytes
         file_bytes = compaction.result.usage(view).file_bytes

@@ -149,7 +149,8 @@ def open_environment(
         except BaseException:
             handle.close()
             raise
-    if (map_bytes := handle.info()["map_size"]) < MAP_MAX_BYTES:
+    map_bytes = handle.info()["map_size"]
+    if map_bytes < MAP_MAX_BYTES:
         logger.warning(
             "%s can grow to only %d MiB because the address space is limited (ulimit -v)", data_path, map_bytes >> 20
         )
@@ -165,7 +166,9 @@ def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool) -> lmdb
     workspace = fence.workspace(directory)
     if workspace == directory:
         return open_handle(directory, is_synced=is_synced)
-    data_path, link, lock = directory / DATA_FILE, workspace / DATA_FILE, workspace / LOCK_FILE
+    data_path = directory / DATA_FILE
+    link = workspace / DATA_FILE
+    lock = workspace / LOCK_FILE
     if not data_path.exists() or not data_path.stat().st_size:
         open_handle(workspace).close()
         fence.rename(link, data_path)

@@ -39,8 +39,12 @@ _NODE: Final = struct.Struct("=IHH")
 _NUMBER: Final = struct.Struct("=Q")
 _MAGIC: Final = 0xBEEFC0DE
 NO_PAGE: Final = 2**64 - 1
-_BRANCH, _LEAF, _OVERFLOW, _META_PAGE = 1, 2, 4, 8
-_DATA_IN_OVERFLOW, _DATABASE = 1, 2
+_BRANCH: Final = 1
+_LEAF: Final = 2
+_OVERFLOW: Final = 4
+_META_PAGE: Final = 8
+_DATA_IN_OVERFLOW: Final = 1
+_DATABASE: Final = 2
 _DEPTH_MAX: Final = 32
 _READ_MAX_BYTES: Final = 128 * 1024
 

@@ -294,7 +294,8 @@ def _convert(environment: Environment) -> tuple[bool, Keyring | None]:
     Unencrypted message blocks are encrypted if this node encrypts, and all blocks are decrypted if it has no encryption
     key. Returns whether blocks were rewritten, and a keyring with only the keys that the copy still needs.
     """
-    keyring, used = environment.keyring, data_key_ids(environment)
+    keyring = environment.keyring
+    used = data_key_ids(environment)
     if keyring is None:
         if used - {stored.PLAIN_ID}:
             raise EncryptionKeyError(f"{environment.data_path} is encrypted, but its data keys were not provided")

@@ -109,7 +109,8 @@ def _has_only_spare_pages(problems: list[str]) -> bool:
 
     LMDB leaves such a record when it shortens one within a transaction. The file is intact if all counts agree.
     """
-    spare = [int(found[1]) - int(found[2]) if (found := _OVERSIZED.fullmatch(text)) else 0 for text in problems[:-2]]
+    matches = [_OVERSIZED.fullmatch(text) for text in problems[:-2]]
+    spare = [int(found[1]) - int(found[2]) if found else 0 for found in matches]
     counts = _UNCOUNTED.fullmatch("\n".join(problems[-2:]))
     if counts is None or min(spare, default=0) <= 0:
         return False

@@ -110,7 +110,10 @@ def _small_predecessor(
         return []
     key = bytes(cursor.key())
     found_channel_id, previous_first_seq = layout.MESSAGE_KEY.unpack(key)
-    if found_channel_id != channel_id or len(value := cursor.value()) >= small_bytes:
+    if found_channel_id != channel_id:
+        return []
+    value = cursor.value()
+    if len(value) >= small_bytes:
         return []
     try:
         data = stored.from_stored(key, bytes(value), keyring)
@@ -134,7 +137,9 @@ class Patch:
 
 def write_patch(environment: Environment, patch: Patch) -> list[bytes]:
     """Commit `patch`, and return the keys that were deleted or stored. A damaged tree may refuse it."""
-    channel_id, seqs, keys = patch.channel_id, patch.seqs, []
+    channel_id = patch.channel_id
+    seqs = patch.seqs
+    keys = []
     low, high = (layout.MESSAGE_KEY.pack(channel_id, seq) for seq in (seqs.start, seqs.stop))
     try:
         with translate_errors(environment.data_path), environment.handle.begin(write=True) as transaction:
@@ -147,7 +152,8 @@ def write_patch(environment: Environment, patch: Patch) -> list[bytes]:
                 cursor.delete()
             if transaction.get(layout.ID_KEY.pack(channel_id), db=environment.databases[layout.CHANNELS]) is not None:
                 for seq, data in patch.blocks:
-                    keys.append(key := layout.MESSAGE_KEY.pack(channel_id, seq))
+                    key = layout.MESSAGE_KEY.pack(channel_id, seq)
+                    keys.append(key)
                     cursor.put(key, stored.to_stored(key, data, environment.keyring))
     except CorruptionError as error:
         logger.warning("cannot replace damaged messages: %s", error)

@@ -22,7 +22,8 @@ from store.machine.state import Channel, HeadLengths, Recount, Refusal, Result, 
 
 def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
     """Remove the oldest messages until the channel is within its count and size limits. Cheap if it already is."""
-    limits, count = channel.limits, channel.count
+    limits = channel.limits
+    count = channel.count
     excess_count = count - limits.max_msgs if limits.max_msgs else 0
     excess_bytes = channel.counted_bytes - limits.max_bytes if limits.max_bytes else 0
     if (excess_count > 0 or excess_bytes > 0) and count > 1:
@@ -156,7 +157,8 @@ def _count_to_free(ends: list[int], begin: int, excess_bytes: int, overhead: int
 
 def lengths_at(channel: Channel, seq: int, reader: BlockReader) -> tuple[int, Sequence[int]]:
     """Return the first sequence and the message sizes of a block that contains `seq`, which may not be written yet."""
-    if (in_tail := channel.tail.find(seq)) is not None:
+    in_tail = channel.tail.find(seq)
+    if in_tail is not None:
         return in_tail.first_seq, block.lengths(in_tail.data)
     return reader.lengths_at(channel.channel_id, seq)
 

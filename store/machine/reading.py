@@ -66,7 +66,8 @@ def search(seqs: range, time_ns: int, timestamp_of: Callable[[int], int]) -> int
     The search is exponential from the oldest message. Expiry searches for a message near the start, so it reads only
     one or two blocks, however long the channel is.
     """
-    low, step = seqs.start, 1
+    low = seqs.start
+    step = 1
     while low + step < seqs.stop and timestamp_of(low + step - 1) < time_ns:
         low += step
         step *= 2
@@ -98,16 +99,19 @@ class ChannelReader:
         first = max(seq, channel.first_seq)
         last = min(channel.last_seq, first + max_count - 1)
         # A subscriber with a small window works through a backlog by reading the same block many times.
-        if (cached := self._cache.get(channel.channel_id)) is not None:
+        cached = self._cache.get(channel.channel_id)
+        if cached is not None:
             cached_seq, split, size = cached
-            start, end = first - cached_seq, last + 1 - cached_seq
+            start = first - cached_seq
+            end = last + 1 - cached_seq
             if 0 <= start < end <= len(split) and size <= max_bytes and not is_lost(split[start]):
                 self._cache.move_to_end(channel.channel_id)
                 return first, split[start:end]
         # Subscribers that are caught up ask for one recent block, which the leader still has as separate messages.
         recent = channel.tail.find(first)
         if recent is not None and recent.messages is not None and recent.size <= max_bytes:
-            start, end = first - recent.first_seq, last + 1 - recent.first_seq
+            start = first - recent.first_seq
+            end = last + 1 - recent.first_seq
             if end <= recent.count and not is_lost(recent.messages[0]):
                 return first, recent.messages[start:end]
         self.has_missed |= recent is None and first <= last
@@ -116,7 +120,8 @@ class ChannelReader:
     def _from_blocks(self, channel: Channel, first: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         """Collect the result of `messages` block by block."""
         found: list[bytes] = []
-        position, last = first, min(channel.last_seq, first + max_count - 1)
+        position = first
+        last = min(channel.last_seq, first + max_count - 1)
         while position <= last:
             try:
                 taken = self._from_block(channel, position, last)
@@ -131,7 +136,8 @@ class ChannelReader:
                 if found:
                     break
                 position += lost
-                first, last = position, min(channel.last_seq, position + max_count - 1)
+                first = position
+                last = min(channel.last_seq, position + max_count - 1)
                 continue
             size = sum(map(len, taken))
             if size > max_bytes:
@@ -205,7 +211,8 @@ class ChannelReader:
             self._cache.move_to_end(channel.channel_id)
             return cached[0], cached[1]
         if recent is not None:
-            first_seq, data = recent.first_seq, recent.data
+            first_seq = recent.first_seq
+            data = recent.data
         else:
             first_seq, data = self._stored_block(channel.channel_id, seq)
         messages = block.split(data)

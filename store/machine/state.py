@@ -452,7 +452,8 @@ class State:
 
     def add_subscription(self, subscription: Subscription) -> None:
         """Add a subscription to the lookup indexes, to its channel and queue group, and to its client if online."""
-        number, channel = subscription.subscription_id, self.channels_by_id[subscription.channel_id]
+        number = subscription.subscription_id
+        channel = self.channels_by_id[subscription.channel_id]
         self.subscriptions[number] = subscription
         channel.subscription_ids[number] = None
         if subscription.queue_group:

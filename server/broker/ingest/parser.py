@@ -157,7 +157,9 @@ class IngestParser(LineParser):
         self, publish_check: PublishCheck, request_handler: RequestHandler, observer: Observer
     ) -> None:
         self.end_leadership()
-        self._publish_check, self._request_handler, self._observer = publish_check, request_handler, observer
+        self._publish_check = publish_check
+        self._request_handler = request_handler
+        self._observer = observer
 
     def end_leadership(self) -> None:
         """Discard the leadership's state. A partly read message is kept, because the NATS connection stays open."""
@@ -226,15 +228,18 @@ class IngestParser(LineParser):
         frames = map(_encode, messages)
         # The unparsed input begins at the start of a frame, so complete frames can precede it.
         self._rest = b"".join((*frames, self._rest, *self._chunks))
-        self._chunks, self._missing_bytes = [], 0
+        self._chunks = []
+        self._missing_bytes = 0
 
     def take_control(self) -> list[bytes]:
         """Remove and return the control lines that do not introduce a message, such as PING."""
-        control, self.control = self.control, []
+        control = self.control
+        self.control = []
         return control
 
     def take_replies(self) -> list[bytes]:
-        replies, self.replies = self.replies, []
+        replies = self.replies
+        self.replies = []
         return replies
 
     def take_refusals(self) -> list[RefusedPublish]:
@@ -244,7 +249,8 @@ class IngestParser(LineParser):
 
     def take_touched(self) -> dict[AckWindow, list[int]]:
         """Remove and return the acks of each window, which the leader passes to `DeliveryRouter.handle_acks`."""
-        touched, self.touched = self.touched, {}
+        touched = self.touched
+        self.touched = {}
         return touched
 
     def feed(self, data: bytes, now_ns: int) -> None:
@@ -268,20 +274,24 @@ class IngestParser(LineParser):
         self.batch.set_clock(now_ns)
         if missing:  # completing the frame on its own saves copying the rest of the read
             completed = b"".join((*self._chunks, data[:missing]))
-            self._chunks, self._missing_bytes = [], 0
+            self._chunks = []
+            self._missing_bytes = 0
             self._parse(completed, 0)
         elif self._rest:
-            data, self._rest = self._rest + data, b""
+            data = self._rest + data
+            self._rest = b""
         self._parse(data, missing)
 
     def _parse(self, data: bytes, pos: int) -> None:
         """Process the frames from `pos` on. Input that is incomplete or over the work budget is saved for later."""
-        batch, end = self.batch, len(data)
+        batch = self.batch
+        end = len(data)
         while pos < end:
             if self._diverted and (pos := self._hold_messages(data, pos)) == end:
                 return
             if not self._is_traced:
-                start, channels_before = pos, len(batch.channels)
+                start = pos
+                channels_before = len(batch.channels)
                 max_size = self.max_payload - ENCODING_MARGIN_BYTES
                 pos, count, size, acked = scan(data, pos, self._routes, batch, max_size, self.work_left)
                 if count:
@@ -306,10 +316,14 @@ class IngestParser(LineParser):
 
     def _hold_messages(self, data: bytes, pos: int) -> int:
         """Divert the messages from `pos` on. On the general path, a successor could not keep up with its leader."""
-        while self.work_left > 0 and (line := _MESSAGE_LINE.match(data, pos)):
+        while self.work_left > 0:
+            line = _MESSAGE_LINE.match(data, pos)
+            if line is None:
+                break
             subject, sid, reply, size = line.groups(b"")
             stop = line.end() + int(size)
-            if stop + 2 > len(data) or (hold := self._diverted.get(int(sid))) is None:
+            hold = self._diverted.get(int(sid))
+            if hold is None or stop + 2 > len(data):
                 break
             hold(Message(int(sid), subject, reply, b"", data[line.end() : stop]))
             self.work_left -= 1
@@ -325,7 +339,8 @@ class IngestParser(LineParser):
                 raise ProtocolError("control line is not terminated", line=data[pos : pos + 64])
             self._rest = data[pos:]
             return end
-        text, start = data[pos:line_end], line_end + 2
+        text = data[pos:line_end]
+        start = line_end + 2
         if not text.startswith((b"MSG ", b"HMSG ")):
             self.control.append(text)
             return start
@@ -357,7 +372,8 @@ class IngestParser(LineParser):
         message, is_decoded = _decode_publish(payload)
         if is_decoded:
             self._observer.published(message)
-        guid, invalidations = message.guid, self._invalidations
+        guid = message.guid
+        invalidations = self._invalidations
         if guid.encode() in self.batch.served and self._is_copy(line.subject, publish_id(guid.encode(), payload)):
             return
         if guid and self._record is not None:
@@ -374,7 +390,8 @@ class IngestParser(LineParser):
         self.count_publish(payload)
         head, body = channel.fields(message.reply, message.data)
         self.batch.publish(channel, head, body, len(payload))
-        if reply_head := inbox_head(line.reply):
+        reply_head = inbox_head(line.reply)
+        if reply_head:
             self.batch.acks.append(frame(reply_head, PubAck(guid=guid).SerializeToString()))
         if invalidations == self._invalidations:  # `admit` can change the state, for example by creating the channel
             self._remember_accepted(line, channel, message.clientID, message.connID)
@@ -391,7 +408,10 @@ class IngestParser(LineParser):
         """
         self.refused_counts[REFUSAL_REASONS.get(text, OTHER_REASON)] += 1
         payload = PubAck(guid=guid, error=text).SerializeToString()
-        if len(payload) <= self.max_payload and (head := inbox_head(reply)):
+        if len(payload) > self.max_payload:
+            return
+        head = inbox_head(reply)
+        if head:
             if text in responses.LOAD_DEPENDENT:
                 position = self.batch.earlier_acks + len(self.batch.acks)
                 self.refusals.append(RefusedPublish(position, head, frame(head, payload)))
@@ -418,7 +438,8 @@ def _decode_publish(payload: bytes) -> tuple[PubMsg, bool]:
         return PubMsg(), False
     # The runtime treats a field with the wrong wire type as an unknown one, which would silently drop its value (B29).
     message.DiscardUnknownFields()
-    if not (unknown_bytes := len(payload) - message.ByteSize()):
+    unknown_bytes = len(payload) - message.ByteSize()
+    if not unknown_bytes:
         return message, True
     if unknown_bytes > EXAMINED_MAX_BYTES:
         is_valid = bool(message.data)
@@ -430,5 +451,6 @@ def _decode_publish(payload: bytes) -> tuple[PubMsg, bool]:
 
 def _encode(message: Message) -> bytes:
     """Return the frame in which NATS would deliver `message`, without its headers."""
-    reply, payload = message.reply and message.reply + b" ", message.payload
+    reply = message.reply and message.reply + b" "
+    payload = message.payload
     return b"MSG %b %d %b%d\r\n%b\r\n" % (message.subject, message.sid, reply, len(payload), payload)

@@ -94,7 +94,8 @@ class Subscriptions:
 
     def _postpone(self, message: Message, received_ns: int) -> Callable[[], None]:
         """Return a function that retries a subscribe request. Without a call in WAIT_MAX_S, it is refused (B81)."""
-        shell, request = self.batches.shell, SubscriptionRequest.FromString(message.payload)
+        shell = self.batches.shell
+        request = SubscriptionRequest.FromString(message.payload)
         key = (request.clientID, request.inbox)
 
         def end(*, is_ready: bool) -> None:
@@ -215,7 +216,8 @@ class Subscriptions:
         """Pin a request's "new only" or "last" start to a sequence, so that it misses nothing while it waits (B126)."""
         if request.startPosition not in (stan_pb2.NewOnly, stan_pb2.LastReceived):
             return message
-        channel, fixed = self.channels.by_name.get(request.subject), SubscriptionRequest.FromString(message.payload)
+        channel = self.channels.by_name.get(request.subject)
+        fixed = SubscriptionRequest.FromString(message.payload)
         fixed.startSequence = 1 if channel is None else self.resolve_start(request, channel) + 1
         fixed.startPosition = stan_pb2.SequenceStart
         return Message(message.sid, message.subject, message.reply, b"", fixed.SerializeToString())
@@ -363,7 +365,8 @@ class Subscriptions:
             request = UnsubscribeRequest.FromString(message.payload)
         except DecodeError:
             raise RequestError(responses.INVALID_UNSUBSCRIBE, field="payload", value=message.payload[:64]) from None
-        if (timeout := self._postponed.pop((request.clientID, request.inbox), None)) is not None:
+        timeout = self._postponed.pop((request.clientID, request.inbox), None)
+        if timeout is not None:
             timeout.cancel()  # the client has given up its subscribe request
         channel_request = ChannelRequest(kind, message.reply, message.payload)
         if self.partition is not None:

@@ -191,7 +191,8 @@ def _no_leader(facts: Facts) -> Problem:
         text = "this node is damaged and knows no leader"
         return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual damage if-it-does-not-heal`")
     longer = "set longer Raft timeouts on all nodes: see `stan-admin manual cluster timeouts`"
-    if round_trip_s := max(node.excessive_round_trip_s for node in (facts.own, *facts.peers.values())):
+    round_trip_s = max(node.excessive_round_trip_s for node in (facts.own, *facts.peers.values()))
+    if round_trip_s:
         text = f"a round trip between the nodes takes {round_trip_s:.2f} s, which is too long for the leader's lease"
         return Problem("no_quorum", ERROR, CLUSTER, text, f"Reduce the latency, or {longer}")
     text = "no leader is known, so clients are not served"
@@ -206,14 +207,16 @@ def _no_leader(facts: Facts) -> Problem:
 
 def _of_limits(facts: Facts) -> Iterator[Problem]:
     own = facts.own.limits_digest
-    if others := [name for name, peer in facts.peers.items() if own and peer.limits_digest not in (0, own)]:
+    others = [name for name, peer in facts.peers.items() if own and peer.limits_digest not in (0, own)]
+    if others:
         text = f"the limits of {quote(facts.own.id)} differ from those of {', '.join(map(quote, others))}"
         advice = "Reload every node with the same configuration, and finish any upgrade. A leader may drop messages"
         yield Problem("limits_differ", WARNING, CLUSTER, text, advice)
 
 
 def _settings_ignored(facts: Facts) -> Problem:
-    settings, nodes = ", ".join(facts.ignored_settings), ", ".join(map(quote, facts.outdated))
+    settings = ", ".join(facts.ignored_settings)
+    nodes = ", ".join(map(quote, facts.outdated))
     if facts.leader_id in facts.outdated:
         text = f"the leader runs an older release, which ignores {settings}"
     else:
@@ -375,7 +378,9 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
 
 def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iterator[Problem]:
     for backlog in backlogs:
-        channel, oldest, count = backlog.channel, backlog.oldest, backlog.count
+        channel = backlog.channel
+        oldest = backlog.oldest
+        count = backlog.count
         duration = format_duration(backlog.no_progress_s * SECOND_NS)
         if backlog.kind == "stuck" and backlog.hung_client:
             text = f'its member "{backlog.hung_client}" has acknowledged nothing for {duration}, and delays messages'

@@ -191,7 +191,8 @@ class Components:
         return [*self.dead_letter_channels.refusals.items(), *self.refusal_log.publishes.items()]
 
     def _build_ingest(self, services: NodeServices) -> None:
-        options, state = services.options, self.state
+        options = services.options
+        state = self.state
         self.refusal_log = RefusalLog(state.channels, services.monotonic_ns)
         self.unapplied = Unapplied(state, self.parser)
         self.pub_acks = PubAcks(self.parser, self.shell)
@@ -237,7 +238,8 @@ class Components:
             unapplied=self.unapplied,
             room=self.room,
         )
-        options, shell = services.options, self.shell
+        options = services.options
+        shell = self.shell
         self.scheduler: Scheduler[Dispatcher] = Scheduler(shell)
         self.probes = Probes(
             shell=shell,
@@ -271,7 +273,8 @@ class Components:
         self.watchdog = Watchdog(self.delivery.dispatchers, self.scheduler, self.state, shell, context.ages)
 
     def _build_request_handlers(self, services: NodeServices) -> None:
-        options, probes = services.options, self.probes
+        options = services.options
+        probes = self.probes
         self.flow_control = FlowControl(self.shell, services.loop, services.connection, self.batches, self.publish_gate)
         self.requests = OutgoingRequests(self.shell, probes.inbox_prefix, unmatched=probes)
         self.disconnects = Disconnects(
