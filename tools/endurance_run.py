@@ -15,12 +15,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from tests.releases.test_released_data import NEWEST
 from tests.support.client_builds import ToolMissingError
 from tests.support.cluster.capabilities import Capability, missing
 from tests.support.endurance.applications import build_programs
 from tests.support.endurance.run import Endurance, EnduranceError
 from tests.support.installations import InstallationError, install
+from tests.support.releases import NEWEST
 
 
 def endure(commit: str | None, minutes: float, seed: int, scratch: Path) -> None:

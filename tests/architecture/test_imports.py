@@ -34,10 +34,7 @@ def test_helpers_are_not_imported_from_test_modules() -> None:
     """Shared helpers belong in tests/support. An import-linter wildcard cannot match a part of a module's name."""
     statement = re.compile(r"\n *(from [\w.]*|(from [\w.]+ )?import (\([\w\s,]*|[\w., ]*))\btest_\w")
     importers = [relative(path) for path in written_modules() if statement.search(path.read_text(encoding="utf-8"))]
-    assert importers == [
-        "tools/endurance_run.py",  # it upgrades from the newest release whose data is tested
-        "tests/unit/raft/engine/test_private_names.py",  # it reruns tests against a broken engine
-    ]
+    assert importers == ["tests/unit/raft/engine/test_private_names.py"]  # it reruns tests against a broken engine
 
 
 def test_the_python_client_has_no_import_cycle(monkeypatch: pytest.MonkeyPatch) -> None:

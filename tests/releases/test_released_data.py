@@ -16,19 +16,19 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.cluster_steps import end_alike
 from tests.releases.streams import RETRIED, numbered, publish_to_stream, pull, read_stream, request
 from tests.support.admin_process import stan_admin
+from tests.support.cluster.agreement import end_alike
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import page, wait_page
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import RawNats
+from tests.support.releases import NEWEST, OLDER
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import BAD_LINE, PATIENT, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
-*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f", "fd849eb")
 RELEASES = [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), NEWEST]
 
 each_release = pytest.mark.parametrize("release", RELEASES)

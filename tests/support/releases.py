@@ -1,4 +1,4 @@
-"""Runs earlier releases from the Git history."""
+"""Lists the earlier releases, and runs them from the Git history."""
 
 import io
 import subprocess
@@ -12,6 +12,9 @@ from tests.support.admin_process import in_process
 from tests.support.server_process import REPOSITORY
 from tests.support.three_nodes import ClusterNode
 from tests.support.warm_python import Host, host_for
+
+*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f", "fd849eb")
+"""The releases whose data is in tests/releases."""
 
 
 @dataclass(frozen=True, slots=True)
