@@ -35,7 +35,7 @@ def isolate(files: FileSettings, flags: Mapping[str, object], directory: str) ->
     if streaming.values.get("nats_urls") and "nats_urls" not in flags:
         _remove(streaming, _EXTERNAL_NATS)
     if not streaming.values.get("jetstream.url"):
-        _remove(streaming, ("jetstream.replicas",))
+        _remove(streaming, ("jetstream.replicas", "jetstream.domain"))
     is_clustered = flags.get(CLUSTERED_TARGET, streaming.values.get(CLUSTERED_TARGET))
     if is_clustered and "cluster.peers" not in flags:
         streaming.values["cluster.bootstrap"] = True
