@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +25,7 @@ from server.storage.opening import Data
 from server.storage.scrubbing import Scrubber
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
+from store.files.volume import read_volume
 from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition
 from store.lmdb.transaction import Patch
 from store.machine.state import Channel
@@ -39,6 +41,7 @@ ROUND_PLACES: Final = 4
 """The number of known damaged places, and of unreadable messages, that one round examines."""
 
 IN_SYNC_POLL_S: Final = 0.1
+REWRITE_RETRY_S: Final = 60.0
 PATCH_MAX_BYTES: Final = 1024 * 1024
 RECENT_NS: Final = 24 * 3600 * 10**9
 
@@ -71,6 +74,7 @@ class Healer:
         self._tasks: set[asyncio.Task[None]] = set()
         self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
         self._repairs = 0
+        self._rewrite_at_s = float("-inf")
         self.scrubber: Scrubber | None = None
         if options.store == "FILE" and data.directory is not None:
             interval_ns = options.file.scrub_interval_ns
@@ -287,7 +291,10 @@ class Healer:
             if damage is not None and damage.seqs and await self._patch(damage):
                 # A disk that does not keep the repair must not keep this loop busy.
                 has_repaired |= (await scrubber.check(damage.position)).damage != damage
-        return has_repaired or scrubber.damages.keys() < known  # a limit may have removed some
+        has_repaired |= scrubber.damages.keys() < known  # a limit may have removed some
+        if has_repaired and ScrubPosition(ACCOUNTING) in scrubber.damages:  # it is too slow for every round
+            await scrubber.check(ScrubPosition(ACCOUNTING))
+        return has_repaired
 
     async def _patch(self, damage: Damage) -> bool:
         channel = self._store.state.channels_by_id.get(damage.channel_id)
@@ -295,6 +302,9 @@ class Healer:
         if channel is not None and blocks is None:
             blocks = await self._fetch_end(channel, damage.seqs)
         if blocks is None or self._examined is not self._store.state:
+            return False
+        if damage.is_bad_page:
+            self._rewrite_file()
             return False
         written: Future[bool] = Future()
         written.set_running_or_notify_cancel()  # the writer sets the result even if this task is cancelled
@@ -307,6 +317,15 @@ class Healer:
         else:
             self._record_repair("removed a damaged block that it did not need")
         return True
+
+    def _rewrite_file(self) -> None:
+        """Compact the store, so that LMDB can replace a block. A snapshot is preferred, as another node then serves."""
+        assert self._data.directory is not None
+        now_s = asyncio.get_running_loop().time()
+        if self.state.stage is Stage.WAITING and now_s >= self._rewrite_at_s:
+            self._rewrite_at_s = now_s + REWRITE_RETRY_S
+            with suppress(OSError):
+                self._store.compact(2 * read_volume(self._data.directory).reserve_bytes)
 
     async def _fetch(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
         """Return blocks with the first retained messages of `seqs`, or None if no member supplies them."""

@@ -226,6 +226,7 @@ class LmdbBackend(LmdbReader):
             if archiver is not None:
                 archiver.committed()
             if compaction is not None:
+                compaction.has_bad_page = self._has_bad_page
                 compaction.step(batch, message_keys)
                 if compaction.result is not None:
                     self._compacted_view = compaction.result.view()
@@ -256,7 +257,11 @@ class LmdbBackend(LmdbReader):
             if shared is self._at_path:
                 raise
             return None
-        return step if shared is self._at_path else None
+        if shared is not self._at_path:
+            return None
+        if step.damage is not None and step.damage.is_bad_page:
+            self._has_bad_page = True
+        return step
 
     def patch(self, patch: Patch) -> None:
         self._patches.append(patch)
@@ -297,6 +302,7 @@ class LmdbBackend(LmdbReader):
         self._compacted_view = None
         self._switch_to(compaction.result, view)
         self._peak_bytes = compaction.peak_bytes
+        self._has_bad_page = False
         file_bytes = compaction.result.usage(view).file_bytes
 
         def replace_file() -> None:

@@ -14,9 +14,10 @@ encrypted.
 import logging
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from io import FileIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -35,7 +36,9 @@ from store.lmdb.environment import (
     Environment,
     open_handle,
     remove_compact_files,
+    translate_errors,
 )
+from store.lmdb.pages import Pages
 from store.lmdb.reclaiming import Reclaiming
 from store.lmdb.snapshot import replace_store_files
 
@@ -75,6 +78,8 @@ class Compaction:
         self.result: Environment | None = None
         """The compacted copy of the database, once it is complete. It must replace the source before any write."""
         self.has_failed = False
+        self.has_bad_page = False
+        """Whether the first page of a block may be damaged. In the copy, that is an ordinary damaged block."""
         self.peak_bytes = 0
         """The highest number of bytes in use in the copy so far. Deletions can make the current number lower."""
         self._source = source
@@ -228,11 +233,10 @@ class Compaction:
         """Copy the next records of the current LMDB database, up to about `budget` bytes. Return the bytes used."""
         number, first_key = self._position
         name = layout.DATABASES[number]
-        cursor = reading.cursor(self._source.databases[name])
-        items: list[tuple[memoryview, memoryview]] = []
+        items: list[tuple[bytes | memoryview, bytes | memoryview]] = []
         used = 0
         self._position = (number + 1, b"")
-        for key, value in cursor if cursor.set_range(first_key) else ():
+        for key, value in self._items(reading, name, first_key):
             if used >= budget:
                 self._position = (number, bytes(key))
                 break
@@ -240,6 +244,14 @@ class Compaction:
             used += max(len(value), KEY_COST_BYTES)
         writing.cursor(target.databases[name]).putmulti(items, append=True)
         return used
+
+    def _items(
+        self, reading: "Transaction[memoryview]", name: bytes, first_key: bytes
+    ) -> Iterable[tuple[bytes | memoryview, bytes | memoryview]]:
+        if name == layout.MESSAGES and self.has_bad_page:
+            return _raw_blocks(self._source, reading.id(), first_key)
+        cursor = reading.cursor(self._source.databases[name])
+        return cursor if cursor.set_range(first_key) else ()
 
     def _compare_counts(
         self, reading: "Transaction[memoryview]", writing: "Transaction[bytes]", target: Environment
@@ -253,6 +265,16 @@ class Compaction:
                     f"the copy has {found} records in {name.decode()}, the store has {expected}:"
                     " the compacted copy is inconsistent"
                 )
+
+
+def _raw_blocks(source: Environment, transaction_id: int, first_key: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the blocks from `first_key` on, whatever their page headers say. A cursor would fail at a damaged one."""
+    path = source.data_path
+    with translate_errors(path), FileIO(open_file(Path(path), os.O_RDONLY)) as file:
+        pages = Pages(file, path, source.handle.stat()["psize"], transaction_id)
+        for node in pages.nodes(layout.MESSAGES, first_key):
+            if node.key >= first_key:
+                yield node.key, pages.overflow_data(node.page, node.size) if node.page else node.data
 
 
 def _changed_keys(batch: Batch, message_keys: Iterable[bytes]) -> dict[bytes, list[bytes]]:

@@ -57,6 +57,8 @@ class Damage:
     text: str
     channel_id: int = 0
     seqs: range = range(0)
+    is_bad_page: bool = False
+    """Whether the block's first page is damaged. LMDB cannot replace it then, until the file has been compacted."""
 
 
 class Step(NamedTuple):
@@ -130,11 +132,12 @@ def _check_blocks(environment: Environment, pages: Pages, position: ScrubPositio
             if 0 < last_seqs[channel_id] < seq:
                 return Step(ScrubPosition.of_message(channel_id + 1, 0))
             return Step(ScrubPosition.of_message(channel_id, seq, last_seqs[channel_id]))
-        value = pages.value(node)
+        value = None
         try:
+            value = pages.value(node)
             stored.verify(node.key, value, environment.keyring)
         except CorruptionError as error:
-            step = _damaged_block(pages, path, node.key, error)
+            step = _damaged_block(pages, path, node.key, error, is_bad_page=value is None)
             if step.following.key > position.key:  # otherwise it is the block that ended the previous step
                 return step
         else:
@@ -164,18 +167,20 @@ def _find_missing(pages: Pages, path: str, start: placement.Place, end: placemen
     return None
 
 
-def _damaged_block(pages: Pages, path: str, key: bytes, error: CorruptionError) -> Step:
+def _damaged_block(pages: Pages, path: str, key: bytes, error: CorruptionError, *, is_bad_page: bool) -> Step:
     """Report the block under `key`. Its own count cannot be trusted, so it extends to the next one."""
     channel_id, seq = layout.MESSAGE_KEY.unpack(key)
     channel = _channel(pages, path, channel_id)
     following = [layout.MESSAGE_KEY.unpack(node.key) for node in islice(pages.nodes(layout.MESSAGES, key), 1, 2)]
     _, stop = min([*following, (channel_id, max(seq, 0 if channel is None else channel.last_seq) + 1)])
     reason = f"damaged: expected {error.expected}, found {error.found}"
-    return _damaged_messages(channel_id, channel, range(seq, stop), reason)
+    return _damaged_messages(channel_id, channel, range(seq, stop), reason, is_bad_page=is_bad_page)
 
 
-def _damaged_messages(channel_id: int, channel: Channel | None, seqs: range, reason: str) -> Step:
+def _damaged_messages(
+    channel_id: int, channel: Channel | None, seqs: range, reason: str, *, is_bad_page: bool = False
+) -> Step:
     name = channel_id if channel is None else f'"{channel.name}"'
     text = f"messages {seqs[0]} to {seqs[-1]} of channel {name} are {reason}"
-    damage = Damage(ScrubPosition.of_message(channel_id, seqs.start), text, channel_id, seqs)
+    damage = Damage(ScrubPosition.of_message(channel_id, seqs.start), text, channel_id, seqs, is_bad_page)
     return Step(ScrubPosition.of_message(channel_id, seqs.stop), damage)

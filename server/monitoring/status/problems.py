@@ -188,7 +188,7 @@ def _no_leader(facts: Facts) -> Problem:
         text = "no active server is known, so clients are not served"
         return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")
     if facts.own.damage:
-        text = "this node is damaged and knows no leader"
+        text = f"node {quote(facts.own.id)} is damaged and knows no leader"
         return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual damage if-it-does-not-heal`")
     longer = "set longer Raft timeouts on all nodes: see `stan-admin manual cluster timeouts`"
     round_trip_s = max(node.excessive_round_trip_s for node in (facts.own, *facts.peers.values()))
@@ -267,7 +267,8 @@ def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
 def _rebuild_advice(node: NodeFacts) -> str:
     return (
         f"It is being rebuilt, and its damaged files are in {quote(node.set_aside)}. If it lacks space, enlarge its"
-        " volume, or replace it with an empty one: `stan-admin manual damage if-it-does-not-heal`"
+        " volume. Replace it with an empty one only if the other nodes are intact:"
+        " `stan-admin manual damage if-it-does-not-heal`"
     )
 
 

@@ -1,6 +1,7 @@
 """The healer of a server without other members, on a real store."""
 
 import asyncio
+from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -19,10 +20,13 @@ from tests.unit.store.damaged_pair import COUNT, Pair
 pytestmark = pytest.mark.asyncio
 
 
-@pytest.fixture
-def pair(tmp_path):
+@pytest.fixture(params=["count", "first page"])
+def pair(request, tmp_path):
     pair = Pair(tmp_path)
-    pair.damage(21, COUNT + 2)  # the block now claims messages that no removal reaches
+    if request.param == "count":
+        pair.damage(21, COUNT + 2)  # the block now claims messages that no removal reaches
+    else:
+        pair.damage(21, None, page=Random(1).randbytes(4096))
     yield pair
     pair.store.close()
 
@@ -40,12 +44,16 @@ async def healer(pair, tmp_path, monkeypatch):
     await healer.scrubber.close()
 
 
-async def reach(pair, healer, stage):
+async def until(pair, condition):
     async with asyncio.timeout(30):
-        while healer.state.stage is not stage:
+        while not condition():
             pair.host.run_ready()
             assert not pair.host.fatal
             await asyncio.sleep(0.001)
+
+
+async def reach(pair, healer, stage):
+    await until(pair, lambda: healer.state.stage is stage)
 
 
 async def test_damage_that_a_removal_finds_is_reported_until_a_purge_passes_it(pair, healer):
@@ -80,5 +88,5 @@ async def test_messages_are_repaired_even_if_no_member_has_their_whole_block(pai
     monkeypatch.setattr(healer, "_link", SimpleNamespace(fetch=fetch))
     monkeypatch.setattr(Healer, "_can_replace", False)
     pair.apply(Expire(1, 22))
-    await reach(pair, healer, Stage.WAITING)
-    assert healer.damage == 'messages 24 to 25 of channel "foo" are missing'
+    await until(pair, lambda: healer.damage == 'messages 24 to 25 of channel "foo" are missing')
+    assert pair.store.read_messages(pair.channel, 26, 5, 10_000) == (26, messages(26, 5, size=1002))
