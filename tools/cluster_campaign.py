@@ -9,6 +9,11 @@ prints the command that reproduces it. The remaining rounds still run. A class t
 reported with the reason and counted as not run. The exit status is 1 if any invariant was violated.
 
 Run the script as root. internals/design/simulation.md explains how to do without root, and which faults are skipped.
+
+    python tools/cluster_campaign.py --against 8c19e3f --against fd849eb --rounds 100
+
+With `--against`, a round performs an operator's actions instead, on each of these releases and on the checkout, and
+reports what works only on a release. This needs no root.
 """
 
 import argparse
@@ -28,6 +33,8 @@ from tests.support.cluster import artefacts, capabilities
 from tests.support.cluster.faults import FAULTS
 from tests.support.cluster.node import REPOSITORY
 from tests.support.cluster.rounds import GROUPS, RoundResult, RoundSettings, run_round
+from tests.support.comparison.campaign import compare_builds
+from tests.support.installations import InstallationError
 
 LEDGER_HEAD: Final = """\
 | date | commit | rounds | classes | not run | acked publishes | kills and power cuts | violations |
@@ -145,6 +152,23 @@ def run_rounds(options: argparse.Namespace, classes: Sequence[tuple[str, ...]]) 
     return campaign
 
 
+def run_comparison(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
+    """Compare the candidate with the releases, and return the exit status."""
+    if options.jobs < 1:
+        parser.error(f"--jobs: at least 1 is required, got {options.jobs}")
+    for name in ("classes", "seconds", "groups", "ledger"):
+        if getattr(options, name) != parser.get_default(name):
+            parser.error(f"--{name} applies only to faults, and cannot be combined with --against")
+    seeds = range(options.seed, options.seed + options.rounds)
+    try:
+        failed = compare_builds(
+            options.against, options.candidate, seeds, jobs=options.jobs, keep=options.keep_on_failure
+        )
+    except InstallationError as error:
+        parser.error(str(error))
+    return int(failed > 0)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the campaign and return the exit status."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
@@ -161,9 +185,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("--keep-on-failure", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR")
     parser.add_argument("--ledger", type=Path, help="Markdown file to which a row with the totals is appended")
+    comparison = parser.add_argument_group("comparison of releases")
+    comparison.add_argument("--against", action="append", metavar="COMMIT", help="release to compare with; repeatable")
+    comparison.add_argument("--candidate", metavar="COMMIT", help="build to test (default: the checkout)")
+    comparison.add_argument("--jobs", type=int, default=8, help="number of deployments at a time (default: 8)")
     options = parser.parse_args(arguments)
     if options.rounds < 1:
         parser.error(f"--rounds: at least 1 is required, got {options.rounds}")
+    if options.against:
+        return run_comparison(parser, options)
+    if options.candidate:
+        parser.error(f"--candidate {options.candidate}: --against is required too")
     try:
         classes = parse_classes(options.classes)
     except ValueError as error:

@@ -1,0 +1,190 @@
+"""The one list of the outcomes that differ from those of an earlier release on purpose. Pure.
+
+Each entry quotes CHANGELOG.md, and has a condition that should be as narrow as the change. None excuses a build that
+stops serving.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from tests.support.comparison.differences import Difference, Kind, Outcome
+from tests.support.comparison.plans import COPIES, REWINDS, Action, Settings, Topology, Worker, is_node_down
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    kind: Kind
+    after: tuple[int, int]
+    """The major and minor version of the last release without the change."""
+    changelog: str
+    explains: Callable[[Difference], bool]
+
+
+@dataclass(frozen=True, slots=True)
+class Visit:
+    """What a worker received in one step, and the channel's settings at that time."""
+
+    worker: Worker
+    settings: Settings
+    received: frozenset[int]
+
+    @property
+    def is_service(self) -> bool:
+        return self.worker.name in self.settings.keep_for or not self.settings.keep_for
+
+
+def reason_for(difference: Difference, release_version: str) -> str:
+    """Return the changelog's words for an intended difference, or "" for any other."""
+    version = tuple(int(part) for part in release_version.split(".")[:2])
+    for change in CHANGES:
+        if change.kind is difference.kind and version <= change.after and change.explains(difference):
+            return change.changelog
+    return ""
+
+
+def _visits(difference: Difference, outcome: Outcome) -> list[Visit]:
+    """Return the visits to the channel so far, except those that a return to earlier data has undone."""
+    visits: list[Visit] = []
+    saved = 0
+    for index, step in enumerate(difference.steps):
+        if step.action is Action.WORK:
+            received = outcome.steps[index][difference.channel].received
+            visits.append(Visit(step.workers[difference.channel], difference.settings_at(index), received))
+        elif step.action in (Action.BACK_UP, *COPIES):
+            saved = len(visits)
+        elif step.action in REWINDS:
+            del visits[saved:]
+    return visits
+
+
+def _acked_by(difference: Difference, seq: int) -> set[str]:
+    """Return the names of the durables that have acknowledged a message on the candidate."""
+    visits = _visits(difference, difference.candidate)
+    return {visit.worker.name for visit in visits if visit.worker.acks and seq in visit.received}
+
+
+def _is_full_for(difference: Difference, name: str) -> bool:
+    """Return whether the candidate's queue is full of messages that the durable `name` has not acknowledged."""
+    settings = difference.settings
+    held = difference.candidate.steps[difference.index][difference.channel].held
+    unfinished = [seq for seq in held if name not in _acked_by(difference, seq)]
+    return settings.refuse_when_full and len(unfinished) >= settings.max_msgs
+
+
+def _are_missing_finished(difference: Difference) -> bool:
+    """Return whether a worker has acknowledged each missing message, and the settings allow its removal."""
+    settings = difference.settings
+    held = difference.candidate.steps[difference.index][difference.channel].held
+    needs_room = 0 < settings.max_msgs <= len(held)
+    may_remove = needs_room or (settings.remove_acked and not settings.min_age)
+    return may_remove and all(_acked_by(difference, seq) for seq in difference.missing)
+
+
+def _waits_for_listed_name(difference: Difference) -> bool:
+    return any(_is_full_for(difference, name) for name in difference.settings.keep_for)
+
+
+def _waits_for_unsubscribed_service(difference: Difference) -> bool:
+    for visit in _visits(difference, difference.candidate):
+        worker = visit.worker
+        has_left_jobs = worker.unsubscribes and not worker.acks and visit.received
+        if (
+            has_left_jobs
+            and visit.is_service
+            and visit.settings.is_work_queue
+            and _is_full_for(difference, worker.name)
+        ):
+            return True
+    return False
+
+
+def _waits_for_jobs_given_to_new_durable(difference: Difference) -> bool:
+    if not any(difference.settings_at(index).keep_for for index in range(difference.index)):
+        return False
+    held = difference.candidate.steps[difference.index][difference.channel].held
+    for old, new in zip(
+        _visits(difference, difference.release), _visits(difference, difference.candidate), strict=True
+    ):
+        additional = held & (new.received - old.received)
+        if additional and not new.worker.unsubscribes and _is_full_for(difference, new.worker.name):
+            return True
+    return False
+
+
+def _refuses_under_earlier_settings(difference: Difference) -> bool:
+    """Return whether the queue is full under settings that were replaced without a reload or the members' agreement."""
+    topology = difference.plan.topology
+    recorded: set[Settings] = set()
+    saved: set[Settings] = set()
+    for index, step in enumerate(difference.steps):
+        if step.action in (Action.BACK_UP, *COPIES):
+            saved = set(recorded)
+        elif step.action in REWINDS:
+            recorded = set(saved)
+        is_agreed = topology is not Topology.FT and not is_node_down(difference.steps[: index + 1])
+        if is_agreed or step.action is Action.RELOAD:
+            recorded.clear()
+        recorded.add(difference.settings_at(index))
+    count = len(difference.candidate.steps[difference.index][difference.channel].held)
+    earlier = recorded - {difference.settings}
+    is_full = 0 < difference.settings.max_msgs <= count
+    return is_full and any(one.refuse_when_full and one.max_msgs <= count for one in earlier)
+
+
+def _were_finished_before_new_name(difference: Difference) -> bool:
+    listed = set(difference.settings.keep_for)
+    finished: set[int] = set()
+    for visit in _visits(difference, difference.candidate):
+        if visit.worker.acks and listed - set(visit.settings.keep_for):
+            finished |= visit.received
+    return difference.missing <= finished and _are_missing_finished(difference)
+
+
+def _were_kept_for_unsubscribed_observer(difference: Difference) -> bool:
+    visits = _visits(difference, difference.release)
+    has_left = any(visit.worker.unsubscribes and not visit.worker.acks and not visit.is_service for visit in visits)
+    return has_left and _are_missing_finished(difference)
+
+
+def _is_at_limit(difference: Difference) -> bool:
+    """Return whether the candidate holds all that a configured limit without `refuse_when_full` allows."""
+    held = difference.candidate.steps[difference.index][difference.channel].held
+    return not difference.settings.refuse_when_full and 0 < difference.settings.max_msgs == len(held)
+
+
+def _follows_reload_with_member_down(difference: Difference) -> bool:
+    steps = difference.steps
+    if difference.plan.topology is not Topology.CLUSTER or not is_node_down(steps):
+        return False
+    was_reloaded = any(step.action is Action.RELOAD and is_node_down(steps[:index]) for index, step in enumerate(steps))
+    return was_reloaded and (_is_at_limit(difference) or _are_missing_finished(difference))
+
+
+def _follows_first_limit(difference: Difference) -> bool:
+    was_unlimited = any(difference.settings_at(index) == Settings() for index in range(difference.index))
+    return was_unlimited and _is_at_limit(difference)
+
+
+CHANGES: Final = (
+    Change(Kind.ACCEPTING, (0, 7), "keeps every job, even before they subscribe", _waits_for_listed_name),
+    Change(
+        Kind.ACCEPTING,
+        (0, 7),
+        "a durable that unsubscribes with unfinished jobs goes offline",
+        _waits_for_unsubscribed_service,
+    ),
+    Change(Kind.ACCEPTING, (0, 7), "a queue's earlier settings with its own", _refuses_under_earlier_settings),
+    Change(Kind.ACCEPTING, (0, 8), "every new durable gets the waiting jobs", _waits_for_jobs_given_to_new_durable),
+    Change(
+        Kind.HOLDING,
+        (0, 8),
+        "A new name in `keep_for` does not get the jobs that were finished by then",
+        _were_finished_before_new_name,
+    ),
+    Change(
+        Kind.HOLDING, (0, 8), "An unsubscribe keeps only a service's last durable", _were_kept_for_unsubscribed_observer
+    ),
+    Change(Kind.HOLDING, (0, 8), "A reload ends that while a member is down", _follows_reload_with_member_down),
+    Change(Kind.HOLDING, (0, 8), "An unlimited channel ignored a new limit", _follows_first_limit),
+)
