@@ -18,10 +18,10 @@ ENV PATH=/opt/nats-streaming-server/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1 PI
 WORKDIR /build
 COPY deploy/docker/install_compiler.sh ./
 RUN [ -n "$PIP_NO_INDEX" ] || sh install_compiler.sh
-COPY requirements-build.lock requirements.lock ./
+COPY requirements/build.txt requirements/runtime.txt requirements/
 RUN python3 -m venv /opt/nats-streaming-server \
-    && python -m pip install -r requirements-build.lock \
-    && python -m pip install --no-build-isolation -r requirements.lock \
+    && python -m pip install -r requirements/build.txt \
+    && python -m pip install --no-build-isolation -r requirements/runtime.txt \
     && python -m pip uninstall --yes packaging setuptools wheel pip
 # .dockerignore restricts this to the packages and the files needed to install them.
 COPY . .

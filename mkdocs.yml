@@ -1,4 +1,4 @@
-# The manual as a site with search. Build it with tools/checks/docs.
+# The manual as a site with search. Build it with tools/nox -s docs.
 site_name: NATS Streaming Server
 site_dir: build/manual
 use_directory_urls: false

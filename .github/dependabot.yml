@@ -1,4 +1,3 @@
-# Dependabot does not read requirements*.lock, so workflows/update.yml updates the Python packages with tools/lock.
 version: 2
 updates:
   - package-ecosystem: github-actions
@@ -10,3 +9,16 @@ updates:
         patterns: ["*"]
     commit-message:
       prefix: workflows
+  - package-ecosystem: uv
+    directory: /requirements
+    schedule:
+      interval: weekly
+    # The ranges in runtime.in must stay those of pyproject.toml.
+    versioning-strategy: lockfile-only
+    allow:
+      - dependency-type: all
+    groups:
+      python:
+        patterns: ["*"]
+    commit-message:
+      prefix: dependencies

@@ -1,4 +1,4 @@
-"""Validates the exceptions of `tools/audit`, and prints them as options for pip-audit or as a Grype configuration.
+"""Validates the exceptions of the audits, and prints them as options for pip-audit or as a Grype configuration.
 
 Neither scanner's own ignore rules can expire.
 """
@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-LOCK: Final = Path(__file__).resolve().parent.parent / "requirements.lock"
+LOCK: Final = Path(__file__).resolve().parent.parent / "requirements/runtime.txt"
 
 _TEXTS: Final = {
     "id": (r"[A-Z]+(-[A-Za-z0-9]+)+", "one advisory ID as the audit prints it, with a prefix such as CVE- or GHSA-"),

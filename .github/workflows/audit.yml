@@ -19,7 +19,7 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.11"
-      - run: tools/audit libraries
+      - run: tools/nox -s audit-libraries
 
   image:
     runs-on: ubuntu-24.04
@@ -29,5 +29,5 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-      - run: tools/build image
-      - run: tools/audit image
+      - run: tools/nox -s image
+      - run: tools/nox -s audit-image

@@ -36,4 +36,4 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.11"
-      - run: tools/checks/docs
+      - run: tools/nox -s docs

@@ -35,7 +35,7 @@ jobs:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         if: matrix.part == 'chart' || matrix.part == 'image'
-      - run: tools/build ${{ matrix.part }}
+      - run: tools/nox -s ${{ matrix.part }}
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: ${{ matrix.part }}-${{ matrix.runner }}
@@ -61,6 +61,6 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          tools/build notes "$GITHUB_REF_NAME" >notes.md
+          tools/nox -s notes -- "$GITHUB_REF_NAME" >notes.md
           (cd dist && sha256sum -- *) >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md dist/* SHA256SUMS

@@ -9,9 +9,9 @@ LABEL org.opencontainers.image.title="nats-streaming-server" `
       org.opencontainers.image.licenses="Apache-2.0"
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR C:\build
-COPY requirements-build.lock requirements.lock ./
-RUN python -m pip install --require-hashes -r requirements-build.lock && `
-    python -m pip install --require-hashes --no-build-isolation -r requirements.lock
+COPY requirements/build.txt requirements/runtime.txt requirements/
+RUN python -m pip install --require-hashes -r requirements/build.txt && `
+    python -m pip install --require-hashes --no-build-isolation -r requirements/runtime.txt
 COPY . .
 RUN python deploy\docker\install.py
 # Relative paths in options are resolved in this directory.

@@ -17,6 +17,7 @@ _WRITTEN_FOLDERS: Final = (
     "deploy",
     "docs",
     "internals",
+    "requirements",
     ".ci",
     ".github",
 )

@@ -21,7 +21,7 @@ from store.compiled import IS_PYTHON_FORCED
 from tests.architecture.checkout import PACKAGES, ROOT, files, relative
 
 PIN = re.compile(r"^([a-z0-9-]+)==(\S+?)(?: ; [^\\]+)?((?: \\\n    --hash=sha256:[0-9a-f]{64})+)$", re.MULTILINE)
-LOCKS = ("requirements-build.lock", "requirements.lock", "requirements-dev.lock")
+LOCKS = sorted(relative(path) for path in ROOT.glob("requirements/*.txt"))
 
 
 def project() -> dict[str, Any]:
@@ -57,21 +57,32 @@ def test_bundled_nats_client_has_the_required_version() -> None:
     assert pin in project()["build-system"]["requires"]
 
 
-@pytest.mark.parametrize("name", sorted(path.name for path in ROOT.glob("requirements*.lock")))
+@pytest.mark.parametrize("name", LOCKS)
 def test_lock_files_contain_only_comments_and_pinned_versions_with_hashes(name: str) -> None:
     text = (ROOT / name).read_text(encoding="utf-8")
     assert PIN.search(text)
     assert re.sub(r"^#.*\n", "", PIN.sub("", text), flags=re.MULTILINE).strip() == ""
 
 
-@pytest.mark.parametrize(
-    ("name", "needs_tools"), [("requirements.lock", False), ("requirements-dev.lock", True)], ids=["runtime", "dev"]
-)
-def test_locked_versions_satisfy_pyproject(name: str, needs_tools: bool) -> None:
-    """Each requirement of pyproject.toml is locked at a version that it allows. `tools/lock` regenerates the files."""
-    required = list(project()["project"]["dependencies"])
-    if needs_tools:
-        required += project()["dependency-groups"]["dev"]
+def required_by(name: str) -> list[str]:
+    """Return the requirements in a file of requirements/, and in those that it includes."""
+    required = []
+    for line in (ROOT / "requirements" / name).read_text(encoding="utf-8").splitlines():
+        if line.startswith("-r "):
+            required += required_by(line.removeprefix("-r "))
+        elif line and not line.startswith("#"):
+            required.append(line)
+    return required
+
+
+def test_runtime_requirements_are_those_of_pyproject() -> None:
+    assert required_by("runtime.in") == project()["project"]["dependencies"], "run tools/nox -s lock"
+
+
+@pytest.mark.parametrize("name", LOCKS)
+def test_locked_versions_satisfy_their_requirements(name: str) -> None:
+    """`tools/nox -s lock` regenerates the files."""
+    required = required_by(f"{Path(name).stem}.in")
     pins = locked(name)
     unmet = [
         line
@@ -82,12 +93,11 @@ def test_locked_versions_satisfy_pyproject(name: str, needs_tools: bool) -> None
     assert unmet == []
 
 
-def test_build_runtime_and_dev_lock_files_pin_shared_packages_at_the_same_version() -> None:
-    build, runtime, dev = (locked(name) for name in LOCKS)
-    assert runtime.items() <= dev.items()
-    assert {name: dev[name] for name in build.keys() & dev.keys()} == {
-        name: build[name] for name in build.keys() & dev.keys()
-    }
+def test_lock_files_of_one_environment_pin_shared_packages_at_the_same_version() -> None:
+    pins = {}
+    for name in ("build", "runtime", "nox", "dev", "deploy", "mutation"):
+        for package, pin in locked(f"requirements/{name}.txt").items():
+            assert pins.setdefault(package, pin) == pin, f"{package} differs in {name}.txt: run tools/nox -s lock"
 
 
 @pytest.fixture(scope="module")

@@ -41,7 +41,7 @@ def regular_files(root: Path) -> list[Path]:
 
 @functools.cache
 def scan(image: str) -> dict[str, Any]:
-    """Return syft's report on an exported image, as `tools/build image` scans it."""
+    """Return syft's report on an exported image, as `tools/nox -s image` scans it."""
     if not os.environ.get("SYFT_VERSION"):
         pytest.skip("syft is not installed")
     archive = Path("/run/scanned.tar")
@@ -64,7 +64,7 @@ def output_of(image: str, program: str, *arguments: str) -> str:
 
 def locked_libraries() -> dict[str, str]:
     libraries = {}
-    for line in re.findall(r"(?m)^(\w.*) \\$", (ROOT / "requirements.lock").read_text()):
+    for line in re.findall(r"(?m)^(\w.*) \\$", (ROOT / "requirements/runtime.txt").read_text()):
         requirement = Requirement(line)
         if requirement.marker is None or requirement.marker.evaluate():
             libraries[requirement.name] = str(requirement.specifier).removeprefix("==")

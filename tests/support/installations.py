@@ -29,7 +29,10 @@ def install(directory: Path, commit: str | None = None) -> Path:
             _run("git", "-C", source, "checkout", "--quiet", "--detach", full_hash)
         _run(sys.executable, "-m", "venv", "--without-pip", directory)
         pip = (sys.executable, "-m", "pip", "--python", directory, "install", "--quiet", "--compile", "--no-deps")
-        _run(*pip, "--requirement", source / "requirements.lock")
+        lock = source / "requirements/runtime.txt"
+        if not lock.exists():
+            lock = source / "requirements.lock"  # releases up to 0.8.0
+        _run(*pip, "--requirement", lock)
         _run(*pip, source)
     return directory / "bin"
 

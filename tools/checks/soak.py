@@ -34,9 +34,9 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
     "properties": lambda n: f"python -m pytest -q --hypothesis-profile seeded --hypothesis-seed {n} {PROPERTIES}",
     "mutation": lambda n: f"python tools/checks/mutants.py --seed {n}",
-    "sanitizers": lambda n: f"tools/checks/sanitizers --seed {n * 2000} --rounds 2000",
+    "sanitizers": lambda n: f"python -m nox -s sanitizers -- --seed {n * 2000} --rounds 2000",
     "kills": lambda n: f"python tools/kill_rounds.py --store {STORES[n % len(STORES)]} --rounds 10 --seed {n}",
-    "mysql": lambda _: "tools/checks/mysql",
+    "mysql": lambda _: "python -m nox -s mysql",
     "jetstream": lambda n: f"python tools/jetstream_rounds.py --rounds 1 --episodes 5 --seed {n}",
     "original": lambda n: f"python tools/original_rounds.py --rounds 4 --jobs 2 --seed {n * 4}",
     "damage": lambda n: (

@@ -1,4 +1,7 @@
-"""Runs the steps of a check side by side. It reports progress, and prints a step's output only if the step fails."""
+"""Runs the steps of a check side by side. It reports progress, and prints a step's output only if the step fails.
+
+`nox --parallel` counts sessions, whereas these steps have weights: a cluster test on an overloaded machine fails.
+"""
 
 import contextlib
 import os
@@ -79,7 +82,8 @@ class Run:
         verdict = "passed" if status == 0 else "LEFT OUT" if is_left_out else "FAILED"
         if verdict == "FAILED":
             self.failed_tests = re.findall(r"(?m)^(?:FAILED|ERROR) \S+\.py.*", output)
-        details = f"\n{output}\n" if status or self.step.is_verbose else "  " + output.rpartition("\n")[2]
+        last_line = re.sub(r"(?m)^nox > .*", "", output).strip().rpartition("\n")[2]
+        details = f"\n{output}\n" if status or self.step.is_verbose else f"  {last_line}"
         print(f"{verdict} {self.step.name} ({time.monotonic() - self._started_s:.0f} s){details}", flush=True)
         return verdict
 

@@ -76,6 +76,11 @@ def quick_steps(scratch: Path) -> list[Step]:
     return [*STATIC, *tests]
 
 
+def nox_session(name: str) -> tuple[str, ...]:
+    """Return the command for a session of noxfile.py. Words that are appended to it go to the session."""
+    return (*PYTHON, "nox", "--session", name, "--")
+
+
 def for_platform(name: str) -> list[str]:
     return ["--cache-dir", f".mypy_cache/{name}", "--platform", name, "--no-warn-unreachable"]
 
@@ -90,10 +95,10 @@ def remaining_steps() -> list[Step]:
         Step("coverage", (sys.executable, "tools/checks/coverage_floors.py")),
         Step("windows", (*PYTHON, "mypy", *for_platform("win32"), "--exclude", posix_only)),
         Step("macos", (*PYTHON, "mypy", *for_platform("darwin"))),
-        Step("docs", ("tools/checks/docs",)),
-        Step("workflows", ("tools/checks/workflows",), is_optional=True),
+        Step("docs", nox_session("docs")),
+        Step("workflows", nox_session("workflows"), is_optional=True),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
-        Step("sanitizers", ("tools/checks/sanitizers",)),
+        Step("sanitizers", nox_session("sanitizers")),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
         Step("original", (sys.executable, "tools/original_rounds.py"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
@@ -101,8 +106,8 @@ def remaining_steps() -> list[Step]:
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
         Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
-        Step("deploy", ("tools/checks/deploy",), slots=2, is_optional=True),
-        Step("versions", ("tools/checks/versions",), slots=2, is_optional=True),
+        Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
+        Step("versions", nox_session("versions"), slots=2, is_optional=True),
     ]
 
 

@@ -3,40 +3,40 @@
 import re
 import shutil
 import subprocess
-import tomllib
+import sys
 from pathlib import Path
 
 import pytest
 
+from noxfile import VERSION_PLACES
 from server.version import COMMIT_FILE, COMMIT_VARIABLE, VERSION, checked_out, short_commit
 
 ROOT = Path(__file__).parents[3]
 
 
-def test_version_matches_pyproject() -> None:
-    assert tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"] == VERSION
+def stated_versions(root: Path, files: str) -> set[str]:
+    text = "".join(path.read_text(encoding="utf-8") for path in root.glob(files))
+    return set(re.findall(rf"(?m)(?:{VERSION_PLACES[files]})([\w.]+)", text))
 
 
-@pytest.mark.parametrize(
-    ("file", "before"),
-    [
-        ("Dockerfile", 'image.version="'),
-        ("deploy/docker/windows.Dockerfile", 'image.version="'),
-        ("deploy/helm/stan/Chart.yaml", "^version: "),
-        ("deploy/helm/stan/Chart.yaml", "^appVersion: "),
-        ("deploy/helm/stan/values.yaml", '^  tag: "'),
-        ("deploy/k8s/base/nodes/statefulset.yaml", "image: nats-streaming-server:"),
-        ("deploy/k8s/components/backup/cron-job.yaml", "image: nats-streaming-server:"),
-        ("deploy/k8s/restore.yaml", "image: nats-streaming-server:"),
-        ("deploy/k8s/overlays/single-node/kustomization.yaml", 'newTag: "'),
-        ("deploy/k8s/overlays/three-nodes/kustomization.yaml", 'newTag: "'),
-        ("deploy/k8s/overlays/three-groups/kustomization.yaml", 'newTag: "'),
-        ("docs/operate/kubernetes.md", 'newTag: "'),
-        ("docs/operate/kubernetes.md", "image.tag="),
-    ],
-)
-def test_images_chart_and_manual_have_the_same_version(file: str, before: str) -> None:
-    assert set(re.findall(rf"(?m){before}([\w.]+)", (ROOT / file).read_text(encoding="utf-8"))) == {VERSION}
+@pytest.mark.parametrize("files", VERSION_PLACES)
+def test_package_images_chart_and_manual_have_the_same_version(files: str) -> None:
+    assert stated_versions(ROOT, files) == {VERSION}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("argument", "status", "expected"), [("77.88.99", 0, "77.88.99"), ("v1.2", 1, VERSION)])
+def test_one_command_sets_a_valid_version(tmp_path: Path, argument: str, status: int, expected: str) -> None:
+    patterns = ("noxfile.py", *VERSION_PLACES)
+    copies = {path: tmp_path / path.relative_to(ROOT) for files in patterns for path in ROOT.glob(files)}
+    for path, copy in copies.items():
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, copy)
+    assert subprocess.call([sys.executable, "-m", "nox", "-s", "version", "--", argument], cwd=tmp_path) == status
+    for files in VERSION_PLACES:
+        assert stated_versions(tmp_path, files) == {expected}
+    for path, copy in copies.items():
+        assert copy.read_text(encoding="utf-8").replace(expected, VERSION) == path.read_text(encoding="utf-8")
 
 
 def test_version_is_newer_than_every_release_in_the_changelog() -> None:

@@ -1,12 +1,12 @@
-"""The exceptions of `tools/audit`. The advisory IDs are placeholders, and no result depends on today's date."""
+"""The exceptions of the audits. The advisory IDs are placeholders, and no result depends on today's date."""
 
 import datetime as dt
 import json
-import os
 import re
 import shutil
 import subprocess
 import sys
+import venv
 from pathlib import Path
 
 import pytest
@@ -21,21 +21,23 @@ SCANNER = """#!/bin/sh
 if [ "$1" = grype ]; then cat "$3"; else echo "$@"; fi
 case "$*" in *drop-in*) exit 2 ;; esac
 """
-"""A replacement for `tools/run`, because the scanners need their online databases."""
+"""A replacement for `tools/run` and pip-audit, because the scanners need their online databases."""
 
 
 def audit(directory: Path, part: str, exceptions: str) -> subprocess.CompletedProcess[str]:
-    (directory / "tools").mkdir()
-    for name in ("tools/audit", "tools/audit_exceptions.py", "tools/run", "requirements.lock"):
-        shutil.copy(ROOT / name, directory / name)
+    for name in ("tools", "requirements"):
+        shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("noxfile.py", "pyproject.toml"):
+        shutil.copy(ROOT / name, directory)
     (directory / "tools/run").write_text(SCANNER)
+    venv.create(directory / ".nox/audit-libraries", symlinks=True)
+    shutil.copy(directory / "tools/run", directory / ".nox/audit-libraries/bin/pip-audit")
     (directory / "tools/audit-exceptions.toml").write_text(exceptions)
     (directory / "dist").mkdir()
     for target in ("default", "drop-in", "minimal"):
         (directory / f"dist/{target}.spdx.json").touch()
-    environment = {**os.environ, "PYTHON": sys.executable}
-    command = [directory / "tools/audit", part]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    command = [sys.executable, "-m", "nox", "--no-install", "-s", f"audit-{part}"]
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
 
 
 def test_committed_exceptions_and_the_documented_example_are_well_formed(tmp_path: Path) -> None:
@@ -78,24 +80,25 @@ def test_malformed_exception_is_refused(tmp_path: Path, old: str, new: str, erro
 
 
 @pytest.mark.parametrize("part", ["libraries", "image"])
-@pytest.mark.slow  # it needs mktemp
+@pytest.mark.slow
 def test_expired_exception_fails_the_audit(tmp_path: Path, part: str) -> None:
     done = audit(tmp_path, part, ENTRY.replace("9999", "0001"))
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.startswith("tools/audit-exceptions.toml: TEST-1 in libstdc++6 expired")
+    assert "tools/audit-exceptions.toml: TEST-1 in libstdc++6 expired" in done.stderr
 
 
+@pytest.mark.slow
 def test_pip_audit_gets_only_the_exceptions_for_libraries(tmp_path: Path) -> None:
     library = ENTRY.replace("TEST-1", "TEST-2").replace("libstdc++6", "Pydantic_Core")
     done = audit(tmp_path, "libraries", ENTRY + library)
     assert done.returncode == 0
-    assert done.stdout.endswith("requirements.lock --ignore-vuln=TEST-2\n")
+    assert done.stdout.endswith("requirements/runtime.txt --ignore-vuln=TEST-2\n")
 
 
-@pytest.mark.slow  # it needs mktemp
+@pytest.mark.slow
 def test_every_image_is_scanned_with_the_exceptions_even_after_a_finding(tmp_path: Path) -> None:
     done = audit(tmp_path, "image", ENTRY)
     rule = {"vulnerability": "TEST-1", "include-aliases": True, "package": {"name": r"libstdc\+\+6"}}
-    assert [json.loads(line) for line in done.stdout.splitlines()[1::2]] == [{"ignore": [rule]}] * 3
+    assert [json.loads(line) for line in done.stdout.splitlines()] == [{"ignore": [rule]}] * 3
     assert done.returncode == 1
-    assert done.stderr.endswith("the audit failed for dist/drop-in.spdx.json\n")
+    assert re.search(r"the audit failed for dist/drop-in.spdx.json[^,]", done.stderr)

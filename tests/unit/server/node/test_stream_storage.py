@@ -210,7 +210,7 @@ def test_reencrypting_a_stream_with_undecryptable_files_fails_and_changes_nothin
 def test_the_newest_known_file_format_is_that_of_the_locked_nats_server() -> None:
     """Decision record 8 says what to review when the lock file moves to a new minor version."""
     major, minor = NEWEST_TESTED
-    assert f"\nnats-server-bin=={major}.{minor}." in (ROOT / "requirements-dev.lock").read_text()
+    assert f"\nnats-server-bin=={major}.{minor}." in (ROOT / "requirements/dev.txt").read_text()
 
 
 def test_unencrypted_streams_of_an_untested_nats_server_do_not_prevent_rewriting_the_store() -> None:
