@@ -94,7 +94,7 @@ async def test_store_is_verified_after_a_crash_and_replaced_only_if_it_is_damage
 
 
 def test_cluster_under_traffic_heals_damage_on_every_node(tmp_path: Path) -> None:
-    """F11: tools/damage_rounds.py runs more rounds."""
+    """F11: tools/soak damage runs more rounds."""
     with ExitStack() as stack:
         rounds = Rounds("all", 2, stack)
         assert rounds.run()["repaired"] >= 3

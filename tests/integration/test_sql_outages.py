@@ -7,6 +7,7 @@ from time import monotonic
 import pytest
 
 from server.protocol import stan_pb2 as pb
+from tests.support.campaigns import kills
 from tests.support.client_builds import python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.databases import DRIVERS, DatabaseServer, created, shared_server
@@ -15,7 +16,6 @@ from tests.support.pages import page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
-from tools import kill_rounds
 
 OUTAGE_S = 3.0
 ROUNDS = 3
@@ -116,6 +116,6 @@ async def test_transaction_that_a_deadlock_aborts_is_retried(driver: str, names:
 
 def test_kills_under_load_lose_no_acknowledged_message(capsys: pytest.CaptureFixture[str]) -> None:
     """O522, O523: the test repeatedly kills the server and its MySQL database."""
-    kill_rounds.main(["--store", "mysql", "--rounds", str(ROUNDS), "--seed", str(ROUNDS_SEED)])
+    kills.main(["--store", "mysql", "--rounds", str(ROUNDS), "--seed", str(ROUNDS_SEED)])
     output = capsys.readouterr().out
     assert output.endswith(f"{ROUNDS + 1} passed, 0 failed\n"), output

@@ -1,4 +1,4 @@
-"""Runs an FT group on NFS. `tools/nfs_rounds.py` covers further faults and NFS versions."""
+"""Runs an FT group on NFS. `tools/soak nfs` covers further faults and NFS versions."""
 
 import pytest
 

@@ -23,6 +23,17 @@ PROPERTIES: Final = (
 ENVIRONMENT: Final = {"TEST_EFFORT": "4", "NATS_STREAMING_MEMORY_LIMIT": "0"}
 """A seed must give the same round on every machine, so the machine's memory limit is ignored."""
 
+CAMPAIGNS: Final = {
+    "campaign": "python tools/cluster_campaign.py",
+    "damage": "python -m tests.support.campaigns.damage",
+    "endurance": "python -m tests.support.campaigns.endurance",
+    "jetstream": "python -m tests.support.campaigns.jetstream",
+    "kills": "python -m tests.support.campaigns.kills",
+    "nfs": "python -m tests.support.campaigns.nfs",
+    "original": "python -m tests.support.campaigns.original",
+}
+"""The kinds that also run alone, with options of their own."""
+
 KINDS: Final[dict[str, Callable[[int], str]]] = {
     "simulation": lambda n: (
         f"python -m tests.simulation.run --seeds {n * SIMULATION_SEEDS}:{(n + 1) * SIMULATION_SEEDS}"
@@ -30,26 +41,25 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "small-memory": lambda n: "env TEST_MEMORY_LIMIT=1MB " + KINDS["simulation"](n),
     "bridge": lambda n: KINDS["simulation"](n) + " --bridge",
     "reverts": lambda n: KINDS["simulation"](n) + " --reverts",
+    "rot": lambda n: KINDS["simulation"](n) + " --rot",
     "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1",
     "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
     "properties": lambda n: f"python -m pytest -q --hypothesis-profile seeded --hypothesis-seed {n} {PROPERTIES}",
     "mutation": lambda n: f"python tools/checks/mutants.py --seed {n}",
     "sanitizers": lambda n: f"python -m nox -s sanitizers -- --seed {n * 2000} --rounds 2000",
-    "kills": lambda n: f"python tools/kill_rounds.py --store {STORES[n % len(STORES)]} --rounds 10 --seed {n}",
+    "kills": lambda n: f"{CAMPAIGNS['kills']} --store {STORES[n % len(STORES)]} --rounds 10 --seed {n}",
     "mysql": lambda _: "python -m nox -s mysql",
-    "jetstream": lambda n: f"python tools/jetstream_rounds.py --rounds 1 --episodes 5 --seed {n}",
-    "original": lambda n: f"python tools/original_rounds.py --rounds 4 --jobs 2 --seed {n * 4}",
-    "damage": lambda n: (
-        f"python tools/damage_rounds.py --kind {('one', 'all', 'one', 'power', 'removal')[n % 5]} --seed {n}"
-    ),
-    "nfs": lambda n: f"python tools/nfs_rounds.py --rounds 1 --seed {n}",
+    "jetstream": lambda n: f"{CAMPAIGNS['jetstream']} --rounds 1 --episodes 5 --seed {n}",
+    "original": lambda n: f"{CAMPAIGNS['original']} --rounds 4 --jobs 2 --seed {n * 4}",
+    "damage": lambda n: f"{CAMPAIGNS['damage']} --kind {('one', 'all', 'one', 'power', 'removal')[n % 5]} --seed {n}",
+    "nfs": lambda n: f"{CAMPAIGNS['nfs']} --rounds 1 --seed {n}",
     "campaign": lambda n: (
-        f"python tools/cluster_campaign.py --rounds 1 --classes F{(*range(1, 17), 18)[n % 17]} --seed {n}"
+        f"{CAMPAIGNS['campaign']} --rounds 1 --classes F{(*range(1, 17), 18)[n % 17]} --seed {n}"
         + " --groups" * (n // 17 % 2)
     ),
     "arm64": lambda _: "tools/checks/arm64",
 }
-"""The command for a round's seed. The first seven kinds need nothing but Python."""
+"""The command for a round's seed. The first eight kinds need nothing but Python."""
 
 ON_REQUEST: Final = ("arm64",)
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
@@ -58,13 +68,17 @@ ENDURANCE: Final = "endurance"
 """The kind that has no rounds: one cluster runs for the whole time, so it cannot be combined with other kinds."""
 
 
+def split(command: str) -> list[str]:
+    return [sys.executable if word == "python" else word for word in command.split()]
+
+
 def rounds(kinds: Sequence[str], first_seed: int, end_s: float) -> Iterator[Step]:
     """Yield one round of each kind with the first seed, and then rounds with the following seeds until `end_s`."""
     for seed in itertools.count(first_seed):
         for kind in kinds:
             if seed > first_seed and time.monotonic() >= end_s:
                 return
-            words = [sys.executable if word == "python" else word for word in KINDS[kind](seed).split()]
+            words = split(KINDS[kind](seed))
             yield Step(f"{kind} {seed}", words, ENVIRONMENT, is_verbose=kind in ("mutation", "arm64"))
         if not (kinds := [kind for kind in kinds if kind not in ON_REQUEST]):
             return
@@ -73,6 +87,12 @@ def rounds(kinds: Sequence[str], first_seed: int, end_s: float) -> Iterator[Step
 def main() -> int:
     """Return the exit status, which is 1 if a round failed."""
     parser = argparse.ArgumentParser(prog="tools/soak", description=__doc__)
+    parser.epilog = f"`tools/soak CAMPAIGN [OPTIONS]` runs one campaign with its own options: {', '.join(CAMPAIGNS)}."
+    match sys.argv[1:]:
+        case [name, *words] if name in CAMPAIGNS:
+            os.execv(sys.executable, [*split(CAMPAIGNS[name]), *words])
+        case [name, *_] if not name.startswith("-"):
+            parser.error(f"unknown campaign {name!r}, allowed: {', '.join(CAMPAIGNS)}")
     parser.add_argument("--minutes", type=float, default=10.0, help="start no round after this time (default: 10)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**8), help="the first seed (default: random)")
     parser.add_argument("--only", metavar="KINDS", help=f"some of: {', '.join(KINDS)}; or {ENDURANCE} alone")
@@ -87,7 +107,7 @@ def main() -> int:
             parser.error(f"--{name}: must be at least 0, got {getattr(options, name):g}")
     if kinds == [ENDURANCE]:
         words = [f"--{name}={value}" for name, value in vars(options).items() if name != "only" and value is not None]
-        os.execve(sys.executable, [sys.executable, "tools/endurance_run.py", *words], os.environ | ENVIRONMENT)
+        os.execve(sys.executable, [*split(CAMPAIGNS[ENDURANCE]), *words], os.environ | ENVIRONMENT)
     if ENDURANCE in kinds:
         parser.error(f"--only: the kind {ENDURANCE!r} must be the only one, got {options.only}")
     if options.commit is not None:

@@ -101,7 +101,7 @@ def remaining_steps() -> list[Step]:
         Step("sanitizers", nox_session("sanitizers")),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
-        Step("original", (sys.executable, "tools/original_rounds.py"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
+        Step("original", ("tools/soak", "original"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),

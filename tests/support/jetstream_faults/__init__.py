@@ -1,5 +1,5 @@
 """JetStream mirrors and sources under faults, with real NATS servers.
 
 Read in this order: `plan` (the faults of a seed), `ledger` (the checker), `topology`, `clients`, `pair` and `rounds`.
-`tools/jetstream_rounds.py` runs many rounds.
+`tools/soak jetstream` runs many rounds.
 """

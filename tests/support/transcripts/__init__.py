@@ -1,5 +1,5 @@
 """Runs the same client sessions against the original and this server, and compares all that the clients observe.
 
 In reading order: `steps`, `sessions`, `observations`, `player`, `comparison` and `rounds`.
-`tools/original_rounds.py --only transcripts` runs many rounds.
+`tools/soak original --only transcripts` runs many rounds.
 """

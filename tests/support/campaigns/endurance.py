@@ -1,6 +1,6 @@
 """Runs one installed cluster for a long time, under real clients, faults and an operator's commands. It needs root.
 
-    python tools/endurance_run.py --minutes 60 --seed 1
+    tools/soak endurance --minutes 60 --seed 1
 
 The seed repeats the events, but not their timing. Every run keeps its logs and samples. A failed one also keeps the
 nodes' data and what the clients observed.
@@ -12,8 +12,6 @@ import signal
 import sys
 import tempfile
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.support.client_builds import ToolMissingError
 from tests.support.cluster.capabilities import Capability, missing
@@ -44,7 +42,7 @@ def endure(commit: str | None, minutes: float, seed: int, scratch: Path) -> None
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(prog="tools/soak endurance", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--minutes", type=float, default=60.0, help="start no cycle after this time (default: 60)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--commit", help=f"run this commit alone, instead of upgrading from {NEWEST} to the checkout")

@@ -1,6 +1,6 @@
 """Repeatedly kills the server under load, and checks that no acked message is lost (R1 to R5, and R10 for durables).
 
-    python tools/kill_rounds.py --rounds 20 [--seed N] [--external-nats] [--store FILE|postgres|mysql] [--encrypt]
+    tools/soak kills --rounds 20 [--seed N] [--external-nats] [--store FILE|postgres|mysql] [--encrypt]
 
 In each round, pipelined and synchronous publishers write to a few channels. A durable subscriber and a durable queue
 group, whose members belong to two clients, receive and ack the messages. At a time derived from the seed, the server is
@@ -27,8 +27,6 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from server.protocol import stan_pb2 as pb
 from tests.support.databases import DRIVERS, DatabaseServer, new_server
@@ -275,7 +273,7 @@ async def all_rounds(run: Run, rounds: int) -> tuple[int, bool]:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the rounds and return the exit status."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(prog="tools/soak kills", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seed", type=int, default=1, help="seed for the timing of the kills")
     parser.add_argument("--external-nats", action="store_true", help="use an external NATS server")

@@ -1,6 +1,6 @@
 """Compares this server with the real original, in random migrations and in transcripts of random client sessions.
 
-    TEST_ORIGINAL_SERVER=PATH python tools/original_rounds.py --rounds 200 --seed 1 [--only KIND]
+    TEST_ORIGINAL_SERVER=PATH tools/soak original --rounds 200 --seed 1 [--only KIND]
 
 With `--seed S`, round k uses the seed S + k - 1. The script prints one line per round. A failed round keeps its logs,
 its data and its timeline or transcript, and prints the command that repeats it. The exit status is 1 if any failed.
@@ -18,8 +18,6 @@ from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.support.original_rounds import recordings
 from tests.support.original_rounds.clients import Memory
@@ -64,7 +62,7 @@ def migration_round(options: argparse.Namespace, seed: int) -> str:
             done = [line for line in one.timeline if not line.startswith(" ")]
             words = f"--rounds 1 --seed {seed} --topology {setup.topology} --steps {','.join(done or steps)}"
             lines += [f"in step {len(done)}, {''.join(done[-1:])}:", *problem.splitlines()[:SHOWN_LINES]]
-            lines += [f"kept {kept}; to reproduce: python tools/original_rounds.py {words}"]
+            lines += [f"kept {kept}; to reproduce: tools/soak original {words}"]
     print("\n  ".join(lines), flush=True)
     return verdict
 
@@ -87,7 +85,7 @@ def transcript_round(options: argparse.Namespace, seed: int) -> str:
             transcripts.save(transcript, directory / "transcript.json.xz")
         kept = tempfile.mkdtemp(prefix=f"transcript-{seed}-", dir=options.keep_on_failure)
         shutil.copytree(directory, kept, dirs_exist_ok=True)
-    lines += [f"kept {kept}; to reproduce: python tools/original_rounds.py --only transcripts --rounds 1 --seed {seed}"]
+    lines += [f"kept {kept}; to reproduce: tools/soak original --only transcripts --rounds 1 --seed {seed}"]
     setup = transcript.setup if transcript else "while recording"
     print("\n  ".join([f"seed {seed} transcript ({setup}): failed", *lines]), flush=True)
     return "failed"
@@ -108,7 +106,7 @@ def replace_recordings(kinds: Sequence[str]) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the rounds and return the exit status."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(prog="tools/soak original", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=20, help="rounds of each kind")
     parser.add_argument("--only", choices=KINDS, help="run one kind; --topology and --steps imply migrations")
     parser.add_argument("--seed", type=int, default=1, help="seed of the first round, incremented for each round")

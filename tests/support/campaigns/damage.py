@@ -1,6 +1,6 @@
 """Damages the files of three-node clusters, and checks that they heal with nothing but restarts.
 
-    python tools/damage_rounds.py --kind one --clusters 20 --rounds 10 --seed 1
+    tools/soak damage --kind one --clusters 20 --rounds 10 --seed 1
 
 Each cluster has its own seed. It repeats the choice of faults, but not the contents of the files. A failed cluster
 leaves its logs. The kind `power` needs root.
@@ -12,8 +12,6 @@ import tempfile
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.support.cluster.damage_rounds import KINDS, Rounds
 from tests.support.cluster.removal_rounds import RemovalRounds
@@ -39,7 +37,7 @@ def run_cluster(kind: str, seed: int, count: int) -> Counter[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(prog="tools/soak damage", description=(__doc__ or "").splitlines()[0])
     parser.add_argument(
         "--kind",
         choices=(*KINDS, "removal"),

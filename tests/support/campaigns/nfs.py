@@ -1,6 +1,6 @@
 """Injects faults into an FT group on NFS, and checks that no acknowledged message is lost.
 
-    python tools/nfs_rounds.py --rounds 20 --seed 1 [--version 3] [--episodes 3]
+    tools/soak nfs --rounds 20 --seed 1 [--version 3] [--episodes 3]
 
 With `--seed S`, round k uses the seed S + k - 1. The NFS server and the two servers each have their own Linux kernel,
 which needs root and `tools/setup all`. At the end of a round, a freshly booted kernel reads every message back, from
@@ -17,8 +17,6 @@ import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.support.cluster.churn import FINISHED_TEXT
 from tests.support.machines.nfs_faults import VERSIONS, Plan, run_episode
@@ -61,7 +59,7 @@ def has_passed(options: argparse.Namespace, seed: int) -> bool:
     if failures:
         words = f"--rounds 1 --seed {seed} --version {plan.version} --episodes {options.episodes}"
         print(*(f"  {failure}" for failure in failures), sep="\n")
-        print(f"  kept {directory}; to reproduce: python tools/nfs_rounds.py {words}")
+        print(f"  kept {directory}; to reproduce: tools/soak nfs {words}")
     else:
         shutil.rmtree(directory)
     sys.stdout.flush()
@@ -70,7 +68,7 @@ def has_passed(options: argparse.Namespace, seed: int) -> bool:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the rounds and return the exit status."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(prog="tools/soak nfs", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--seed", type=int, default=1, help="seed of the first round, incremented for each round")
     parser.add_argument("--episodes", type=int, default=3, help="number of faults in each round")

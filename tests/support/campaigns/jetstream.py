@@ -1,6 +1,6 @@
 """Injects faults into JetStream mirrors and sources, and checks that nothing is lost unreported, repeated or reordered.
 
-    python tools/jetstream_rounds.py --rounds 50 --seed 1 [--nats PATH] [--topology leaf|cluster] [--without FAULTS]
+    tools/soak jetstream --rounds 50 --seed 1 [--nats PATH] [--topology leaf|cluster] [--without FAULTS]
 
 With `--seed S`, round k uses the seed S + k - 1. Odd seeds use a leaf node with JetStream on its hub, and even seeds a
 NATS cluster of three nodes. A round has two mirrors and two sources, and runs a few episodes. An episode combines an
@@ -21,8 +21,6 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.support.jetstream_faults.ledger import JETSTREAM
 from tests.support.jetstream_faults.plan import FAULTS, plan
@@ -49,14 +47,14 @@ def one_round(options: argparse.Namespace, seed: int) -> str:
     if result.directory is not None:
         words = ["--rounds", "1", "--seed", str(seed), "--topology", kind, "--episodes", str(options.episodes)]
         words += ["--nats", options.nats, *(("--without", ",".join(options.without)) if options.without else ())]
-        print(f"  kept {result.directory}; to reproduce: python tools/jetstream_rounds.py {shlex.join(words)}")
+        print(f"  kept {result.directory}; to reproduce: tools/soak jetstream {shlex.join(words)}")
     sys.stdout.flush()
     return verdict
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the rounds and return the exit status."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(prog="tools/soak jetstream", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--seed", type=int, default=1, help="seed of the first round, incremented for each round")
     parser.add_argument("--episodes", type=int, default=3, help="number of episodes in each round")

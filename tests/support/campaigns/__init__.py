@@ -1,0 +1,1 @@
+"""The command lines of the fault campaigns. `tools/soak CAMPAIGN` runs one."""
