@@ -188,7 +188,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     comparison = parser.add_argument_group("comparison of releases")
     comparison.add_argument("--against", action="append", metavar="COMMIT", help="release to compare with; repeatable")
     comparison.add_argument("--candidate", metavar="COMMIT", help="build to test (default: the checkout)")
-    comparison.add_argument("--jobs", type=int, default=8, help="number of deployments at a time (default: 8)")
+    comparison.add_argument("--jobs", type=int, default=2, help="number of seeds that run side by side (default: 2)")
     options = parser.parse_args(arguments)
     if options.rounds < 1:
         parser.error(f"--rounds: at least 1 is required, got {options.rounds}")

@@ -40,9 +40,9 @@ def judge(plan: Plan, release: Outcome, candidate: Outcome, release_version: str
     if release.was_starved or candidate.was_starved:
         verdict.has_failed = True
         verdict.lines.append("INCONCLUSIVE: the machine was overloaded, so repeat the seed with fewer --jobs")
-    elif release.failure and candidate.failure:
+    elif not release.steps:
         verdict.has_failed = True
-        verdict.lines.append("INCONCLUSIVE: neither build completes the plan")
+        verdict.lines.append("INCONCLUSIVE: the release completes no step")
     return verdict
 
 
@@ -50,7 +50,7 @@ def compare_builds(releases: Sequence[str], candidate: str | None, seeds: range,
     """Return the number of failed seeds, whose logs are kept below `keep`. A `candidate` of None is the checkout."""
     failed = 0
     with tempfile.TemporaryDirectory(prefix="builds-") as directory:
-        pool = ThreadPoolExecutor(jobs)
+        pool = ThreadPoolExecutor(jobs * (len(releases) + 1))
         try:
             builds = list(pool.map(lambda commit: _install(commit, directory), [candidate, *releases]))
             runs = {seed: [pool.submit(run_plan, plan_of(seed), build) for build in builds] for seed in seeds}

@@ -147,6 +147,12 @@ def _were_kept_for_unsubscribed_observer(difference: Difference) -> bool:
     return has_left and _are_missing_finished(difference)
 
 
+def _were_displaced_after_all_durables_left(difference: Difference) -> bool:
+    latest = {visit.worker.name: visit.worker for visit in _visits(difference, difference.candidate)}
+    have_left = all(worker.unsubscribes for worker in latest.values())
+    return have_left and difference.settings.refuse_when_full and _are_missing_finished(difference)
+
+
 def _is_at_limit(difference: Difference) -> bool:
     """Return whether the candidate holds all that a configured limit without `refuse_when_full` allows."""
     held = difference.candidate.steps[difference.index][difference.channel].held
@@ -176,6 +182,7 @@ CHANGES: Final = (
     ),
     Change(Kind.ACCEPTING, (0, 7), "a queue's earlier settings with its own", _refuses_under_earlier_settings),
     Change(Kind.ACCEPTING, (0, 8), "every new durable gets the waiting jobs", _waits_for_jobs_given_to_new_durable),
+    Change(Kind.HOLDING, (0, 7), "displaces acknowledged messages", _were_displaced_after_all_durables_left),
     Change(
         Kind.HOLDING,
         (0, 8),

@@ -62,10 +62,11 @@ def test_only_the_first_difference_for_the_worse_is_reported(candidate: Outcome,
 
 def test_equal_outcomes_give_no_report() -> None:
     assert judge(PLAIN, INTACT, INTACT, "0.8.0").lines == []
+    assert not judge(PLAIN, STOPPED, STOPPED, "0.8.0").has_failed
 
 
-def test_plan_that_neither_build_completes_does_not_pass() -> None:
-    verdict = judge(PLAIN, STOPPED, STOPPED, "0.8.0")
+def test_plan_that_the_release_cannot_start_does_not_pass() -> None:
+    verdict = judge(PLAIN, outcome(failure="node a exited"), INTACT, "0.8.0")
     assert verdict.has_failed
     assert verdict.lines[-1].startswith("INCONCLUSIVE")
 
