@@ -100,16 +100,26 @@ def _waits_for_unsubscribed_service(difference: Difference) -> bool:
 
 
 def _waits_for_jobs_given_to_new_durable(difference: Difference) -> bool:
-    if not any(difference.settings_at(index).keep_for for index in range(difference.index)):
-        return False
+    had_names = any(difference.settings_at(index).keep_for for index in range(difference.index))
+    return had_names and bool(_blocking_with_more_jobs(difference))
+
+
+def _waits_for_replay_of_longer_history(difference: Difference) -> bool:
+    """Release 0.7.0 trimmed the history before its room was needed, so a replay had less to acknowledge."""
+    return any(worker.starts_at_first for worker in _blocking_with_more_jobs(difference))
+
+
+def _blocking_with_more_jobs(difference: Difference) -> list[Worker]:
+    """Return the workers that keep the queue full with jobs that they received only on the candidate."""
+    workers = []
     held = difference.candidate.steps[difference.index][difference.channel].held
     for old, new in zip(
         _visits(difference, difference.release), _visits(difference, difference.candidate), strict=True
     ):
         additional = held & (new.received - old.received)
         if additional and not new.worker.unsubscribes and _is_full_for(difference, new.worker.name):
-            return True
-    return False
+            workers.append(new.worker)
+    return workers
 
 
 def _refuses_under_earlier_settings(difference: Difference) -> bool:
@@ -135,9 +145,12 @@ def _refuses_under_earlier_settings(difference: Difference) -> bool:
 def _were_finished_before_new_name(difference: Difference) -> bool:
     listed = set(difference.settings.keep_for)
     finished: set[int] = set()
+    acked: set[int] = set()
     for visit in _visits(difference, difference.candidate):
-        if visit.worker.acks and listed - set(visit.settings.keep_for):
-            finished |= visit.received
+        if visit.worker.acks:
+            acked |= visit.received
+        if listed - set(visit.settings.keep_for):
+            finished |= acked
     return difference.missing <= finished and _are_missing_finished(difference)
 
 
@@ -181,6 +194,7 @@ CHANGES: Final = (
         _waits_for_unsubscribed_service,
     ),
     Change(Kind.ACCEPTING, (0, 7), "a queue's earlier settings with its own", _refuses_under_earlier_settings),
+    Change(Kind.ACCEPTING, (0, 7), "displaces acknowledged messages", _waits_for_replay_of_longer_history),
     Change(Kind.ACCEPTING, (0, 8), "every new durable gets the waiting jobs", _waits_for_jobs_given_to_new_durable),
     Change(Kind.HOLDING, (0, 7), "displaces acknowledged messages", _were_displaced_after_all_durables_left),
     Change(
