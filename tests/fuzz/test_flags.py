@@ -68,6 +68,7 @@ def judged(words: list[str]) -> None:
         assert options.store in ("FILE", "MEMORY")
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(st.lists(WORDS, max_size=6))
 def test_random_command_lines_raise_only_flag_or_config_errors(words: list[str]) -> None:

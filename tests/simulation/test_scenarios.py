@@ -23,28 +23,13 @@ from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults
 from tests.simulation.profile import Profile, draw
-from tests.simulation.rot import scenarios as rot_scenarios
+from tests.simulation.rot import scenarios as rot_scenarios  # noqa: F401
 from tests.simulation.scenarios import SCENARIOS, Scenario
 from tests.simulation.simulation import run_seed
 from tests.simulation.violation import ViolationError
 
 SEED = 0
 """The seed is arbitrary, because it decides only latencies, timeouts and identities."""
-
-SLOW = (
-    "followers_that_fall_behind",
-    "healthy_moves_delay_publishers_briefly",
-    "stuck_disk",
-    "dead_letters_without_an_owner",
-    "abandoned_subscription_after_a_failover",
-    "dead_letters_while_both_channels_move",
-    "restores_of_an_outbox",
-    "unsubscribe_beside_another_service",
-    "late_service_and_an_outdated_leader",
-    "publish_directly_after_an_ack",
-    "rolling_deployment",
-    *SCENARIOS.keys() & vars(rot_scenarios),
-)
 
 
 def run_until_it_fails(scenario: str) -> None:
@@ -53,7 +38,8 @@ def run_until_it_fails(scenario: str) -> None:
         SCENARIOS[scenario](seed)
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in SCENARIOS])
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_violates_no_invariant(name: str) -> None:
     """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797.
 

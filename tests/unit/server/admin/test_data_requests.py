@@ -63,6 +63,7 @@ def test_invalid_value_in_a_reply_or_argument_is_reported_on_one_line(server, wo
     assert (done.exit_code, done.stderr) == (1, f"stan-admin: {error}\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "works_locally"),
     [

@@ -82,6 +82,7 @@ def test_start_is_refused_if_the_original_has_written_again(old, ft_group):
     assert start(old.directory) == {"store": [1, 2, 3, 4]}
 
 
+@pytest.mark.slow
 @pytest.mark.linux
 def test_takeover_survives_an_interruption_at_each_fsync(old, tmp_path, monkeypatch):
     """O531."""
