@@ -20,7 +20,14 @@ from tests.support import log_allowances, pinned_budget  # noqa: F401  it sets t
 EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not set")
 """The only reasons for a skip that CI allows, because no package provides the original's binary and data."""
 
-SLOW_DIRECTORIES = ("tests/integration/", "tests/deploy/", "tests/containers/", "tests/machines/")
+SLOW_DIRECTORIES = (
+    "tests/integration/",
+    "tests/deploy/",
+    "tests/containers/",
+    "tests/machines/",
+    "tests/fuzz/",
+    "tests/unit/server/storage/migrate/",
+)
 
 settings.register_profile("seeded", settings.get_profile("ci"), derandomize=False)  # for tools/soak
 settings.load_profile("ci")  # random tests draw the same inputs everywhere, each time

@@ -30,16 +30,17 @@ STATIC: Final = (
 OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines")
 """The directories without quick tests."""
 
+UNDER_COVERAGE: Final = ("tests/unit/server/broker", "tests/unit/server/extensions")
+"""The quick tier leaves these to the step `coverage`, which runs them anyway. Conformance tests cover the broker."""
+
 QUICK_GROUPS: Final = (
     "tests/unit/server",
     "tests/conformance",
     "tests",
-    "tests/unit/server/broker",
-    "tests/unit/server/monitoring",
     "tests/unit/store",
-    "tests/simulation",
-    "tests/unit/server/extensions",
+    "tests/unit/server/monitoring",
     "tests/unit/raft",
+    "tests/simulation",
     "tests/unit/server/config",
 )
 """Each runs in one process, without the groups below it. Those that take longest come first.
@@ -68,7 +69,7 @@ def quick_steps(scratch: Path) -> list[Step]:
     tests = [
         Step(
             "other tests" if path == "tests" else path,
-            (*PYTEST, "-m", "not slow", path, *ignoring((*QUICK_GROUPS, *OWN_STEPS), path)),
+            (*PYTEST, "-m", "not slow", path, *ignoring((*QUICK_GROUPS, *OWN_STEPS, *UNDER_COVERAGE), path)),
             environment,
         )
         for path in QUICK_GROUPS
