@@ -5,7 +5,7 @@ each of which ends with an observation. No stage is stored, because a start find
 """
 
 from collections.abc import Collection, Mapping
-from enum import Enum, auto
+from enum import IntEnum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ NO_QUORUM: Final = "the other nodes have no quorum without it"
 NO_LEADER: Final = "no other node is the leader"
 
 
-class Stage(Enum):
+class Stage(IntEnum):
     """What a node does about damage."""
 
     INTACT = auto()

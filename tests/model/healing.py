@@ -42,16 +42,14 @@ class Node(NamedTuple):
 World = tuple[Node, ...]
 
 
-@cache
-def _order(node: Node) -> tuple:
-    return (*node[:4], node.state.stage.value, node.state.failures)
+changed = cache(Node._replace)
 
 
 def normal(nodes: list[Node]) -> World:
     """Depose a leader that has no quorum, and sort the nodes, whose names do not matter."""
     if sum(node.votes for node in nodes) < 2:
-        nodes = [node._replace(is_leader=False) for node in nodes]
-    return tuple(sorted(nodes, key=_order))
+        nodes = [changed(node, is_leader=False) for node in nodes]
+    return tuple(sorted(nodes))
 
 
 def starts() -> set[World]:
@@ -67,7 +65,7 @@ def damaged_on_all(nodes) -> int:
 
 
 def elect(nodes, at: int) -> list[Node]:
-    return [node._replace(is_leader=number == at) for number, node in enumerate(nodes)]
+    return [changed(node, is_leader=number == at) for number, node in enumerate(nodes)]
 
 
 def electable(nodes) -> list[int]:
@@ -83,23 +81,23 @@ def take_round(world, at: int) -> list[Node]:
     ready = [number for number, one in enumerate(nodes) if one.votes and one.state.stage is Stage.INTACT]
     if stage in (Stage.REPLACING, Stage.REBUILDING):
         if leader is not None and not leader.is_damaged:  # the receiver verifies a snapshot
-            node = node._replace(bad=0, files=SOUND)
+            node = changed(node, bad=0, files=SOUND)
     elif stage in (Stage.REPAIRING, Stage.STEPPING_DOWN, Stage.WAITING):
-        node = node._replace(bad=damaged_on_all(one for one in nodes if one.votes))
+        node = changed(node, bad=damaged_on_all(one for one in nodes if one.votes))
     has_repaired = node != before
     if stage is Stage.STEPPING_DOWN and node.is_leader and ready:
         nodes = elect(nodes, ready[0])
-        node = node._replace(is_leader=False)
+        node = changed(node, is_leader=False)
     seen = Observation(
         is_open=node.files != FILES,
         is_damaged=node.votes and node.is_damaged,
         has_repaired=has_repaired,
         has_set_aside=node.files == SET_ASIDE,
         successor=NAMES[ready[0]] if ready and node.is_leader else "",
-        obstacle=healing.obstacle(NAMES[at], _cluster(nodes), None),
+        obstacle=healing.obstacle(NAMES[at], _cluster(nodes), None) if node.is_damaged else "",
     )
     state = healing.next_state(node.state, seen)._replace(obstacle="")
-    nodes[at] = node._replace(state=state, files=SET_ASIDE if state.stage is Stage.REBUILDING else node.files)
+    nodes[at] = changed(node, state=state, files=SET_ASIDE if state.stage is Stage.REBUILDING else node.files)
     return nodes
 
 
@@ -128,7 +126,7 @@ def successors(world: World) -> Iterator[World]:
     for at in electable(world):
         yield normal(elect(world, at))
     for kept in (0b10, 0):
-        yield normal([node._replace(bad=node.bad & kept) for node in world])
+        yield normal([changed(node, bad=node.bad & kept) for node in world])
 
 
 def sweep(world: World) -> World:
