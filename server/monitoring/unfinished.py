@@ -51,6 +51,19 @@ def of_consumer(record: Record, channel: Channel) -> Generator[Fragment, None, i
     return count
 
 
+def _of_in_order(record: Record, channel: Channel) -> int | None:
+    """Return `of_consumer` in one step, or None if the consumer may have acknowledged messages above its ack floor."""
+    if isinstance(record, Group):
+        floor = record.holders.floor
+        if floor < record.holders.last:
+            return None
+    elif record.acked:
+        return None
+    else:
+        floor = record.floor
+    return channel.count if floor < channel.first_seq else max(channel.last_seq - floor, 0)
+
+
 def of_services(state: State, channel: Channel, wanted: str = "") -> Counting:
     """Count the unfinished messages of all the channel's services, or only of `wanted`, by name.
 
@@ -68,24 +81,35 @@ def of_services(state: State, channel: Channel, wanted: str = "") -> Counting:
                 continue
             has_durable = True
             name = full_name(record)
-            if wanted in ("", name):
+            if wanted and name != wanted:
+                continue
+            count = _of_in_order(record, channel)
+            if count is None:
                 count = yield from of_consumer(record, channel)
-                counts[name] = max(count, counts.get(name, 0))
+            if count >= counts.get(name, 0):
+                counts[name] = count
+    if wanted or SETTINGS_KEY in channel.extension_state:
+        _add_awaited(counts, channel, wanted, has_durable=has_durable)
+        yield _STEP
+    return counts
 
+
+def _add_awaited(counts: dict[str, int], channel: Channel, wanted: str, *, has_durable: bool) -> None:
+    """Add the counts of the services that have no durable."""
     keep_for: tuple[str, ...] = ()
     waiting = channel.count
     if SETTINGS_KEY in channel.extension_state:
         keep_for = recorded_keep_for(channel, ())
+        if not wanted and all(name in counts for name in keep_for):
+            return
         mark = QueueMark.decode(channel.extension_state, trusts_position=not (has_durable or keep_for))
         waiting = min(waiting, max(channel.last_seq - mark.seq, 0))
-        yield _STEP
     listed = [name for name in keep_for if name != OMITTED_NAMES]
     if wanted and waiting and not listed:
         listed = [wanted]
     for name in listed:
         if wanted in ("", name):
             counts.setdefault(name, waiting)
-    return counts
 
 
 def doubt(source: MonitoringSource) -> str:
@@ -111,14 +135,16 @@ class Services:
         options = source.options()
         self._configured = options.limits.channels
         self._group = options.cluster_group
-        self._patterns = _wildcards(tuple(self._configured) if options.partitioning else (">",))
+        self._patterns = _wildcards(tuple(self._configured)) if options.partitioning else None
 
     def serves(self, channel_name: str) -> bool:
         if channel_name in self._state.arriving:
             return False
         if channel_name in self._state.homes:
             return self._state.homes[channel_name] == self._group
-        return channel_name in self._configured or self._patterns.entry_of(channel_name) is not None
+        if self._patterns is None or channel_name in self._configured:
+            return True
+        return self._patterns.entry_of(channel_name) is not None
 
     def channel_names(self) -> list[str]:
         return [*self._state.channels, *(name for name in self._configured if name not in self._state.channels)]
@@ -130,6 +156,8 @@ class Services:
             return {}
         channel = self._state.channels.get(channel_name)
         if channel is not None:
+            if not (wanted or channel.subscription_ids or channel.group_ids or channel.extension_state):
+                return {}
             return (yield from of_services(self._state, channel, wanted))
         if channel_name not in self._configured or not is_literal(channel_name):
             return {}

@@ -53,19 +53,23 @@ class Rows:
 
     A row has the formatted labels, starting at the channel name, and one value for each metric.
 
-    The table is stored by column. With a tuple per row, garbage collection would take 0.1 s for 100,000 subscriptions.
+    All values are in one list. With a tuple per row, garbage collection would take 0.1 s for 100,000 subscriptions.
     """
 
-    __slots__ = ("columns", "labels")
+    __slots__ = ("_values", "_width", "labels")
 
     def __init__(self, columns: int) -> None:
         self.labels: list[str] = []
-        self.columns: list[list[int]] = [[] for _ in range(columns)]
+        self._values: list[int] = []
+        self._width = columns
 
     def add(self, labels: str, *values: int) -> None:
         self.labels.append(labels)
-        for column, value in zip(self.columns, values, strict=True):
-            column.append(value)
+        self._values += values
+
+    def column(self, column: int, start: int, stop: int) -> list[int]:
+        """Return one metric's values in the rows from `start` up to `stop`."""
+        return self._values[start * self._width + column : stop * self._width : self._width]
 
 
 def _gauge(name: str, help_text: str, labels: tuple[str, ...], unit: str = "") -> Metric:
@@ -311,11 +315,15 @@ class _Subscriptions:
         labels = _shared_labels(name, client_id, durable_name, "", record.subscription_id)
         lag, lost = _lag(channel, record.last_sent), lost_count(record, channel, self._dispatchers)
         self.shared_rows.add(labels, lag, pending, int(is_stalled), int(record.is_online), lost)
-        self._add_oldest(labels, record)
+        if pending:
+            self._add_oldest(labels, record)
 
     def _add_oldest(self, labels: str, record: Subscription | Group) -> None:
-        if (seqs := unsettled(record)) and (dispatcher := self._dispatchers.get(id_of(record))) is not None:
-            seq, now_ns = seqs.start, self._now_ns
+        seqs = unsettled(record)
+        dispatcher = self._dispatchers.get(id_of(record))
+        if seqs and dispatcher is not None:
+            seq = seqs.start
+            now_ns = self._now_ns
             postponed_s = remaining_s(promise_in_force(record, dispatcher, seq, now_ns), now_ns)
             self.oldest_rows.add(labels, age_s(dispatcher, seq), dispatcher.window.counts.get(seq, 0), postponed_s)
 
@@ -331,7 +339,8 @@ class _Subscriptions:
         labels = _shared_labels(name, "", durable_name, queue_name, group.group_id)
         lost = lost_count(group, channel, self._dispatchers)
         self.shared_rows.add(labels, _lag(channel, last_sent), pending, int(is_stalled), len(members), lost)
-        self._add_oldest(labels, group)
+        if pending:
+            self._add_oldest(labels, group)
         yield SUBSCRIPTION_US + group.holders.size * SEQUENCE_US
         for member in members:
             pending = held.get(member.slot, 0)
@@ -390,7 +399,8 @@ def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_c
         prefix = sample_prefix(metric, label_values)
         yield Fragment(metric.head(), SAMPLE_US)
         for start in range(0, len(rows.labels), SLICE_SIZE):
-            labels, values = rows.labels[start : start + SLICE_SIZE], rows.columns[column][start : start + SLICE_SIZE]
+            labels = rows.labels[start : start + SLICE_SIZE]
+            values = rows.column(column, start, start + SLICE_SIZE)
             text = "".join([f"{prefix}{label}{value}\n" for label, value in zip(labels, values, strict=True)])
             yield Fragment(text, len(labels) * SAMPLE_US)
 

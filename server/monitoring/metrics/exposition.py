@@ -3,7 +3,6 @@
 All samples of a metric must directly follow its `HELP` and `TYPE` lines.
 """
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -13,7 +12,6 @@ Stats = TypeVar("Stats")
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-_SPECIAL: Final = re.compile(r'[\\"\n]')
 _ESCAPES: Final = {ord("\\"): r"\\", ord('"'): r"\"", ord("\n"): r"\n"}
 
 
@@ -80,7 +78,7 @@ def sample_prefix(metric: Metric, values: Sequence[str]) -> str:
 
 
 def escaped(text: str) -> str:
-    return text.translate(_ESCAPES) if _SPECIAL.search(text) else text
+    return text.translate(_ESCAPES) if "\\" in text or '"' in text or "\n" in text else text
 
 
 def number(value: float) -> str:

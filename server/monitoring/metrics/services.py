@@ -1,14 +1,14 @@
 """The Prometheus metric of each service's unfinished messages (O354). Pure."""
 
+from itertools import islice
 from typing import Final
 
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.monitoring.unfinished import Services, doubt
 
+from .channels import SAMPLE_US, SLICE_SIZE
 from .exposition import Metric, MetricType, escaped
-
-SAMPLE_US: Final = 2
 
 # The label is not named `service`, because the Prometheus Operator gives every target a label with that name.
 UNFINISHED: Final = Metric(
@@ -31,7 +31,11 @@ def service_metric_fragments(source: MonitoringSource) -> Fragments:
         counts = yield from services.count(channel)
         if source.state() is not state:  # a snapshot has replaced it, and its records are being freed
             return
-        for name, count in counts.items():
-            labels = f'channel="{escaped(channel)}",durable="{escaped(name)}"'
-            yield Fragment(f"{head}{UNFINISHED.name}{{{labels}}} {count}\n", SAMPLE_US)
+        if not counts:
+            continue
+        prefix = f'{UNFINISHED.name}{{channel="{escaped(channel)}",durable="'
+        items = iter(counts.items())
+        for _ in range(0, len(counts), SLICE_SIZE):
+            lines = [f'{prefix}{escaped(name)}"}} {count}\n' for name, count in islice(items, SLICE_SIZE)]
+            yield Fragment(head + "".join(lines), len(lines) * SAMPLE_US)
             head = ""

@@ -245,3 +245,15 @@ def test_a_message_that_is_sent_during_the_count_counts_once(group):
         next(counting)
         with pytest.raises(StopIteration, match="4"):
             next(counting)
+
+
+def test_a_scrape_needs_one_step_for_a_durable_that_acks_in_order():
+    with leading() as leader:
+        me = leader.client()
+        record = me.subscribe("foo", "in", durable="d")
+        me.publish("foo", 3)
+        source = follower(leader)
+        for number in range(2, 1001):
+            source.known.add_subscription(replace(record, subscription_id=number, durable_name=str(number)))
+        assert len(set(samples(source))) == 1000
+        assert len(list(service_metric_fragments(source))) < 1010
