@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Client", "ErrConnectReqTimeout", "ErrTimeoutError", "Msg", "StanError", "Subscription", "logger", "new_guid",
 ]  # fmt: skip
-__version__ = "1.1.0"
+__version__ = "1.2.0"
 
 DEFAULT_ACKS_SUBJECT = "_STAN.acks.%s"
 DEFAULT_DISCOVER_SUBJECT = "_STAN.discover.%s"
