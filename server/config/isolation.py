@@ -1,9 +1,13 @@
-"""Adapts a production configuration file to a test's server, which must share nothing with other servers. Pure.
+"""Adapts a production configuration file to a test's server, which must share nothing with other servers.
 
 `stan.testing.Server` cannot do this with options: it has no parser for the file, and many keys have no option.
+A file may also have been written for the test, so its local connections and its own PID and ports files are kept.
 """
 
+import os
+import re
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
 from .files import FileSettings
@@ -14,13 +18,13 @@ from .streaming_section import Settings
 
 DIRECTORY_VARIABLE: Final = "NATS_STREAMING_TEST_DIRECTORY"
 
-_PROCESS: Final = (
-    "log_size_limit", "log_files_max", "syslog", "remote_syslog", "pid_file", "ports_file_dir",
-    "http_host", "https_port",
-)  # fmt: skip
-_NATS_NETWORK: Final = ("cluster", "gateway", "leaf", "leafnodes", "client_advertise", "prof_port")
+_PROCESS: Final = ("log_size_limit", "log_files_max", "syslog", "remote_syslog", "http_host", "https_port")
+_NATS_NETWORK: Final = ("cluster", "gateway", "leaf", "leafnodes")
 _EXTERNAL_NATS: Final = ("nats_urls", "credentials", "nkey_seed_file", "client_tls.")
 _OTHER_NODES: Final = ("cluster.peers", "cluster.secret_file")
+
+_ADDRESS_KEYS: Final = ("listen", "host", "net", "routes", "url", "urls", "advertise", "cluster_advertise")
+_LOCAL_ADDRESS: Final = re.compile(r"(.*://)?(.*@)?(localhost|127\.0\.0\.1|0\.0\.0\.0|\[?::1?\]?)?(:-?\d+)?/?")
 
 
 def isolate(files: FileSettings, flags: Mapping[str, object], directory: str) -> None:
@@ -31,7 +35,10 @@ def isolate(files: FileSettings, flags: Mapping[str, object], directory: str) ->
     streaming = files.streaming
     _remove(files.nats.own, _PROCESS)
     _remove(streaming, _OTHER_NODES)
-    files.nats.child = without(files.nats.child, _NATS_NETWORK)
+    _remove_shared_paths(files.nats.own, directory)
+    files.nats.child = without(files.nats.child, ("client_advertise", "prof_port"))
+    if not all(_is_local(key, value) for key, value in files.nats.child.items() if key.lower() in _NATS_NETWORK):
+        files.nats.child = without(files.nats.child, _NATS_NETWORK)
     if streaming.values.get("nats_urls") and "nats_urls" not in flags:
         _remove(streaming, _EXTERNAL_NATS)
     if not streaming.values.get("jetstream.url"):
@@ -46,6 +53,29 @@ def isolate(files: FileSettings, flags: Mapping[str, object], directory: str) ->
     for section in (files.nats.child, files.nats.child.get("jetstream")):
         if isinstance(section, dict):
             section.update({key: f"{directory}/streams" for key in section if key.lower() in DIRECTORY_NAMES})
+
+
+def _is_local(key: str, value: object) -> bool:
+    """Return whether a NATS setting names no host other than localhost."""
+    if isinstance(value, Mapping):
+        return all(_is_local(name, inner) for name, inner in value.items())
+    if isinstance(value, list | tuple):
+        return all(_is_local(key, inner) for inner in value)
+    if isinstance(value, str) and key.lower() in _ADDRESS_KEYS:
+        return _LOCAL_ADDRESS.fullmatch(value.lower()) is not None
+    return True
+
+
+def _remove_shared_paths(settings: Settings, directory: str) -> None:
+    """Remove the PID and ports files, unless they can be written below the working or the temporary directory."""
+    roots = (Path.cwd(), Path(directory).resolve().parent)
+    for target in ("pid_file", "ports_file_dir"):
+        if target not in settings.values:
+            continue
+        path = Path(str(settings.values[target])).resolve()
+        parent = path.parent if target == "pid_file" else path
+        if not (os.access(parent, os.W_OK) and any(parent.is_relative_to(root) for root in roots)):
+            settings.remove(target)
 
 
 def _remove(settings: Settings, prefixes: tuple[str, ...]) -> None:

@@ -41,7 +41,7 @@ class Server:
 
     `options` are added to the command line. `command` is the path of nats-streaming-server. It defaults to the variable
     STAN_SERVER_COMMAND, and then to a search of this Python environment and of PATH. `timeout` limits each start and
-    stop, in seconds.
+    stop, in seconds. With `isolated=False`, a configuration file may share files and connections with other servers.
     """
 
     def __init__(
@@ -50,6 +50,7 @@ class Server:
         cluster_id: str = "test-cluster",
         command: str | os.PathLike[str] | None = None,
         timeout: float = 60,
+        isolated: bool = True,
     ) -> None:
         self._options = [str(option) if isinstance(option, int) else os.fspath(option) for option in options]
         for option in self._options:
@@ -61,6 +62,7 @@ class Server:
         self.cluster_id = cluster_id
         self._command = _find_command(command)
         self._timeout = timeout
+        self._is_isolated = isolated
         self._directory: Path | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._final_log = ""
@@ -137,6 +139,8 @@ class Server:
             *("--cluster_id", self.cluster_id, "--store", "file", "--dir", str(directory / "data")),
             *("--log", str(directory / "log"), *self._options),
         ]
+        environment = {**os.environ, "TMPDIR": str(directory)}  # a killed server leaves temporary files
+        environment[_DIRECTORY_VARIABLE] = str(directory) if self._is_isolated else ""
         with (directory / "log").open("ab") as log, ExitStack() as stack:
             try:
                 process = subprocess.Popen(  # noqa: S603  the caller's own command
@@ -144,8 +148,7 @@ class Server:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    # A killed server leaves temporary files.
-                    env={**os.environ, "TMPDIR": str(directory), _DIRECTORY_VARIABLE: str(directory)},
+                    env=environment,
                     start_new_session=True,
                 )
             except OSError as error:

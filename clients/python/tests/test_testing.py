@@ -46,8 +46,8 @@ def test_server_keeps_its_ports_and_options_and_reports_a_crash(tmp_path):
 PRODUCTION = """
 listen: "127.0.0.2:PORT", https: "127.0.0.2:PORT", prof_port: PORT, client_advertise: "127.0.0.2:PORT"
 log_file: "missing/log", log_size_limit: 100, syslog: true, remote_syslog: "tcp://127.0.0.1:PORT"
-pid_file: "pid", ports_file_dir: "."
-cluster { name: east, listen: "127.0.0.1:PORT", routes: ["nats://127.0.0.1:PORT"] }
+pid_file: "missing/pid", ports_file_dir: "missing"
+cluster { name: east, listen: "127.0.0.1:PORT", routes: ["nats://127.0.0.1:PORT", "nats://127.0.0.2:PORT"] }
 gateway { name: east, listen: "127.0.0.1:PORT" }
 leafnodes { remotes: [{url: "nats://127.0.0.1:PORT"}] }
 jetstream { Store_Dir: "streams" }
@@ -112,3 +112,15 @@ def test_unusable_command_is_named(tmp_path):
 def test_options_that_would_contradict_the_attributes_are_refused(option):
     with pytest.raises(ValueError, match=f"option {option} is not allowed"):
         Server(option)
+
+
+@pytest.mark.parametrize(("host", "isolated"), [("127.0.0.1", True), ("127.0.0.2", False)])
+def test_a_file_can_name_the_tests_own_hub_and_pid_file(tmp_path, host, isolated):
+    with socket.create_server((host, 0)) as hub:
+        url = f"nats://{host}:{hub.getsockname()[1]}"
+        config = tmp_path / "stan.conf"
+        config.write_text(f'pid_file: "{tmp_path}/pid", leafnodes {{ remotes: [{{url: "{url}"}}] }}')
+        with Server("-c", config, isolated=isolated):
+            assert int((tmp_path / "pid").read_text())
+            hub.settimeout(60)
+            hub.accept()[0].close()
