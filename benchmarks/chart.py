@@ -7,7 +7,7 @@ from xml.sax.saxutils import escape
 
 from benchmarks.results import ratio_text
 
-COLOURS: Final = ("#0072b2", "#e69f00", "#009e73", "#cc79a7")
+COLOURS: Final = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#d55e00")
 """From the Okabe-Ito palette, whose colours remain distinct with colour blindness."""
 
 WIDTH: Final = 760
@@ -32,9 +32,9 @@ def chart(title: str, groups: Mapping[str, Mapping[str, float]]) -> str:
         return BARS_LEFT + round(BARS_WIDTH * math.log(ratio / lowest, highest / lowest))
 
     parts = [f'<text x="12" y="22" style="font-weight:bold">{escape(title)}</text>']
-    colours = dict(zip(next(iter(groups.values())), COLOURS, strict=True))
+    colours = dict(zip(next(iter(groups.values())), COLOURS, strict=False))
     for index, (name, colour) in enumerate(colours.items()):
-        x = 12 + 186 * index
+        x = 12 + 120 * index
         parts.append(f'<rect x="{x}" y="36" width="11" height="11" fill="{colour}"/>')
         parts.append(f'<text x="{x + 16}" y="46">{escape(name)}</text>')
     y = BARS_TOP

@@ -92,7 +92,7 @@ CASES: Final = {
         for count in (4, 64)
     },
     **{
-        f"{name}/{load}": Case("applications", title, load)
+        f"{name}/{load}": Case("replicated" if setup.nodes > 1 else "applications", title, load)
         for name, setup in SETUPS.items()
         if not setup.is_external
         for load, title in APPLICATIONS.items()
@@ -129,8 +129,8 @@ def prepare(names: Sequence[str]) -> None:
     build()
 
 
-def systems_of(options: argparse.Namespace, suite: str, setup: str) -> dict[str, System]:
-    """The systems that the options select for a suite in a set-up."""
+def systems_of(options: argparse.Namespace, setup: str) -> dict[str, System]:
+    """The systems that the options select for a set-up."""
     systems: dict[str, System] = {"ours": checkout_server(REPOSITORY)}
     if options.against:
         systems["against"] = checkout_server(options.against)
@@ -138,7 +138,7 @@ def systems_of(options: argparse.Namespace, suite: str, setup: str) -> dict[str,
         systems["python-loop"] = checkout_server(REPOSITORY, is_pure_python=True)
     if options.original:
         systems["original"] = Streaming((str(options.original),))
-        if setup == "cluster" and suite != "applications":
+        if setup == "cluster":
             systems["original-sync"] = Streaming((str(options.original), "-cluster_sync"))
     if options.jetstream and SETUPS[setup].is_external:
         systems |= {"jetstream-fsync": JetStream(is_syncing=True), "jetstream": JetStream(is_syncing=False)}
@@ -192,8 +192,9 @@ def measure_setup(
 
 def measure_all(options: argparse.Namespace, names: Sequence[str]) -> Iterator[tuple[str, Row]]:
     """Yield the result of each named case. Each suite has its own servers, so it does not depend on the others."""
-    for key, cases in groupby(names, lambda name: (CASES[name].suite, setup_of(name))):
-        yield from measure_setup(systems_of(options, *key), list(cases), rounds=options.rounds, seconds=options.seconds)
+    for (_, setup), cases in groupby(names, lambda name: (CASES[name].suite, setup_of(name))):
+        systems = systems_of(options, setup)
+        yield from measure_setup(systems, list(cases), rounds=options.rounds, seconds=options.seconds)
 
 
 def conditions(options: argparse.Namespace, arguments: Sequence[str]) -> Row:

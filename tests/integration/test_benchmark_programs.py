@@ -395,15 +395,22 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
         return conditions | {"commit": commit, "original": "0.25.6", "jetstream": True, "loads": found}
 
     conditions = run.conditions(run.parse(["--only", "many"]), [])
-    whole, part = result("first", ",".join(run.CASES)), result("second", "steady")
+    whole = result("first", ",".join(run.CASES))
+    part = result("second", "steady,replicated")
+    part["loads"]["cluster/sync"]["runs"]["original-sync"] = [{"messages_per_s": 250, "total_us": 20}] * 3
     for name, rate in (("file/sync", 1200), ("sql/sync", 1001)):
         whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5}] * 3
     del part["loads"]["file/beside-bulk"]["runs"]["original-sync"]
-    page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
+    page, chart, readme = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
     assert re.findall(r"Commit `(\w+)`", page) == ["first", "second"]
-    assert "**A steady service and its neighbours.**\nCommit `second`" in page
+    assert "**A steady service and its neighbours; Default options, three nodes.**\nCommit `second`" in page
     assert "| file store, beside a bulk import | 2.0 / 30 | 4.0 / 60 |  |" in page
-    assert re.findall(r"\*\*([\d.]+)\*\*", page) == ["1.20"]
+    assert re.findall(r"\*\*([\d.]+)\*\*", page) == ["1.20", "2.00"]
+    assert "| this server | original 0.25.6 | ratio | original with `--cluster_sync` | ratio |" in page
+    assert "| 500 | 1,000 | 0.50 (0.50 to 0.50) | 250 | **2.00** (2.00 to 2.00) |" in page
+    assert "| 5.0 | 10 | 0.50 (0.50 to 0.50) | 20 | 0.25 (0.25 to 0.25) |" in page
+    assert re.search(r"(?s)--cluster_sync<.*>2\.00<", chart)
+    assert "three nodes (messages/s) | 500 | 1,000 (250 with `--cluster_sync`) |" in readme
     assert "beside a bulk import (ms) | 2.0 | 4.0 |" in readme
     assert "three nodes (% of a core) | 4.0 | 8.0 (12 with `--cluster_sync`) |" in readme
     assert re.search(r"(?s)faster in 1 of \[24 .* slower in 22\.", readme)
