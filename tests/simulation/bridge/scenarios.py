@@ -12,7 +12,7 @@ from tests.simulation.profile import Profile
 from tests.simulation.scenarios import SCENARIOS
 from tests.simulation.violation import ViolationError
 
-from .ledger import NAME
+from .checker import NAME
 from .model import Packet
 from .world import MIRROR, SOURCE, World
 
@@ -53,7 +53,7 @@ def outage_of_a_work_queue(world: World) -> None:
     world.leave_durable(1.0)
     world.wait(3.0)
     world.site.start()
-    world.until(lambda: not world.ledger.timeline.held(), "the mirrored messages were not removed", 30.0)
+    world.until(lambda: not world.checker.timeline.held(), "the mirrored messages were not removed", 30.0)
 
 
 @scenario()
@@ -148,11 +148,11 @@ def upgraded_source_without_its_position_channel(world: World) -> None:
     world.wait(0.1)
     assert world.do(world.client.command("change.channels.delete", channel=position, id=1))["messages"]
     for data in (b"first", b"second", b"third"):
-        world.ledger.known.add(data)
+        world.checker.known.add(data)
         world.site.model.receive(Packet(NAME, data=data))
         copy = pb.PubMsg(clientID=world.client.name, guid="1", subject=NAME, data=data)
         world.do(world.client.ask(f"{SUBJECTS.publish_prefix}.{NAME}", copy.SerializeToString()))
-    assert len(world.ledger.timeline.held()) == 3
+    assert len(world.checker.timeline.held()) == 3
     world.restart(SOURCE)
     world.publish(2, wait_s=3.0)
 

@@ -11,7 +11,7 @@ from tests.simulation.profile import Profile
 from tests.support import speeds
 from tests.support.history import Kind
 
-from .ledger import NAME
+from .checker import NAME
 from .site import ROUTES
 from .world import SOURCE, World
 
@@ -60,7 +60,7 @@ class Seed(World):
         while self.time.now < end:
             random.choice(steps)()
             self.wait(random.choice((0, 1, 2)) * random.expovariate(1 / profile.command_interval_s))
-            self.ledger.check()
+            self.checker.check()
         self.note("-- heal")
         for task in tasks:
             task.cancel()
@@ -72,7 +72,7 @@ class Seed(World):
         self.publish(1)
         self.catch_up()
         self.verify()
-        self.counts["messages"] = len(self.ledger.known)
+        self.counts["messages"] = len(self.checker.known)
 
     def _steps(self) -> list[Callable[[], object]]:
         choice, backups = self.random.choice, []
@@ -85,7 +85,7 @@ class Seed(World):
             [lambda: self.leave_durable(choice((0.0, 0.7, 1.0))), self.move_durable],
             [self.verify],
         )
-        if self.profile.remove_acked:  # only acks remove messages, so that the ledger can check every removal
+        if self.profile.remove_acked:  # only acks remove messages, so that the checker can check every removal
             kinds = kinds[2:]
         always = [self.status, lambda: self.publish(choice((1, 5)), choice((0.0, 0.01))), self.move]
         return always + [step for steps in kinds if self.random.random() < 0.6 for step in steps]

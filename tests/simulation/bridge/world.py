@@ -25,7 +25,7 @@ from tests.simulation.simulation import Simulation
 from tests.simulation.violation import ViolationError
 from tests.support.history import Kind
 
-from .ledger import NAME, NO_ROW, Ledger
+from .checker import NAME, NO_ROW, Checker
 from .model import Packet
 from .site import Site
 
@@ -45,12 +45,12 @@ class World(Simulation):
     def __enter__(self) -> Self:
         super().__enter__()
         self.site, self.other_site = Site(self), Site(self)
-        self.ledger = Ledger(self, [self.site.model, self.other_site.model])
+        self.checker = Checker(self, [self.site.model, self.other_site.model])
         self.client = Client(self, "me", is_judged=False)
         self.has_applications = False
         """Whether the publishers use the stream instead of the channel."""
         for group in self.groups:
-            group.jetstream, group.on_entry = self.site.accept, self.ledger.applied
+            group.jetstream, group.on_entry = self.site.accept, self.checker.applied
             group.settings["jetstream"] = MIRROR
         self.reload()
         self.loop.owner = self
@@ -71,7 +71,7 @@ class World(Simulation):
     @property
     def owner(self) -> Group:
         """The cluster group that has the channel, or the first if it does not exist."""
-        name, _ = self.ledger.timeline.channel or (self.groups[0].name, 0)
+        name, _ = self.checker.timeline.channel or (self.groups[0].name, 0)
         return next(one for one in self.groups if one.name == name)
 
     def _admin(self, work: Callable[[DataLink], Coroutine[Any, Any, Any]]) -> Any:
@@ -101,9 +101,9 @@ class World(Simulation):
             for _ in range(count):
                 client.publish(NAME)
         for _ in range(count * (self.has_applications and self.site.is_up)):
-            self.ledger.known.add(data := b"application:%d" % next(self.numbers))
+            self.checker.known.add(data := b"application:%d" % next(self.numbers))
             self.site.model.receive(Packet(NAME, data=data))
-            self.note(f"published {data!r} as {self.ledger.stream.last_seq}")
+            self.note(f"published {data!r} as {self.checker.stream.last_seq}")
 
     def publish(self, count: int, wait_s: float = 0.5) -> None:
         self.do(self.send(self.client, count))
@@ -137,8 +137,8 @@ class World(Simulation):
             self._command("change.channels.purge", id=one["id"], first=one["first_kept"])
 
     def delete(self) -> None:
-        if channel := self.ledger.timeline.channel:
-            self.ledger.doomed.add(channel)
+        if channel := self.checker.timeline.channel:
+            self.checker.doomed.add(channel)
             self._command("change.channels.delete", id=channel[1])
 
     def move(self) -> None:
@@ -160,7 +160,7 @@ class World(Simulation):
         """Restart all nodes with another `jetstream` section. The `second` cluster group may get a different one."""
         self.note(f"-- restart with {options.mirror=} {options.source=}")
         self._stop(self.groups, 0.5)
-        self.ledger.reversed_at, self.has_applications = self.time.now, bool(options.source)
+        self.checker.reversed_at, self.has_applications = self.time.now, bool(options.source)
         for group, own in zip(self.groups, (options, second or options), strict=False):
             group.settings["jetstream"] = own
             for host in group.hosts.values():
@@ -183,7 +183,7 @@ class World(Simulation):
         self.note("-- backup")
         applied, moves = list(group.checks.log), self.counts["moves"]
         logs = {one: replace(one.journal.log, entries=list(one.journal.log.entries)) for one in group.hosts.values()}
-        backup = (self.ledger.timeline.copy(), self.time.now, self.ledger.stream.last_seq)
+        backup = (self.checker.timeline.copy(), self.time.now, self.checker.stream.last_seq)
 
         def restore() -> None:
             if self.counts["moves"] != moves or not self._is_home(group):
@@ -191,7 +191,7 @@ class World(Simulation):
             self.note("-- restore")
             self.counts["restores"] += 1
             self._stop([group], RESTORE_S)
-            self.ledger.restored(*backup)
+            self.checker.restored(*backup)
             group.checks = Checks(group)
             group.checks.log, group.checks.restored_index = list(applied), len(applied)
             for host, log in logs.items():
@@ -216,26 +216,26 @@ class World(Simulation):
         for durable in (
             [one for one in leader.store.state.subscriptions.values() if not one.is_online][:1] if leader else ()
         ):
-            held = self.ledger.timeline.held()
+            held = self.checker.timeline.held()
             unacked = [one for one in held if one.seq > durable.floor and one.seq not in durable.acked]
             result = self._command("change.jetstream.move", id=durable.subscription_id)
             if result and not result.get("existed"):
                 self.counts["moved durables"] += 1
-                self.ledger.check_consumer(result["consumer"], unacked, time)
+                self.checker.check_consumer(result["consumer"], unacked, time)
 
     def verify(self) -> None:
-        line, time = self.ledger.timeline.copy(), self.time.now
+        line, time = self.checker.timeline.copy(), self.time.now
         summary = line.channel and self._admin(lambda data: compare(data, NAME, None, lambda _done, _total: None))
-        if summary and not summary.differences and line.channel == self.ledger.timeline.channel:
+        if summary and not summary.differences and line.channel == self.checker.timeline.channel:
             self.counts["verifications"] += 1
-            self.ledger.check_comparison(summary, line.held(), time)
+            self.checker.check_comparison(summary, line.held(), time)
 
     def status(self) -> CopyStatus | None:
         """Request and check the status. Return the channel's row, or None if the status is incomplete."""
         time = self.time.now
         report = self._admin(lambda data: collect(data, [one.name for one in self.groups if one.name]))
         self.note(f"status: {report}")
-        self.ledger.check()
+        self.checker.check()
         if report is None or report.errors:
             return None
         rows = [one for one in report.rows if one.channel == NAME]
@@ -244,7 +244,7 @@ class World(Simulation):
         row = max(rows, key=lambda one: (one.trouble, one.lost, one.lag or 0), default=NO_ROW)
         if report.is_clean:
             self.counts["clean statuses"] += 1
-            self.ledger.check_status(row, time)
+            self.checker.check_status(row, time)
         return row
 
     def catch_up(self) -> None:

@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.jetstream_faults.ledger import JETSTREAM
+from tests.support.jetstream_faults.checker import JETSTREAM
 from tests.support.jetstream_faults.plan import FAULTS, plan
 from tests.support.jetstream_faults.rounds import run_round
 from tests.support.jetstream_faults.topology import TOPOLOGIES

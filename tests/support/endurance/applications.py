@@ -1,4 +1,4 @@
-"""Runs the applications of the endurance run, and enters what they observe in the ledger as it arrives."""
+"""Runs the applications of the endurance run, and passes what they observe to the checker as it arrives."""
 
 import json
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.support.client_builds import PROGRAMS, ClientProgram, stan_go_program
-from tests.support.endurance.verdicts import Ledger
+from tests.support.endurance.verdicts import Checker
 from tests.support.three_nodes import CLUSTER_ID
 
 LIBRARIES: Final = ("node", "stan-client")
@@ -72,7 +72,7 @@ class Applications:
     def __init__(
         self, programs: Mapping[str, ClientProgram], urls: Sequence[str], directory: Path, stack: ExitStack
     ) -> None:
-        self.ledger = Ledger(READERS)
+        self.checker = Checker(READERS)
         self.traffic = "idle"
         self._all = {"go": Application(programs["go"], (",".join(urls), CLUSTER_ID), directory / "go", stack)}
         self._next_numbers = dict.fromkeys(LIBRARIES, 0)
@@ -102,13 +102,13 @@ class Applications:
     def _record(self, name: str, event: dict[str, Any]) -> list[str]:
         match event:
             case {"event": kind, "channel": channel, "reader": reader, "start": start, "stop": stop}:
-                return self.ledger.record(kind, channel, reader, range(start, stop))
+                return self.checker.record(kind, channel, reader, range(start, stop))
             case {"event": "published", "data": data, "error": error}:
                 self._next_numbers[name] = _number(data).stop
-                return [] if error else self.ledger.record("acked", name, "", _number(data))
+                return [] if error else self.checker.record("acked", name, "", _number(data))
             case {"event": "message", "name": channel, "data": data, "redelivered": is_marked}:
-                self.ledger.record("finished", channel, name, _number(data))
-                return [] if is_marked else self.ledger.record("unmarked", channel, name, _number(data))
+                self.checker.record("finished", channel, name, _number(data))
+                return [] if is_marked else self.checker.record("unmarked", channel, name, _number(data))
             case {"event": "lost" | "error"}:
                 return [f"client {name}: {event}"]
         return []

@@ -142,7 +142,7 @@ class Endurance(ClusterBase[InstalledNode]):
         """Wait until every publisher of this traffic has got a new PubAck, and let them continue for a while."""
         self._applications.set_traffic(traffic)
         self._pass(POLL_S)
-        acked = self._applications.ledger.acked
+        acked = self._applications.checker.acked
         before = {name: count for name, count in acked().items() if name in PUBLISHED[traffic]}
         self._await_none(lambda: [f"no PubAck on {name}" for name, n in acked().items() if n == before.get(name)])
         self._pass(duration_s)
@@ -288,9 +288,9 @@ class Endurance(ClusterBase[InstalledNode]):
         self._let_lead(self[SPARED])
         self._serve("saturated", 10)
         self._serve("idle", 12)  # longer than the publishers' timeout, and than the life of an unused channel
-        self._await_none(self._applications.ledger.losses)
+        self._await_none(self._applications.checker.losses)
         self._await_none(lambda: verdicts.problems(self._status()), COMMAND_POLL_S)
-        self.say(f"nothing is lost, and the status is clean; acked: {self._applications.ledger.acked()}")
+        self.say(f"nothing is lost, and the status is clean; acked: {self._applications.checker.acked()}")
         self._sample()
 
     # ---- growth

@@ -1,6 +1,6 @@
 """The failure conditions of the endurance run. Each check returns a text for every violation. Pure.
 
-The history checker keeps a record of every message. An hour has tens of millions, so this ledger keeps ranges instead.
+The history checker keeps a record of every message. An hour has tens of millions, so this checker keeps ranges instead.
 """
 
 import itertools
@@ -55,7 +55,7 @@ class Numbers:
         return parts[1 - low % 2 :: 2], parts[low % 2 :: 2]
 
 
-class Ledger:
+class Checker:
     """What the clients have observed. `readers` names those who are owed each channel. A queue group is one reader."""
 
     def __init__(self, readers: Mapping[str, Sequence[str]]) -> None:

@@ -11,7 +11,7 @@ from itertools import cycle
 from typing import Any, Final
 
 from server.protocol.stan_pb2 import MsgProto
-from tests.support.jetstream_faults.ledger import FOREIGN, PLACEHOLDER, Entry, Reading
+from tests.support.jetstream_faults.checker import FOREIGN, PLACEHOLDER, Entry, Reading
 from tests.support.raw_client import DEFAULT_CLUSTER_ID, RawClient
 from tests.support.raw_nats import ConnectionLostError, NoRespondersError, RawNats
 

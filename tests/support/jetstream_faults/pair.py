@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from tests.support.jetstream_faults.checker import Checker, Excuse, Reading
 from tests.support.jetstream_faults.clients import (
     MESSAGE_NOT_FOUND,
     STREAM_NOT_FOUND,
@@ -16,7 +17,6 @@ from tests.support.jetstream_faults.clients import (
     payload,
     until,
 )
-from tests.support.jetstream_faults.ledger import Excuse, Ledger, Reading
 from tests.support.jetstream_faults.topology import MAX_PAYLOAD
 
 SMALL: Final = 40
@@ -41,7 +41,7 @@ DELETION_FAILED: Final = 10057
 class Pair:
     """The channel and stream of one mirror or source. Hold `publishing` while reading the origin or doing damage."""
 
-    ledger: Ledger
+    checker: Checker
     stream: str
     channels: Channels
     streams: Streams
@@ -51,21 +51,21 @@ class Pair:
     @property
     def channel(self) -> str:
         """The name of the channel, which is also the subject of the stream."""
-        return self.ledger.channel
+        return self.checker.channel
 
     # ---- publishing
 
     async def _publish(self, size: int) -> bool:
         self._published = number = self._published + 1
         data, sequence = payload(self.channel, number, size), None
-        if self.ledger.is_mirror:
+        if self.checker.is_mirror:
             is_acknowledged = await self.channels.publish(self.channel, data)
         else:
             is_acknowledged = (sequence := await self.streams.publish(self.channel, data)) is not None
         if size > FITTING_MAX:
-            self.ledger.allow_loss(number)
+            self.checker.allow_loss(number)
         if is_acknowledged:
-            self.ledger.acknowledge(number, time.time_ns(), sequence)
+            self.checker.acknowledge(number, time.time_ns(), sequence)
         return is_acknowledged
 
     async def burst(self, sizes: Sequence[int]) -> None:
@@ -78,7 +78,7 @@ class Pair:
             return sizes
 
         async with self.publishing:
-            error = StalledError if self.ledger.is_mirror else JetStreamStalledError
+            error = StalledError if self.checker.is_mirror else JetStreamStalledError
             await until(attempt, f"publishes to {self.channel} are acknowledged", error)
 
     async def load(self, stop: asyncio.Event) -> None:
@@ -89,24 +89,24 @@ class Pair:
 
     async def publish_large(self) -> None:
         """Publish a large message that must be copied, and then the largest that the origin allows."""
-        await self.burst([FITTING_MAX, SMALL, *(LARGEST_PUBLISHES if self.ledger.is_mirror else [MAX_PAYLOAD])])
+        await self.burst([FITTING_MAX, SMALL, *(LARGEST_PUBLISHES if self.checker.is_mirror else [MAX_PAYLOAD])])
 
     # ---- reading
 
     async def read_stream(self, excuse: Excuse | None = None) -> Reading:
-        """Read the stream into the ledger. `excuse` is set if a fault has removed messages from it."""
+        """Read the stream for the checker. `excuse` is set if a fault has removed messages from it."""
         reading = await self.streams.read(self.stream, self.channel)
-        return self._record(reading, excuse, is_origin=not self.ledger.is_mirror)
+        return self._record(reading, excuse, is_origin=not self.checker.is_mirror)
 
     async def read_channel(self, excuse: Excuse | None = None) -> Reading:
-        """Read the channel into the ledger. `excuse` is set if a fault has removed messages from it."""
-        return self._record(await self.channels.read(self.channel), excuse, is_origin=self.ledger.is_mirror)
+        """Read the channel for the checker. `excuse` is set if a fault has removed messages from it."""
+        return self._record(await self.channels.read(self.channel), excuse, is_origin=self.checker.is_mirror)
 
     def _record(self, reading: Reading, excuse: Excuse | None, *, is_origin: bool) -> Reading:
         if is_origin:
-            self.ledger.read_origin(reading, time.time_ns(), excuse)
+            self.checker.read_origin(reading, time.time_ns(), excuse)
         else:
-            self.ledger.read_copy(reading, is_damaged=excuse is not None)
+            self.checker.read_copy(reading, is_damaged=excuse is not None)
         return reading
 
     async def wait_for_newest(self) -> None:
@@ -114,7 +114,7 @@ class Pair:
         await self.burst([SMALL])
 
         async def obstacle() -> object:
-            if self.ledger.is_mirror:
+            if self.checker.is_mirror:
                 reading = await self.streams.read(self.stream, self.channel, newest=5)
             else:
                 reading = await self.channels.read(self.channel, newest=5)
@@ -157,8 +157,8 @@ class Pair:
         """Delete the stream. The server recreates a mirror's stream, and the application a source's."""
         await self.read_stream()
         await self.streams.request(f"STREAM.DELETE.{self.stream}", accepted=[STREAM_NOT_FOUND])
-        if self.ledger.is_mirror:
-            self.ledger.delete_copy()
+        if self.checker.is_mirror:
+            self.checker.delete_copy()
         else:
             await self.streams.create(self.stream, self.channel)
             await self.read_stream(Excuse.NOTHING)
@@ -180,12 +180,12 @@ class Pair:
         if info is None:
             return
         fields = {"channel": self.channel, "id": info["id"], "last": last}
-        if self.ledger.is_mirror:
+        if self.checker.is_mirror:
             del fields["last"]  # a publish that timed out may still be stored
             await self.channels.result("change.channels.delete", **fields)
             await self.read_channel(Excuse.WARNING)
         elif "result" in await self.channels.request("change.channels.delete", **fields):
-            self.ledger.delete_copy()
+            self.checker.delete_copy()
 
 
 def _first_kept(reading: Reading, share: float) -> int:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.support import warm_python
+from tests.support.jetstream_faults.checker import JETSTREAM, Checker, Claim, Excuse, Log, Violation
 from tests.support.jetstream_faults.clients import (
     PATIENCE_S,
     Channels,
@@ -24,7 +25,6 @@ from tests.support.jetstream_faults.clients import (
     Streams,
     until,
 )
-from tests.support.jetstream_faults.ledger import JETSTREAM, Claim, Excuse, Ledger, Log, Violation
 from tests.support.jetstream_faults.pair import SHORT_AGE_NS, SMALL, Pair
 from tests.support.jetstream_faults.plan import MIRRORS, SOURCES, Episode
 from tests.support.jetstream_faults.topology import Topology
@@ -109,7 +109,7 @@ class _Round:
         client = await RawClient.connect(self._server.url, "faults", timeout_s=PATIENCE_S)
         self._channels = Channels(client)
         self._pairs = [
-            Pair(Ledger(channel, channel in MIRRORS), stream, self._channels, self._streams)
+            Pair(Checker(channel, channel in MIRRORS), stream, self._channels, self._streams)
             for channel, stream in (MIRRORS | SOURCES).items()
         ]
         try:
@@ -120,9 +120,9 @@ class _Round:
             await client.nats.close()
             await self._streams.close()
         for pair in self._pairs:
-            self.result.violations += pair.ledger.violations
-            self.result.acknowledged += len(pair.ledger.acknowledged)
-            self.result.lost += len(pair.ledger.lost)
+            self.result.violations += pair.checker.violations
+            self.result.acknowledged += len(pair.checker.acknowledged)
+            self.result.lost += len(pair.checker.lost)
 
     async def _record_stall(self, error: BaseException) -> None:
         while isinstance(error, BaseExceptionGroup):
@@ -143,7 +143,7 @@ class _Round:
         await self._judge(None)
         await asyncio.to_thread(self._topology.save_directory)
         for episode in episodes:
-            if any(pair.ledger.violations for pair in self._pairs):
+            if any(pair.checker.violations for pair in self._pairs):
                 return
             self.result.episodes.append(episode)
             self._note(repr(episode))
@@ -244,8 +244,8 @@ class _Round:
     async def _roll_back(self) -> None:
         await asyncio.to_thread(self._topology.roll_back)
         for pair in self._pairs:
-            if pair.ledger.is_mirror:
-                pair.ledger.roll_back_copy()
+            if pair.checker.is_mirror:
+                pair.checker.roll_back_copy()
             else:
                 await self._streams.request(f"STREAM.INFO.{pair.stream}")
                 await pair.read_stream(Excuse.NOTHING)
@@ -326,7 +326,7 @@ class _Round:
 
     async def _read_origins(self) -> None:
         for pair in self._pairs:
-            await (pair.read_channel() if pair.ledger.is_mirror else pair.read_stream())
+            await (pair.read_channel() if pair.checker.is_mirror else pair.read_stream())
 
     async def _judge(self, episode: Episode | None) -> None:
         await until(lambda: asyncio.to_thread(self._topology.disagreement), "replicas agree", JetStreamStalledError)
@@ -338,13 +338,13 @@ class _Round:
             is_expiring = (
                 episode is not None and episode.damage.startswith("expire-") and pair.channel in episode.victims
             )
-            read_copy = pair.read_stream if pair.ledger.is_mirror else pair.read_channel
+            read_copy = pair.read_stream if pair.checker.is_mirror else pair.read_channel
             reading = await read_copy(Excuse.REPORT if is_expiring else None)
             self._note(f"the copy of {pair.channel} has the sequences {reading.first} to {reading.last}")
             log = Log(_logged(LOSS_LINE, pair.stream, lines), _logged(DELETION_LINE, pair.stream, lines), was_killed)
             claims = self._claims.pop(pair.channel)
             self.result.statuses += sum(claim.verified is None for claim in claims)
-            pair.ledger.judge(claims, log)
+            pair.checker.judge(claims, log)
 
 
 @asynccontextmanager

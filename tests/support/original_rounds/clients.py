@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, Self
 
 from server.protocol import stan_pb2 as pb
-from tests.support.original_rounds.ledger import label
+from tests.support.original_rounds.checker import label
 from tests.support.raw_client import DEFAULT_CLUSTER_ID, ClientIdentity, RawClient, RawSubscription
 from tests.support.raw_nats import NatsMessage, RawNats
 
@@ -32,7 +32,7 @@ class Memory:
     subscribers: dict[str, Subscriber] = field(default_factory=dict)
     """The open subscriptions, by inbox."""
     acknowledged: dict[str, list[str]] = field(default_factory=dict)
-    """The ledger: the labels of each channel's acknowledged messages."""
+    """The labels of each channel's acknowledged messages."""
     tokens: int = 0
 
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from tests.support.original_rounds.checker import FULL, IDLE, label
 from tests.support.original_rounds.clients import Clients
-from tests.support.original_rounds.ledger import FULL, IDLE, label
 from tests.support.original_rounds.plan import Setup
 from tests.support.original_rounds.site import Node, ViolationError, until
 from tests.support.original_rounds.traffic import ACK_WAIT_S

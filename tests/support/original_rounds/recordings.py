@@ -8,9 +8,9 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
+from tests.support.original_rounds.checker import label
 from tests.support.original_rounds.clients import Memory, Subscriber
 from tests.support.original_rounds.comparison import restart_of_original
-from tests.support.original_rounds.ledger import label
 from tests.support.original_rounds.plan import WITH_SNAPSHOT, Setup
 from tests.support.original_rounds.probe import View
 from tests.support.original_rounds.site import Site, until

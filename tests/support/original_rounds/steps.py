@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.support import warm_python
-from tests.support.original_rounds import ledger
+from tests.support.original_rounds import checker
 from tests.support.original_rounds.clients import Clients, Memory
 from tests.support.original_rounds.comparison import differences, observe, restart_of_original
 from tests.support.original_rounds.probe import View, channels_of, read_messages, wait_for_expiry
@@ -126,7 +126,7 @@ class Round:
         quorum, others = site.names[:2], site.names[1:]
         if site.setup.is_clustered and site.setup.has_limits:
             # `import` does not know `max_subs`, so only a later request shows it that one was refused (O530).
-            await (await self.traffic(0)).invalid_durable_name(ledger.FULL)
+            await (await self.traffic(0)).invalid_durable_name(checker.FULL)
         node_id = (await site.leader()).show("serverz").get("node_id") if site.setup.has_generated_id else "a"
         await self._wait_for_followers()
         self._stop_original(site.names, reference)
@@ -269,8 +269,8 @@ class Round:
         leader, setup = await self.site.leader(), self.site.setup
         await wait_for_expiry(leader, setup)
         channels = await read_messages(leader, self.clients)
-        served = {name: {one.sequence: ledger.label(one.data) for one in found} for name, found in channels.items()}
-        require_none(ledger.violations(self.clients.memory.acknowledged, served, has_limits=setup.has_limits))
+        served = {name: {one.sequence: checker.label(one.data) for one in found} for name, found in channels.items()}
+        require_none(checker.violations(self.clients.memory.acknowledged, served, has_limits=setup.has_limits))
 
     async def _wait_for_followers(self) -> None:
         """Wait until all nodes that run the same program as the leader have its messages."""
@@ -316,7 +316,7 @@ class Round:
         return {str(path.relative_to(home)): hashlib.sha1(path.read_bytes()).hexdigest() for path in files}
 
     async def _back_up_and_stop(self) -> tuple[Path, str]:
-        """Take a backup, publish more, and stop. The clients and the ledger return to the time of the backup."""
+        """Take a backup, publish more, and stop. The clients and the checker return to the time of the backup."""
         site, backup = self.site, self.site.new_path("backup")
         monitors = ",".join(node.monitoring_url.removeprefix("http://") for node in site.nodes.values())
         node_id = site.nodes["a"].show("serverz").get("node_id")

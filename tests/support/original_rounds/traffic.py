@@ -5,8 +5,8 @@ import random
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from tests.support.original_rounds.checker import FULL, IDLE
 from tests.support.original_rounds.clients import Clients
-from tests.support.original_rounds.ledger import FULL, IDLE
 from tests.support.raw_client import RawClient
 
 CLIENT_IDS: Final = ("ann", "bob", "cy", "dee")

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from tests.support.endurance.verdicts import Ledger, Numbers, exits, fatal_lines, growth, problems
+from tests.support.endurance.verdicts import Checker, Numbers, exits, fatal_lines, growth, problems
 from tests.support.processes import Run
 
 
@@ -23,22 +23,22 @@ def test_ranges_of_numbers_behave_like_a_set() -> None:
 
 
 def test_acked_message_is_lost_until_every_reader_has_finished_it() -> None:
-    ledger = Ledger({"jobs": ("early", "late")})
-    ledger.record("acked", "jobs", "", range(10))
-    ledger.record("finished", "jobs", "early", range(12))  # two publishes timed out, but were stored
-    assert ledger.losses() == ["loss: late lacks 10 messages (0 to 9) of jobs"]
-    ledger.record("unmarked", "jobs", "late", range(10))
-    ledger.record("finished", "jobs", "late", range(2, 9))
-    assert ledger.losses() == ["loss: late lacks 3 messages (0 to 1, 9 to 9) of jobs"]
-    ledger.record("finished", "jobs", "late", range(10))
-    assert ledger.losses() == []
+    checker = Checker({"jobs": ("early", "late")})
+    checker.record("acked", "jobs", "", range(10))
+    checker.record("finished", "jobs", "early", range(12))  # two publishes timed out, but were stored
+    assert checker.losses() == ["loss: late lacks 10 messages (0 to 9) of jobs"]
+    checker.record("unmarked", "jobs", "late", range(10))
+    checker.record("finished", "jobs", "late", range(2, 9))
+    assert checker.losses() == ["loss: late lacks 3 messages (0 to 1, 9 to 9) of jobs"]
+    checker.record("finished", "jobs", "late", range(10))
+    assert checker.losses() == []
 
 
 def test_only_a_second_unmarked_delivery_to_the_same_reader_is_a_duplicate() -> None:
-    ledger = Ledger({"jobs": ("one", "two")})
+    checker = Checker({"jobs": ("one", "two")})
     for event, reader in (("unmarked", "one"), ("unmarked", "two"), ("finished", "one"), ("finished", "one")):
-        assert ledger.record(event, "jobs", reader, range(5)) == []
-    assert ledger.record("unmarked", "jobs", "one", range(3, 8)) == [
+        assert checker.record(event, "jobs", reader, range(5)) == []
+    assert checker.record("unmarked", "jobs", "one", range(3, 8)) == [
         "unmarked duplicate: one received 2 messages (3 to 4) of jobs again"
     ]
 

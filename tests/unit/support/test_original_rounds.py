@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.original_rounds import ledger
+from tests.support.original_rounds import checker
 from tests.support.original_rounds.comparison import differences
 from tests.support.original_rounds.plan import STEPS, Setup, check_steps, choose_setup, choose_steps
 from tests.support.original_rounds.steps import Round
@@ -21,14 +21,14 @@ RECEIVES = "orders durable ann d: receives without acks"
         ({}, 1),
     ],
 )
-def test_the_ledger_requires_exactly_the_acknowledged_messages(served, count):
-    assert len(ledger.violations({"orders": ["a", "b"]}, served, has_limits=True)) == count
+def test_the_checker_requires_exactly_the_acknowledged_messages(served, count):
+    assert len(checker.violations({"orders": ["a", "b"]}, served, has_limits=True)) == count
 
 
 @pytest.mark.parametrize(("first", "has_limits", "count"), [(3, True, 0), (4, True, 1), (3, False, 1)])
 def test_only_a_limit_may_remove_messages(first, has_limits, count):
     served = {"few": {seq: str(seq) for seq in range(first, 10)}}
-    assert len(ledger.violations({"few": list("123456789")}, served, has_limits=has_limits)) == count
+    assert len(checker.violations({"few": list("123456789")}, served, has_limits=has_limits)) == count
 
 
 @pytest.mark.parametrize(

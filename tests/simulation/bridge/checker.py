@@ -49,7 +49,7 @@ class Message:
 
 @dataclass(slots=True)
 class Timeline:
-    """The part of the ledger that is rolled back when a backup is restored."""
+    """The part of the checker that is rolled back when a backup is restored."""
 
     messages: list[Message] = field(default_factory=list)
     channel: tuple[str, int] | None = None
@@ -82,7 +82,7 @@ def _forbid(rule: str, text: str, found: Iterable[object]) -> None:
         raise ViolationError(rule, f"{text}: {len(listed)}, such as {listed[:3]}")
 
 
-class Ledger:
+class Checker:
     """Follows one channel and its stream, which is in the first of `models`. The checks raise ViolationError."""
 
     def __init__(self, world: Simulation, models: list[Model]) -> None:

@@ -4,13 +4,13 @@ from collections.abc import Collection
 
 import pytest
 
-from tests.support.jetstream_faults.ledger import (
+from tests.support.jetstream_faults.checker import (
     FOREIGN,
     PLACEHOLDER,
+    Checker,
     Claim,
     Entry,
     Excuse,
-    Ledger,
     Log,
     Reading,
     ranges_text,
@@ -31,17 +31,17 @@ def reading(*numbers: int | None, first: int = 1, stored_ns: int = STORED) -> Re
     return Reading(first, first + len(numbers) - 1, tuple(entries))
 
 
-def published(*, is_mirror: bool) -> Ledger:
-    """Return a ledger whose origin has acknowledged the messages 1 to 4."""
-    ledger = Ledger("c", is_mirror)
+def published(*, is_mirror: bool) -> Checker:
+    """Return a checker whose origin has acknowledged the messages 1 to 4."""
+    checker = Checker("c", is_mirror)
     for number in (1, 2, 3, 4):
-        ledger.acknowledge(number, ACKED)
-    ledger.read_origin(reading(1, 2, 3, 4), ACKED)
-    return ledger
+        checker.acknowledge(number, ACKED)
+    checker.read_origin(reading(1, 2, 3, 4), ACKED)
+    return checker
 
 
 def verdict(
-    ledger: Ledger,
+    checker: Checker,
     copy: Reading,
     *earlier: Claim,
     listed: Collection[int] = (),
@@ -51,9 +51,9 @@ def verdict(
     was_killed: bool = False,
 ) -> list[str]:
     """Judge `copy` after a clean status, and return the rule and the numbers of each violation."""
-    ledger.read_copy(copy)
-    ledger.judge([*earlier, Claim(LATER, LATER, frozenset(listed), offset)], Log(logged, abandoned, was_killed))
-    return [f"{one.rule} {one.text.split()[0]}" for one in ledger.violations]
+    checker.read_copy(copy)
+    checker.judge([*earlier, Claim(LATER, LATER, frozenset(listed), offset)], Log(logged, abandoned, was_killed))
+    return [f"{one.rule} {one.text.split()[0]}" for one in checker.violations]
 
 
 @either_direction
@@ -83,9 +83,9 @@ def test_jetstream_checker_detects_missing_duplicate_and_reordered_copies(
 
 @either_direction
 def test_unacknowledged_message_in_the_origin_must_be_copied_too(*, is_mirror: bool) -> None:
-    ledger = published(is_mirror=is_mirror)
-    ledger.read_origin(reading(1, 2, 3, 4, 5), ACKED)
-    assert verdict(ledger, reading(1, 2, 3, 4)) == ["missing 5"]
+    checker = published(is_mirror=is_mirror)
+    checker.read_origin(reading(1, 2, 3, 4, 5), ACKED)
+    assert verdict(checker, reading(1, 2, 3, 4)) == ["missing 5"]
 
 
 @either_direction
@@ -108,31 +108,31 @@ def test_a_report_does_not_excuse_a_message_that_the_origin_has(*, is_mirror: bo
 def test_a_purge_must_be_reported(
     listed: tuple[int, ...], logged: tuple[int, ...], expected: list[str], *, was_killed: bool, is_mirror: bool
 ) -> None:
-    ledger = published(is_mirror=is_mirror)
-    ledger.read_origin(reading(4, first=4), ACKED, Excuse.REPORT)
-    assert verdict(ledger, reading(1, 4), listed=listed, logged=logged, was_killed=was_killed) == expected
+    checker = published(is_mirror=is_mirror)
+    checker.read_origin(reading(4, first=4), ACKED, Excuse.REPORT)
+    assert verdict(checker, reading(1, 4), listed=listed, logged=logged, was_killed=was_killed) == expected
 
 
 @pytest.mark.parametrize(("reported", "expected"), [(11, []), (12, ["unreported 1", "false-report 2"])])
 def test_a_mirror_reports_stream_sequences(reported: int, expected: list[str]) -> None:
-    ledger = published(is_mirror=True)
-    ledger.read_origin(reading(2, 3, 4, first=2), ACKED, Excuse.REPORT)
+    checker = published(is_mirror=True)
+    checker.read_origin(reading(2, 3, 4, first=2), ACKED, Excuse.REPORT)
     copy = reading(PLACEHOLDER, 2, 3, 4, first=11)
-    assert verdict(ledger, copy, listed=[reported], logged=[reported], offset=10) == expected
+    assert verdict(checker, copy, listed=[reported], logged=[reported], offset=10) == expected
 
 
 @pytest.mark.parametrize(("abandoned", "expected"), [((3, 4), []), ((4,), ["unreported 3"])])
 def test_the_rest_of_a_deleted_channel_must_be_logged(abandoned: tuple[int, ...], expected: list[str]) -> None:
-    ledger = published(is_mirror=True)
-    ledger.read_origin(reading(), ACKED, Excuse.WARNING)
-    assert verdict(ledger, reading(1, 2), abandoned=abandoned) == expected
+    checker = published(is_mirror=True)
+    checker.read_origin(reading(), ACKED, Excuse.WARNING)
+    assert verdict(checker, reading(1, 2), abandoned=abandoned) == expected
 
 
 @pytest.mark.parametrize(("report", "expected"), [((4,), []), ((), ["unreported 4"])])
 def test_a_message_that_is_too_large_must_be_reported(report: tuple[int, ...], expected: list[str]) -> None:
-    ledger = published(is_mirror=False)
-    ledger.allow_loss(4)
-    assert verdict(ledger, reading(1, 2, 3), listed=report, logged=report) == expected
+    checker = published(is_mirror=False)
+    checker.allow_loss(4)
+    assert verdict(checker, reading(1, 2, 3), listed=report, logged=report) == expected
 
 
 @pytest.mark.parametrize(
@@ -140,18 +140,18 @@ def test_a_message_that_is_too_large_must_be_reported(report: tuple[int, ...], e
     [((1, 2, 3, 5, 6), []), ((1, 2, 3, 6), ["missing 5"]), ((1, 2, 3, 1, 2, 5, 6), ["duplicate 1-2"])],
 )
 def test_a_rollback_excuses_only_what_it_took_from_a_source(copy: tuple[int, ...], expected: list[str]) -> None:
-    ledger = published(is_mirror=False)
-    ledger.read_origin(reading(1, 2), ACKED, Excuse.NOTHING)
-    ledger.read_origin(reading(1, 2, 5, 6), ACKED)
-    assert verdict(ledger, reading(*copy)) == expected
+    checker = published(is_mirror=False)
+    checker.read_origin(reading(1, 2), ACKED, Excuse.NOTHING)
+    checker.read_origin(reading(1, 2, 5, 6), ACKED)
+    assert verdict(checker, reading(*copy)) == expected
 
 
 @pytest.mark.parametrize(("copy", "expected"), [((1, 2, 3, 4), []), ((1, 2), ["missing 3-4"])])
 def test_a_mirror_must_repair_a_rollback(copy: tuple[int, ...], expected: list[str]) -> None:
-    ledger = published(is_mirror=True)
-    ledger.read_copy(reading(1, 2, 3, 4))
-    ledger.roll_back_copy()
-    assert verdict(ledger, reading(*copy)) == expected
+    checker = published(is_mirror=True)
+    checker.read_copy(reading(1, 2, 3, 4))
+    checker.roll_back_copy()
+    assert verdict(checker, reading(*copy)) == expected
 
 
 @pytest.mark.parametrize(
@@ -159,11 +159,11 @@ def test_a_mirror_must_repair_a_rollback(copy: tuple[int, ...], expected: list[s
     [(True, (3, 4), []), (True, (4,), ["missing 3"]), (False, (4,), []), (False, (3, 4), ["duplicate 3"])],
 )
 def test_only_a_mirror_refills_a_deleted_copy(copy: tuple[int, ...], expected: list[str], *, is_mirror: bool) -> None:
-    ledger = published(is_mirror=is_mirror)
-    ledger.read_copy(reading(1, 2, 3))
-    ledger.read_origin(reading(3, 4, first=3), ACKED, Excuse.REPORT)
-    ledger.delete_copy()
-    assert verdict(ledger, reading(*copy)) == expected
+    checker = published(is_mirror=is_mirror)
+    checker.read_copy(reading(1, 2, 3))
+    checker.read_origin(reading(3, 4, first=3), ACKED, Excuse.REPORT)
+    checker.delete_copy()
+    assert verdict(checker, reading(*copy)) == expected
 
 
 @pytest.mark.parametrize(
@@ -176,23 +176,23 @@ def test_only_a_mirror_refills_a_deleted_copy(copy: tuple[int, ...], expected: l
     ],
 )
 def test_a_purge_of_the_copy_excuses_as_many_messages_as_it_removed(after: Reading, expected: list[str]) -> None:
-    ledger = published(is_mirror=True)
-    ledger.read_copy(reading(1, 2))
-    ledger.read_copy(after, is_damaged=True)
-    assert verdict(ledger, after) == expected
+    checker = published(is_mirror=True)
+    checker.read_copy(reading(1, 2))
+    checker.read_copy(after, is_damaged=True)
+    assert verdict(checker, after) == expected
 
 
 @pytest.mark.parametrize(("is_mirror", "expected"), [(True, "channel 4"), (False, "jetstream 4")])
 def test_a_loss_without_a_fault_is_blamed_on_its_side(expected: str, *, is_mirror: bool) -> None:
-    ledger = published(is_mirror=is_mirror)
-    ledger.read_origin(reading(1, 2, 3), ACKED)
-    assert verdict(ledger, reading(1, 2, 3, 4)) == [expected]
+    checker = published(is_mirror=is_mirror)
+    checker.read_origin(reading(1, 2, 3), ACKED)
+    assert verdict(checker, reading(1, 2, 3, 4)) == [expected]
 
 
 def test_the_copy_may_not_lose_or_change_a_message() -> None:
-    ledger = published(is_mirror=False)
-    ledger.read_copy(reading(1, 2, 3, 4))
-    assert verdict(ledger, reading(1, None, 3, 5)) == ["channel 4", "removed 2", "missing 4"]
+    checker = published(is_mirror=False)
+    checker.read_copy(reading(1, 2, 3, 4))
+    assert verdict(checker, reading(1, None, 3, 5)) == ["channel 4", "removed 2", "missing 4"]
 
 
 @either_direction
@@ -205,9 +205,9 @@ def test_a_status_is_judged_as_of_its_answer(claim: Claim, expected: list[str], 
 
 
 def test_every_clean_status_must_list_a_loss() -> None:
-    ledger = published(is_mirror=False)
-    ledger.read_origin(reading(2, 3, 4, first=2), ACKED, Excuse.REPORT)
-    assert verdict(ledger, reading(2, 3, 4), Claim(ASKED, ANSWERED), listed=[1], logged=[1]) == ["status 1"]
+    checker = published(is_mirror=False)
+    checker.read_origin(reading(2, 3, 4, first=2), ACKED, Excuse.REPORT)
+    assert verdict(checker, reading(2, 3, 4), Claim(ASKED, ANSWERED), listed=[1], logged=[1]) == ["status 1"]
 
 
 @pytest.mark.parametrize(("last", "expected"), [(0, []), (3, ["verify 1-3"])])
@@ -217,17 +217,17 @@ def test_verify_is_judged_up_to_its_sequence(last: int, expected: list[str]) -> 
 
 
 def test_verify_may_not_pass_a_placeholder() -> None:
-    ledger = published(is_mirror=True)
-    ledger.allow_loss(2)
+    checker = published(is_mirror=True)
+    checker.allow_loss(2)
     claim = Claim(ASKED, ANSWERED, verified=range(1, 5))
-    assert verdict(ledger, reading(1, PLACEHOLDER, 3, 4), claim, listed=[2], logged=[2]) == ["verify 2"]
+    assert verdict(checker, reading(1, PLACEHOLDER, 3, 4), claim, listed=[2], logged=[2]) == ["verify 2"]
 
 
 def test_verify_may_not_pass_a_deleted_message() -> None:
-    ledger, copy = published(is_mirror=True), reading(1, None, 3, 4)
-    ledger.read_copy(reading(1, 2, 3, 4))
-    ledger.read_copy(copy, is_damaged=True)
-    assert verdict(ledger, copy, Claim(ASKED, ANSWERED, verified=range(1, 5))) == ["verify 2"]
+    checker, copy = published(is_mirror=True), reading(1, None, 3, 4)
+    checker.read_copy(reading(1, 2, 3, 4))
+    checker.read_copy(copy, is_damaged=True)
+    assert verdict(checker, copy, Claim(ASKED, ANSWERED, verified=range(1, 5))) == ["verify 2"]
 
 
 def test_ranges_text() -> None:

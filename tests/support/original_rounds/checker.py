@@ -8,10 +8,10 @@ KEPT: Final = {"few": 7}
 """The `max_msgs` of the channels that have this limit in a setup with limits."""
 
 IDLE: Final = "idle"
-"""The channel that `max_inactivity` may delete at any time. The ledger does not cover it."""
+"""The channel that `max_inactivity` may delete at any time. The checker does not cover it."""
 
 FULL: Final = "full"
-"""The channel with a small `max_subs`. The ledger does not cover it, because it may have no room for a reader."""
+"""The channel with a small `max_subs`. The checker does not cover it, because it may have no room for a reader."""
 
 
 def label(data: bytes) -> str:

@@ -90,7 +90,7 @@ class Violation:
 
 
 @dataclass(slots=True)
-class Ledger:
+class Checker:
     """The history of one mirror or source. The methods record observations in the order in which they were made."""
 
     channel: str
