@@ -18,10 +18,12 @@ removes it soon afterwards (B465).
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, assert_never
+
+from tests.support.ledger import Ledger, duplicated
 
 SHOWN_EXAMPLES: Final = 5
 """The number of IDs or sequence numbers listed in a violation's message. The count is always exact."""
@@ -268,8 +270,7 @@ def check(
         pairs = list(read.get(channel, ()))
         found += _check_sequences(channel, pairs)
         by_sequence = dict(sorted(pairs))
-        found += _check_sets(channel, published[channel], list(by_sequence.values()))
-        found += _check_order(channel, published[channel], by_sequence)
+        found += _check_publishes(channel, published[channel], list(by_sequence.values()))
         for recording in history.recordings:
             if recording.channel == channel:
                 found += _summarise(recording, _Reference(recording, conditions or Conditions()).replay(by_sequence))
@@ -284,9 +285,7 @@ def compare_readers(channel: str, readers: Iterable[Iterable[tuple[int, str]]]) 
         for sequence, unique_id in pairs:
             if agreed.setdefault(sequence, unique_id) != unique_id:
                 differing.add(sequence)
-    if not differing:
-        return []
-    return [Violation("R4", channel, f"{len(differing)} sequences differ between readers: {_some(differing)}")]
+    return _report("R4", channel, "sequences differ between readers", differing)
 
 
 def _check_sequences(channel: str, pairs: list[tuple[int, str]]) -> list[Violation]:
@@ -294,38 +293,30 @@ def _check_sequences(channel: str, pairs: list[tuple[int, str]]) -> list[Violati
     found = compare_readers(channel, [pairs])
     sequences = {sequence for sequence, _ in pairs}
     missing = set(range(1, max(sequences, default=0) + 1)) - sequences
-    if missing:
-        found.append(Violation("R3", channel, f"{len(missing)} sequences are missing: {_some(missing)}"))
+    found += _report("R3", channel, "sequences are missing", missing)
     if any(sequence < 1 for sequence in sequences):
         found.append(Violation("R3", channel, f"a sequence is below 1: {min(sequences)}"))
     return found
 
 
-def _check_sets(channel: str, invoked: Mapping[str, Publish], read_ids: list[str]) -> list[Violation]:
-    """Check that no acked publish is lost (R1), none is invented or stored twice (R2), or acked twice (R18)."""
-    found = []
-    seen = set(read_ids)
-    lost = {unique_id for unique_id, p in invoked.items() if p.outcome is Outcome.OK and unique_id not in seen}
-    foreign = seen - invoked.keys()
-    doubled = {unique_id for unique_id, times in Counter(read_ids).items() if times > 1}
-    repeated = {unique_id for unique_id, publish in invoked.items() if publish.ack_count > 1}
-    if repeated:
-        found.append(Violation("R18", channel, f"{len(repeated)} messages were acked twice: {_some(repeated)}"))
-    if lost:
-        found.append(Violation("R1", channel, f"{len(lost)} acked messages are lost: {_some(lost)}"))
-    if foreign:
-        found.append(Violation("R2", channel, f"{len(foreign)} messages were never published: {_some(foreign)}"))
-    if doubled:
-        found.append(Violation("R2", channel, f"{len(doubled)} messages are stored twice: {_some(doubled)}"))
-    return found
+def _check_publishes(channel: str, invoked: Mapping[str, Publish], read_ids: list[str]) -> list[Violation]:
+    sent = {unique_id: publish.worker for unique_id, publish in invoked.items()}
+    ledger = Ledger(sent, {unique_id for unique_id, publish in invoked.items() if publish.outcome is Outcome.OK})
+    return [
+        *_report("R18", channel, "messages were acked twice", [one for one in invoked if invoked[one].ack_count > 1]),
+        *_report("R1", channel, "acked messages are lost", ledger.lost(set(read_ids))),
+        *_report("R2", channel, "messages were never published", ledger.invented(read_ids)),
+        *_report("R2", channel, "messages are stored twice", duplicated(read_ids)),
+        *_report("R5", channel, "messages are before one acked earlier", _stale(invoked, read_ids)),
+        *_report("R5", channel, "messages of one worker are out of order", ledger.reordered(read_ids)),
+    ]
 
 
-def _check_order(channel: str, invoked: Mapping[str, Publish], by_sequence: Mapping[int, str]) -> list[Violation]:
-    """Check that messages are stored in each publisher's order, and after all that were acked earlier (R5)."""
-    found = []
+def _stale(invoked: Mapping[str, Publish], read_ids: list[str]) -> set[str]:
+    """Return the messages that are stored before one that was already acked when they were sent."""
     smallest_return_ns: int | None = None
     stale = set()
-    for unique_id in reversed(list(by_sequence.values())):
+    for unique_id in reversed(read_ids):
         publish = invoked.get(unique_id)
         if publish is None:
             continue
@@ -333,29 +324,13 @@ def _check_order(channel: str, invoked: Mapping[str, Publish], by_sequence: Mapp
             stale.add(unique_id)
         if publish.outcome is Outcome.OK and publish.returned_ns is not None:
             smallest_return_ns = min(publish.returned_ns, smallest_return_ns or publish.returned_ns)
-    if stale:
-        found.append(Violation("R5", channel, f"{len(stale)} messages are before one acked earlier: {_some(stale)}"))
-    order = {unique_id: position for position, unique_id in enumerate(invoked)}
-    last_of_worker: dict[str, int] = {}
-    swapped = set()
-    for unique_id in by_sequence.values():
-        publish = invoked.get(unique_id)
-        if publish is None:
-            continue
-        position = order[unique_id]
-        if position < last_of_worker.get(publish.worker, -1):
-            swapped.add(unique_id)
-        last_of_worker[publish.worker] = position
-    if swapped:
-        found.append(
-            Violation("R5", channel, f"{len(swapped)} messages of one worker are out of order: {_some(swapped)}")
-        )
-    return found
+    return stale
 
 
-def _some(items: set[int] | set[str]) -> str:
-    shown = ", ".join(str(item) for item in sorted(items)[:SHOWN_EXAMPLES])
-    return shown + (", …" if len(items) > SHOWN_EXAMPLES else "")
+def _report(invariant: str, channel: str, text: str, items: Collection[int] | Collection[str]) -> list[Violation]:
+    """Return one violation with a few examples, or none if there are no `items`."""
+    shown = ", ".join(map(str, sorted(items)[:SHOWN_EXAMPLES])) + (", …" if len(items) > SHOWN_EXAMPLES else "")
+    return [Violation(invariant, channel, f"{len(items)} {text}: {shown}")] if items else []
 
 
 def _summarise(recording: Recording, found: Iterable[tuple[str, str]]) -> list[Violation]:

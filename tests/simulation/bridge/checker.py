@@ -4,7 +4,6 @@ Every payload is unique. A message counts as acknowledged once it is committed, 
 """
 
 import math
-from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -18,6 +17,7 @@ from store.machine.tail import Block
 from tests.simulation.host import EPOCH_NS, Process
 from tests.simulation.simulation import Simulation
 from tests.simulation.violation import ViolationError
+from tests.support.ledger import Ledger, duplicated
 
 from .model import Model, Stored, Stream
 
@@ -49,7 +49,7 @@ class Message:
 
 @dataclass(slots=True)
 class Timeline:
-    """The part of the checker that is rolled back when a backup is restored."""
+    """The part of the checker's state that is rolled back when a backup is restored."""
 
     messages: list[Message] = field(default_factory=list)
     channel: tuple[str, int] | None = None
@@ -88,7 +88,7 @@ class Checker:
     def __init__(self, world: Simulation, models: list[Model]) -> None:
         self._world, self._time, self._models = world, world.time, models
         self.timeline = Timeline()
-        self.known: set[bytes] = set()
+        self.ledger = Ledger()
         """The payloads that this cluster's clients or the stream's applications have published."""
         self.doomed: set[tuple[str, int]] = set()
         """The channels whose deletion an operator has requested."""
@@ -141,9 +141,9 @@ class Checker:
         for result in results:
             if isinstance(result, Block) and result.channel_id == channel.channel_id:
                 for one in map(MsgProto.FromString, block.split(result.data)):
-                    line.messages.append(Message(one.data, one.sequence, self._time.now, one.data in self.known))
+                    line.messages.append(Message(one.data, one.sequence, self._time.now, one.data in self.ledger.sent))
                     self._world.note(f"committed {line.messages[-1]}")
-                    self.known.add(one.data)
+                    self.ledger.sent.setdefault(one.data, "client")
         if not line.is_linked and (current := line.current()):
             since_ns = EPOCH_NS + self._restored_at * 1e9
             mirrored = {one.packet.data for one in self.stream.history if one.time_ns > since_ns}
@@ -209,11 +209,11 @@ class Checker:
         """Check the rules that hold at all times."""
         removed_to = self.stream.last_seq - len(self.stream.messages)
         traceable = (one for one in self._arrived(math.inf) if one.seq > removed_to or one.seq not in self._forgotten)
-        in_stream = Counter(one.packet.data for one in traceable)
-        in_channel = Counter((one.data, one.deleted_at) for one in self.timeline.messages)
-        for place, counts in (("stream", in_stream), ("channel", in_channel)):
-            _forbid("duplicate", f"messages are in the {place} twice", (one for one in counts if counts[one] > 1))
-        _forbid("foreign", "the stream has messages of another cluster", sorted(in_stream.keys() - self.known))
+        in_stream = [one.packet.data for one in traceable]
+        in_channel = [(one.data, one.deleted_at) for one in self.timeline.messages]
+        _forbid("duplicate", "messages are in the stream twice", duplicated(in_stream))
+        _forbid("duplicate", "messages are in the channel twice", duplicated(in_channel))
+        _forbid("foreign", "the stream has messages of another cluster", sorted(self.ledger.invented(in_stream)))
         strays = (one for model in self._models[1:] for stream in model.streams.values() for one in stream.history)
         _forbid("misrouted", "messages went to another JetStream", strays)
         if self._edits is not None:

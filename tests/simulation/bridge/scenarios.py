@@ -148,7 +148,7 @@ def upgraded_source_without_its_position_channel(world: World) -> None:
     world.wait(0.1)
     assert world.do(world.client.command("change.channels.delete", channel=position, id=1))["messages"]
     for data in (b"first", b"second", b"third"):
-        world.checker.known.add(data)
+        world.checker.ledger.sent[data] = "application"
         world.site.model.receive(Packet(NAME, data=data))
         copy = pb.PubMsg(clientID=world.client.name, guid="1", subject=NAME, data=data)
         world.do(world.client.ask(f"{SUBJECTS.publish_prefix}.{NAME}", copy.SerializeToString()))

@@ -72,7 +72,7 @@ class Seed(World):
         self.publish(1)
         self.catch_up()
         self.verify()
-        self.counts["messages"] = len(self.checker.known)
+        self.counts["messages"] = len(self.checker.ledger.sent)
 
     def _steps(self) -> list[Callable[[], object]]:
         choice, backups = self.random.choice, []

@@ -101,7 +101,8 @@ class World(Simulation):
             for _ in range(count):
                 client.publish(NAME)
         for _ in range(count * (self.has_applications and self.site.is_up)):
-            self.checker.known.add(data := b"application:%d" % next(self.numbers))
+            data = b"application:%d" % next(self.numbers)
+            self.checker.ledger.sent[data] = "application"
             self.site.model.receive(Packet(NAME, data=data))
             self.note(f"published {data!r} as {self.checker.stream.last_seq}")
 

@@ -35,7 +35,7 @@ def one_round(options: argparse.Namespace, seed: int) -> str:
     episodes = plan(seed, options.episodes, is_cluster=kind == "cluster", without=options.without)
     started = time.monotonic()
     result = run_round(kind, options.nats, episodes, options.keep_on_failure)
-    is_nats_at_fault = kind == "cluster" and any(one.rule == JETSTREAM for one in result.violations)
+    is_nats_at_fault = kind == "cluster" and any(one.invariant == JETSTREAM for one in result.violations)
     verdict = "inconclusive" if is_nats_at_fault else "failed" if result.violations else "passed"
     print(
         f"seed {seed} {kind}: {', '.join(map(str, result.episodes))}: {result.acknowledged} acked, {result.lost} lost, "

@@ -1,18 +1,17 @@
 """The failure conditions of the endurance run. Each check returns a text for every violation. Pure.
 
-The history checker keeps a record of every message. An hour has tens of millions, so this checker keeps ranges instead.
+The history checker keeps a record of every message. An hour has tens of millions, so this one keeps ranges instead.
 """
 
 import itertools
 import re
-from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 from typing import Any, Final
 
 from server.broker.delivery.watchdog import STUCK_TEXT
-from tests.support.history import SHOWN_EXAMPLES
+from tests.support.ledger import Ledger, Numbers
 from tests.support.processes import Run
 
 FATAL_LINE: Final = re.compile(rf"Traceback|\[FTL\]|^panic: |{STUCK_TEXT}")
@@ -28,31 +27,6 @@ A journal segment has 16 MiB, and up to ten clients move between the NATS server
 
 SAMPLES_MIN: Final = 12
 """The number of samples that a verdict on growth needs, which is three for each quarter."""
-
-
-class Numbers:
-    """A set of integers whose size in memory depends only on the number of its gaps."""
-
-    def __init__(self) -> None:
-        self._edges: list[int] = []
-        """The start and the stop of each range, in ascending order."""
-
-    def __len__(self) -> int:
-        return sum(map(len, self.ranges()))
-
-    def ranges(self) -> list[range]:
-        return list(map(range, self._edges[::2], self._edges[1::2]))
-
-    def add(self, numbers: range) -> None:
-        low, high = bisect_left(self._edges, numbers.start), bisect_right(self._edges, numbers.stop)
-        self._edges[low:high] = [edge for edge, at in ((numbers.start, low), (numbers.stop, high)) if at % 2 == 0]
-
-    def split(self, numbers: range) -> tuple[list[range], list[range]]:
-        """Return the parts of `numbers` that are in the set, and those that are not."""
-        low, high = bisect_right(self._edges, numbers.start), bisect_left(self._edges, numbers.stop)
-        edges = (numbers.start, *self._edges[low:high], numbers.stop)
-        parts = list(itertools.starmap(range, itertools.pairwise(edges)))
-        return parts[1 - low % 2 :: 2], parts[low % 2 :: 2]
 
 
 class Checker:
@@ -71,7 +45,7 @@ class Checker:
         again, _ = seen.split(numbers)
         seen.add(numbers)
         if event == "unmarked" and again:
-            return [f"unmarked duplicate: {reader} received {_listed(again)} of {channel} again"]
+            return [f"unmarked duplicate: {reader} received {Numbers(again)} of {channel} again"]
         return []
 
     def acked(self) -> dict[str, int]:
@@ -81,17 +55,12 @@ class Checker:
         """Report the acked messages that a reader has not finished (R1, R10)."""
         found = []
         for channel, readers in self._readers.items():
-            acked = self._seen["acked", channel, ""].ranges()
+            ledger = Ledger(owed=self._seen["acked", channel, ""])
             for reader in readers:
-                finished = self._seen["finished", channel, reader]
-                if missing := [part for numbers in acked for part in finished.split(numbers)[1]]:
-                    found.append(f"loss: {reader} lacks {_listed(missing)} of {channel}")
+                lost = ledger.lost(self._seen["finished", channel, reader])
+                if lost:
+                    found.append(f"loss: {reader} lacks {len(lost)} messages ({lost}) of {channel}")
         return found
-
-
-def _listed(parts: Sequence[range]) -> str:
-    examples = ", ".join(f"{part[0]} to {part[-1]}" for part in parts[:SHOWN_EXAMPLES])
-    return f"{sum(map(len, parts))} messages ({examples})"
 
 
 def exits(name: str, runs: Iterable[Run]) -> list[str]:

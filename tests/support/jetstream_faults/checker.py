@@ -8,12 +8,13 @@ it from the origin or it is too large, and then its loss must be reported, unles
 status and a successful `verify` are *claims* that this is already so, and are judged as of the time of the answer.
 """
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from itertools import pairwise
 from typing import Final
+
+from tests.support.history import Violation
+from tests.support.ledger import Ledger, Numbers, duplicated
 
 PLACEHOLDER: Final = 0
 """The number of a placeholder for a lost message."""
@@ -77,16 +78,6 @@ class Log:
     """The channel sequences that were not yet mirrored when the channel was deleted."""
     is_cut: bool = False
     """Whether the server was killed, perhaps just before it would have written a line."""
-
-
-@dataclass(frozen=True, slots=True)
-class Violation:
-    rule: str
-    channel: str
-    text: str
-
-    def __str__(self) -> str:
-        return f"{self.rule}: {self.channel}: {self.text}"
 
 
 @dataclass(slots=True)
@@ -179,10 +170,15 @@ class Checker:
         """
         self._offsets |= {claim.offset for claim in claims}
         arrivals = [entry for entry in self._arrivals() if entry.number != PLACEHOLDER]
-        self._judge_arrivals(arrivals)
         stored_ns = {entry.number: entry.stored_ns for entry in arrivals}
         due = {number for number, at_ns in self._due_ns.items() if at_ns < claims[-1].asked_ns}
-        reported = self._judge_missing(due - stored_ns.keys(), claims[-1].lost, log)
+        # Only acknowledged messages have an order, because a publish that timed out may be stored after later ones.
+        ledger = Ledger(dict.fromkeys(sorted(self.acknowledged)), due)
+        numbers = [entry.number for entry in arrivals if entry.number > 0]
+        self._flag("foreign", "are sequences with a wrong payload", (e.sequence for e in arrivals if e.number < 0))
+        if not self._flag("duplicate", "arrived more than once", duplicated(numbers)):
+            self._flag("order", "arrived after a later message", ledger.reordered(numbers))
+        reported = self._judge_missing(ledger.lost(set(stored_ns)), claims[-1].lost, log)
         for claim in claims:
             late = {number for number, at_ns in stored_ns.items() if at_ns > claim.answered_ns}
             if claim.verified is not None:
@@ -198,14 +194,6 @@ class Checker:
         intact = self._in_origin - self._excuses.keys() - (self._holes if self.is_mirror else set())
         wrong = [number for number in intact if self._sequences[number] + offset in log.lost]
         self._flag("false-report", "were logged as lost, but the origin has them", wrong)
-
-    def _judge_arrivals(self, arrivals: list[Entry]) -> None:
-        self._flag("foreign", "are sequences with a wrong payload", (e.sequence for e in arrivals if e.number < 0))
-        counts = Counter(entry.number for entry in arrivals if entry.number > 0)
-        if not self._flag("duplicate", "arrived more than once", (one for one, times in counts.items() if times > 1)):
-            # A publish that timed out may still be stored after later ones.
-            numbers = [entry.number for entry in arrivals if entry.number in self.acknowledged]
-            self._flag("order", "arrived after a later message", (b for a, b in pairwise(numbers) if b < a))
 
     def _judge_missing(self, absent: set[int], listed: Collection[int], log: Log) -> set[int]:
         """Account for the messages that are not in the copy, and return those that were newly reported as lost."""
@@ -237,17 +225,7 @@ class Checker:
 
     def _flag(self, rule: str, text: str, numbers: Iterable[int]) -> bool:
         """Record a violation if there are any `numbers`, and return whether there are."""
-        if found := sorted(numbers):
-            self.violations.append(Violation(rule, self.channel, f"{ranges_text(found)} {text}"))
+        found = Numbers(range(number, number + 1) for number in numbers)
+        if found:
+            self.violations.append(Violation(rule, self.channel, f"{found} {text}"))
         return bool(found)
-
-
-def ranges_text(numbers: Sequence[int]) -> str:
-    """Format ascending numbers as ranges, such as `1-3, 7`."""
-    ranges: list[list[int]] = []
-    for number in numbers:
-        if ranges and ranges[-1][1] == number - 1:
-            ranges[-1][1] = number
-        else:
-            ranges.append([number, number])
-    return ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)

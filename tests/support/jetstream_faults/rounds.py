@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.support import warm_python
-from tests.support.jetstream_faults.checker import JETSTREAM, Checker, Claim, Excuse, Log, Violation
+from tests.support.history import Violation
+from tests.support.jetstream_faults.checker import JETSTREAM, Checker, Claim, Excuse, Log
 from tests.support.jetstream_faults.clients import (
     PATIENCE_S,
     Channels,

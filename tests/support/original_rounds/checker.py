@@ -4,6 +4,8 @@ import zlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from tests.support.ledger import Ledger
+
 KEPT: Final = {"few": 7}
 """The `max_msgs` of the channels that have this limit in a setup with limits."""
 
@@ -29,10 +31,11 @@ def violations(
     found = []
     for channel in sorted({*acknowledged, *served} - {IDLE, FULL}):
         kept = KEPT.get(channel, 0) if has_limits else 0
-        expected = dict(list(enumerate(acknowledged.get(channel, ()), 1))[-kept:])
-        actual = served.get(channel, {})
-        if missing := [seq for seq in expected if actual.get(seq) != expected[seq]]:
-            found.append(f"{channel}: the acknowledged messages {missing} are missing or changed")
-        if extra := [seq for seq in actual if seq not in expected]:
-            found.append(f"{channel}: the messages {extra} do not belong to this history")
+        expected = list(enumerate(acknowledged.get(channel, ()), 1))[-kept:]
+        ledger = Ledger(dict.fromkeys(expected), set(expected))
+        actual = set(served.get(channel, {}).items())
+        lost = sorted(ledger.lost(actual))
+        invented = sorted(ledger.invented(actual))
+        if lost or invented:
+            found.append(f"{channel}: acknowledged but missing: {lost}; served but not expected: {invented}")
     return found

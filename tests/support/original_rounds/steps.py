@@ -316,7 +316,7 @@ class Round:
         return {str(path.relative_to(home)): hashlib.sha1(path.read_bytes()).hexdigest() for path in files}
 
     async def _back_up_and_stop(self) -> tuple[Path, str]:
-        """Take a backup, publish more, and stop. The clients and the checker return to the time of the backup."""
+        """Take a backup, publish more, and stop. The clients and the ledger return to the time of the backup."""
         site, backup = self.site, self.site.new_path("backup")
         monitors = ",".join(node.monitoring_url.removeprefix("http://") for node in site.nodes.values())
         node_id = site.nodes["a"].show("serverz").get("node_id")

@@ -1,35 +1,19 @@
 """Each verdict of the endurance run can fail, and accepts what a healthy cluster does."""
 
-import itertools
-
 import pytest
 
-from tests.support.endurance.verdicts import Checker, Numbers, exits, fatal_lines, growth, problems
+from tests.support.endurance.verdicts import Checker, exits, fatal_lines, growth, problems
 from tests.support.processes import Run
-
-
-def test_ranges_of_numbers_behave_like_a_set() -> None:
-    ranges = list(itertools.starmap(range, itertools.combinations(range(6), 2)))
-    for additions in itertools.product(ranges, repeat=3):
-        numbers, model = Numbers(), set[int]()
-        for added in additions:
-            inside, outside = numbers.split(added)
-            assert all(inside + outside)
-            assert (set().union(*inside), set().union(*outside)) == (model & set(added), set(added) - model)
-            numbers.add(added)
-            model.update(added)
-        assert len(numbers) == len(model)
-        assert len(numbers.ranges()) == sum(number + 1 not in model for number in model)
 
 
 def test_acked_message_is_lost_until_every_reader_has_finished_it() -> None:
     checker = Checker({"jobs": ("early", "late")})
     checker.record("acked", "jobs", "", range(10))
     checker.record("finished", "jobs", "early", range(12))  # two publishes timed out, but were stored
-    assert checker.losses() == ["loss: late lacks 10 messages (0 to 9) of jobs"]
+    assert checker.losses() == ["loss: late lacks 10 messages (0-9) of jobs"]
     checker.record("unmarked", "jobs", "late", range(10))
     checker.record("finished", "jobs", "late", range(2, 9))
-    assert checker.losses() == ["loss: late lacks 3 messages (0 to 1, 9 to 9) of jobs"]
+    assert checker.losses() == ["loss: late lacks 3 messages (0-1, 9) of jobs"]
     checker.record("finished", "jobs", "late", range(10))
     assert checker.losses() == []
 
@@ -39,7 +23,7 @@ def test_only_a_second_unmarked_delivery_to_the_same_reader_is_a_duplicate() -> 
     for event, reader in (("unmarked", "one"), ("unmarked", "two"), ("finished", "one"), ("finished", "one")):
         assert checker.record(event, "jobs", reader, range(5)) == []
     assert checker.record("unmarked", "jobs", "one", range(3, 8)) == [
-        "unmarked duplicate: one received 2 messages (3 to 4) of jobs again"
+        "unmarked duplicate: one received 3-4 of jobs again"
     ]
 
 

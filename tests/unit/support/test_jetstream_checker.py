@@ -4,17 +4,7 @@ from collections.abc import Collection
 
 import pytest
 
-from tests.support.jetstream_faults.checker import (
-    FOREIGN,
-    PLACEHOLDER,
-    Checker,
-    Claim,
-    Entry,
-    Excuse,
-    Log,
-    Reading,
-    ranges_text,
-)
+from tests.support.jetstream_faults.checker import FOREIGN, PLACEHOLDER, Checker, Claim, Entry, Excuse, Log, Reading
 from tests.support.jetstream_faults.plan import CLUSTER_OUTAGES, FAULTS, plan
 
 ACKED, STORED, ASKED, ANSWERED, LATER = range(1, 6)
@@ -53,7 +43,7 @@ def verdict(
     """Judge `copy` after a clean status, and return the rule and the numbers of each violation."""
     checker.read_copy(copy)
     checker.judge([*earlier, Claim(LATER, LATER, frozenset(listed), offset)], Log(logged, abandoned, was_killed))
-    return [f"{one.rule} {one.text.split()[0]}" for one in checker.violations]
+    return [f"{one.invariant} {one.text.split()[0]}" for one in checker.violations]
 
 
 @either_direction
@@ -228,10 +218,6 @@ def test_verify_may_not_pass_a_deleted_message() -> None:
     checker.read_copy(reading(1, 2, 3, 4))
     checker.read_copy(copy, is_damaged=True)
     assert verdict(checker, copy, Claim(ASKED, ANSWERED, verified=range(1, 5))) == ["verify 2"]
-
-
-def test_ranges_text() -> None:
-    assert ranges_text([1, 2, 3, 7, 9, 10]) == "1-3, 7, 9-10"
 
 
 @pytest.mark.parametrize(
