@@ -195,9 +195,9 @@ class JournalFiles:
                 sync_data(self._descriptor)
             with suppress(OSError):  # not every file system reports holes
                 self._active.allocated = next_data(self._descriptor, 0).stop
-            self._record_extent()
+            if not self._record_extent():
+                sync_directory(directory)
             self._appender.start(self._descriptor, self._active.end)
-            sync_directory(directory)
         except BaseException:
             os.close(self._descriptor)
             raise
@@ -242,11 +242,14 @@ class JournalFiles:
             with self._durably(active.file):
                 self._record_extent()
 
-    def _record_extent(self, *, is_final: bool = False) -> None:
-        """Record the last frame, which must be durable, and set the size of the active segment's file."""
+    def _record_extent(self, *, is_final: bool = False) -> bool:
+        """Record the last frame, which must be durable, and set the size of the active segment's file.
+
+        Return whether it was recorded, which includes an fsync of the directory.
+        """
         active = self._active
         if not active.end:  # recovery removes a segment that has no frame
-            return
+            return False
         is_fixed = self._is_synced and not is_final
         size = os.fstat(self._descriptor).st_size
         wanted = max(active.end, self._segment_bytes if is_fixed else min(active.allocated, self._segment_bytes))
@@ -264,6 +267,8 @@ class JournalFiles:
             if error.errno not in (*_DISK_FULL, errno.EFBIG):  # writes that still fit must succeed
                 raise
             logger.warning("cannot record the extent of the journal: %s", error)
+            return False
+        return True
 
     @property
     def has_obsolete_segments(self) -> bool:
@@ -479,7 +484,7 @@ def _size(entry: os.DirEntry[str]) -> int:
 
 
 def _create(directory: Path, identity: JournalIdentity, fence: Fence) -> None:
-    """Create an empty journal: first its initial segment, then its identity file."""
+    """Create an empty journal: its initial segment, then its identity file, which `JournalFiles` makes durable."""
     fence.touch(segment_file(directory, 1))
     sync_directory(directory)
     write_identity(directory, identity, fence)

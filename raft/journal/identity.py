@@ -19,7 +19,7 @@ import google_crc32c
 from raft.constants import JOURNAL_FORMAT_VERSION, NODE_ID_MAX_BYTES
 from raft.errors import CorruptionError, IdentityError, JournalInUseError, VersionError
 from store.files.fence import NO_FENCE, Fence
-from store.files.system import open_file, sync_directory, sync_file, try_lock
+from store.files.system import open_file, sync_file, try_lock
 
 from .extent import EXTENT_SUFFIX, Extent
 
@@ -110,7 +110,7 @@ def segment_file(directory: Path, number: int) -> Path:
 def write_identity(
     directory: Path, identity: JournalIdentity, fence: Fence = NO_FENCE, extent: Extent | None = None
 ) -> None:
-    """Write the identity file to `directory`, atomically and durably."""
+    """Write the identity file to `directory` atomically. It is durable once the caller has fsynced the directory."""
     line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
     if extent is not None:
         line = f'{{"{_VERSION_KEY}": {json.dumps(extent)}, '.encode() + line.removeprefix(b"{")
@@ -121,7 +121,6 @@ def write_identity(
         output.flush()
         sync_file(output.fileno())
     fence.rename(temporary, file)
-    sync_directory(directory)
 
 
 def check_identity(directory: Path, identity: JournalIdentity, *, cluster_id: str, node_id: str) -> None:

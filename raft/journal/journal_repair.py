@@ -34,6 +34,7 @@ def repair_identity(directory: Path, identity: JournalIdentity) -> None:
     except CorruptionError as error:
         logger.warning("repairing the journal: %s", error)
         write_identity(directory, identity, extent=read_extent(directory))
+        sync_directory(directory)
 
 
 def repair_journal(directory: Path, applied_index: int, applied_term: int, cipher: EntryCipher | None = None) -> bool:

@@ -1,9 +1,9 @@
 """Recognises a copy of the journal that was restored over its directory, and the files that are left over (O557).
 
 By its segments alone, an older copy looks like a journal that has lost its end. But every copy, of any release, also
-replaces the identity file, and damage to a segment does not. The extent is therefore recorded in that file first, and
-an extent file that disagrees with it is left over. A crash between the two steps looks the same, which is harmless:
-the identity file then has the newest extent, and no segment follows it.
+replaces the identity file, and damage to a segment does not. The extent is therefore recorded in that file too, and
+an extent file that disagrees with it is left over. One fsync of the directory covers both renames. A crash that keeps
+only one of them looks like a restore, which is harmless: both extents are true, and the segments continue each other.
 """
 
 import errno

@@ -3,6 +3,7 @@
 import errno
 import os
 import shutil
+import stat
 
 import pytest
 
@@ -116,3 +117,29 @@ def test_extent_is_recorded_on_a_full_disk(tmp_path, monkeypatch):
     segments(tmp_path)[-1].unlink()
     with pytest.raises(CorruptionError):
         read_journal(tmp_path)
+
+
+@pytest.mark.parametrize("count", [2, 8])
+@pytest.mark.parametrize("lost", ["identity.json", "*.extent"])
+def test_either_rename_can_be_lost_in_a_power_failure(tmp_path, lost, count):
+    directory, copy = copied(tmp_path)
+    run(directory, count)
+    next(directory.glob(lost)).unlink()
+    shutil.copy(next(copy.glob(lost)), directory)
+    run(directory, 1)
+    assert last_index(directory) == 12 + count
+    assert not list(directory.glob("*.leftover"))
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(("is_new", "expected"), [(True, ["directory", "file"]), (False, ["file"])])
+def test_start_ends_with_a_single_fsync_of_the_directory(tmp_path, monkeypatch, is_new, expected):
+    def fsync(descriptor):
+        synced.append("directory" if stat.S_ISDIR(os.fstat(descriptor).st_mode) else "file")
+
+    if not is_new:
+        run(tmp_path, 2)
+    synced = []
+    monkeypatch.setattr(os, "fsync", fsync)
+    open_small(tmp_path).files.close()
+    assert synced == [*expected, "directory"]
