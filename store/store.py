@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from store.constants import (
     PENDING_MAX_BYTES,
@@ -37,7 +38,6 @@ from store.entries.operations import Operation
 from store.errors import DamagedBlockError, InvariantError, StoreError
 from store.files.directory import DataDirectory, private_directory
 from store.files.fence import NO_FENCE, Fence
-from store.lmdb.archiver import Archiver
 from store.lmdb.backend import LmdbBackend, Space
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.environment import StoreIdentity, open_environment
@@ -53,6 +53,9 @@ from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
 from store.persistence.loader import Loader, SlowReader
 from store.persistence.writer import Writer
+
+if TYPE_CHECKING:
+    from store.lmdb.archiver import Archiver
 
 logger = logging.getLogger(__name__)
 
@@ -388,8 +391,7 @@ class Store:
         store, `directory` must be on the same file system as the data directory. Blocks, and may be called from any
         thread. With `may_mend`, a file store accepts a snapshot with damaged messages, and keeps its own copies.
 
-        Raises:
-            CorruptionError, FormatVersionError, IdentityError, StoreError: the snapshot cannot be used.
+        Raises CorruptionError, FormatVersionError, IdentityError or StoreError if the snapshot cannot be used.
         """
         return self._backend.prepare(directory, key, may_mend=may_mend and self._durable_index == self._index)
 
@@ -555,7 +557,7 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     operator_key: OperatorKey | None = None,
     database: Backend | None = None,
     is_commit_point: bool = False,
-    archiver: Archiver | None = None,
+    archiver: "Archiver | None" = None,
 ) -> Store:
     """Open or create the store.
 
@@ -569,8 +571,7 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     The store closes `database`, even if this function raises. The store unlocks `directory` when it is closed, but if
     this function raises, the caller must unlock it.
 
-    Raises: IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError, StoreError: the store cannot be
-    used.
+    Raises IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError or StoreError.
     """
     with ExitStack() as on_failure:
         if database is not None:

@@ -5,7 +5,7 @@ Depending on which nodes are affected, it refuses publishes, pauses replication 
 
 import asyncio
 import logging
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
 from raft.membership import Member
@@ -24,11 +24,13 @@ from server.node.routing import ClientRouter
 from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
-from server.storage.archiving import Archiving
 from server.storage.compaction import compactor
 from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace
 from server.storage.opening import Data
 from server.storage.streams.usage import describe_streams, measure_streams
+
+if TYPE_CHECKING:
+    from server.storage.archiving import Archiving
 
 logger = logging.getLogger(__name__)
 
@@ -92,7 +94,7 @@ class SpaceGuard:
         self._tasks.append(self._loop.create_task(self._watch_streams()))
         self._timer.start()
 
-    async def _watch_archive(self, archiving: Archiving) -> None:
+    async def _watch_archive(self, archiving: "Archiving") -> None:
         while True:
             try:
                 await archiving.watch(self._data.store, self._storage_space)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft.engine import CONFIGURATION
 from raft.errors import RaftError
@@ -26,7 +26,6 @@ from server.config.units import quote
 from server.errors import DataError
 from server.runtime.timer import RepeatingTimer
 from server.storage import crashes, damaged_files
-from server.storage.archiving import Archiving
 from server.storage.damage_advice import is_damage
 from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_files, explain_access_errors, explain_os_error
@@ -58,6 +57,9 @@ from store.lmdb import layout
 from store.lmdb.environment import StoreIdentity, read_meta, read_store_identity
 from store.store import Callbacks, Store, open_store
 
+if TYPE_CHECKING:
+    from server.storage.archiving import Archiving
+
 logger = logging.getLogger(__name__)
 
 MEMORY_SMALL_BYTES: Final = 256 * MIB
@@ -88,7 +90,7 @@ class Data:
     """Whether this data replaces damaged files, which were still set aside when it was opened."""
     has_crashed: bool = False
     """Whether the last run ended with a signal or an error that a damaged store can cause."""
-    archiving: Archiving | None = None
+    archiving: "Archiving | None" = None
     """The archiving of messages that limits remove, or None if no archive script is in use."""
 
     def mark_joined(self) -> None:
@@ -289,8 +291,7 @@ def _open_files(
         record_release(location.journal_directory, fence)
         if location.record is not None:
             write_record(directory.path, location.record)
-        is_encrypted = keyring is not None and keyring.is_sealing
-        archiving = Archiving.of(options, directory.path, is_encrypted=is_encrypted, fence=fence)
+        archiving = _open_archiving(options, directory, keyring)
         identity = StoreIdentity(journal.identity.cluster_id, journal.identity.node_id, journal.identity.incarnation)
         backend = None if tables is None else tables.backend(identity, operator_key)
         store = open_store(
@@ -329,6 +330,15 @@ def _open_files(
         archiving.scripts.start()
     _log_empty_directory(data, is_new=journal.is_new, had_store=location.has_store)
     return data
+
+
+def _open_archiving(options: Options, directory: DataDirectory, keyring: Keyring | None) -> "Archiving | None":
+    if not options.file.slice_archive_script:
+        return None
+    from server.storage.archiving import Archiving  # noqa: PLC0415  often unused
+
+    is_encrypted = keyring is not None and keyring.is_sealing
+    return Archiving.of(options, directory.path, is_encrypted=is_encrypted, fence=directory.fence)
 
 
 def _open_journal_keys(

@@ -8,12 +8,11 @@ import logging
 import secrets
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import raft.errors
 from raft.journal.files import open_journal
 from raft.journal.identity import JournalIdentity, read_identity
-from raft.journal.journal_repair import repair_identity, repair_journal
 from raft.journal.reader import read_journal
 from raft.journal.replay import ReplayedLog, Salvage
 from raft.journal.sealing import EntryCipher
@@ -27,8 +26,9 @@ from store.errors import CorruptionError
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 from store.lmdb.environment import StoreIdentity, read_store_identity
-from store.lmdb.salvage import Owner
-from store.lmdb.store_repair import NoSpaceError, repair_store
+
+if TYPE_CHECKING:
+    from store.lmdb.salvage import Owner
 
 logger = logging.getLogger(__name__)
 
@@ -68,6 +68,9 @@ class Repair:
             return
         if was_clustered:
             raise DataError(f'"{self._directory}" belongs to a clustered node: {REPLACE_ADVICE}')
+        from raft.journal.journal_repair import repair_identity  # noqa: PLC0415  seldom needed
+        from store.lmdb.store_repair import NoSpaceError, repair_store  # noqa: PLC0415  seldom needed
+
         owner = owner_of(self._directory / JOURNAL_DIRECTORY, is_clustered=False)
         try:
             self._applied = repair_store(store_directory, self._operator_key, owner=owner, fence=self._fence)
@@ -100,6 +103,8 @@ class Repair:
         Only the entries that the store lacks are needed. If there is no store, all are needed and none is dropped.
         """
         if self._applied is not None:
+            from raft.journal.journal_repair import repair_journal  # noqa: PLC0415  seldom needed
+
             repair_journal(journal_directory, *self._applied, cipher)
             self._rewind_journal(journal_directory, *self._applied, cipher)
 
@@ -132,8 +137,10 @@ class Repair:
             journal.files.write(group)
 
 
-def owner_of(journal: Path, *, is_clustered: bool) -> Owner | None:
+def owner_of(journal: Path, *, is_clustered: bool) -> "Owner | None":
     """Describe the node that owns `journal`, or return None if its identity is unreadable."""
+    from store.lmdb.salvage import Owner  # noqa: PLC0415  seldom needed
+
     with suppress(raft.errors.CorruptionError):
         found = read_identity(journal)
         if found is not None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import lmdb
 
@@ -15,7 +15,6 @@ from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError, StoreError
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb import layout, placement, records, stored
-from store.lmdb.archiver import Archiver
 from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
 from store.lmdb.environment import Environment, translate_errors
@@ -25,6 +24,9 @@ from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironm
 from store.lmdb.transaction import Patch, write, write_patch
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
+
+if TYPE_CHECKING:
+    from store.lmdb.archiver import Archiver
 
 logger = logging.getLogger(__name__)
 
@@ -170,7 +172,7 @@ class LmdbBackend(LmdbReader):
     write_error = ""  # writes are never retried, because a failed disk write stops the process
 
     def __init__(
-        self, environment: Environment, store_directory: Path | None, archiver: Archiver | None = None
+        self, environment: Environment, store_directory: Path | None, archiver: "Archiver | None" = None
     ) -> None:
         super().__init__(environment)
         self._store_directory = store_directory

@@ -14,7 +14,8 @@ from store.errors import CorruptionError, StoreError
 
 logger = logging.getLogger(__name__)
 
-_DAMAGE: Final = re.compile(
+# The patterns are compiled on first use, because every start imports this module.
+_DAMAGE: Final = (
     r"MDB_MAGIC not found|bad magic|not marked P_META|implausible page size|this engine expects|meta pages (dis|share)"
     r"|parity violation|committed meta|beyond (EOF|the end)|is truncated|out.of.(range|bounds|order)|overruns"
     r"|more than (once|one record)|stores mp_pgno|bad mp_lower|flag combination|flag bits|flags 0x|md_pad|md_depth"
@@ -23,7 +24,7 @@ _DAMAGE: Final = re.compile(
 )
 """Phrases of the findings that no intact file causes."""
 
-_MISCOUNT: Final = re.compile(
+_MISCOUNT: Final = (
     r"(freeDB|main\S*) DB: walked \d+ (branch pages|leaf pages|overflow pages|entries|depth), record says \d+"
     r"|(freeDB|main\S*) DB: (overflow page \d+ header mp|page \d+ node \d+ overflow op)_pages"
     r" \d+ != OVPAGES\(\d+\)=\d+"
@@ -31,8 +32,8 @@ _MISCOUNT: Final = re.compile(
 )
 """The findings about counts, which are damage unless spare pages in the free list explain all of them."""
 
-_OVERSIZED: Final = re.compile(r"freeDB DB: overflow page \d+ header mp_pages (\d+) != OVPAGES\(\d+\)=(\d+)")
-_UNCOUNTED: Final = re.compile(
+_OVERSIZED: Final = r"freeDB DB: overflow page \d+ header mp_pages (\d+) != OVPAGES\(\d+\)=(\d+)"
+_UNCOUNTED: Final = (
     r"freeDB DB: walked (\d+) overflow pages, record says (\d+)\n(\d+) page\(s\) are neither reachable .*"
 )
 
@@ -75,7 +76,7 @@ def _check(path: Path) -> None:
         return
     if _has_unknown_format(path):
         raise UnverifiedError(path, "it has an unknown LMDB data format")
-    if not any(map(_DAMAGE.search, problems)) and not all(map(_MISCOUNT.fullmatch, problems)):
+    if not any(map(re.compile(_DAMAGE).search, problems)) and not all(map(re.compile(_MISCOUNT).fullmatch, problems)):
         raise UnverifiedError(path, f"the verifier's findings are not recognised ({'; '.join(problems[:3])})")
     raise CorruptionError(str(path), "a store", f"{problems[0]} ({len(problems)} problems)")
 
@@ -109,9 +110,9 @@ def _has_only_spare_pages(problems: list[str]) -> bool:
 
     LMDB leaves such a record when it shortens one within a transaction. The file is intact if all counts agree.
     """
-    matches = [_OVERSIZED.fullmatch(text) for text in problems[:-2]]
+    matches = [re.fullmatch(_OVERSIZED, text) for text in problems[:-2]]
     spare = [int(found[1]) - int(found[2]) if found else 0 for found in matches]
-    counts = _UNCOUNTED.fullmatch("\n".join(problems[-2:]))
+    counts = re.fullmatch(_UNCOUNTED, "\n".join(problems[-2:]))
     if counts is None or min(spare, default=0) <= 0:
         return False
     return sum(spare) == int(counts[2]) - int(counts[1]) == int(counts[3])

@@ -1,6 +1,8 @@
 """Which nodes may start on damaged data and how often, and the advice that the others get."""
 
 import asyncio
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ from server.storage.opening import open_data
 from server.storage.repair_option import MARKER_FILE, REPEATED_TEXT
 from store.encryption.key_file import KEY_FILE
 from store.entries.operations import CreateChannel
+from tests.support.server_process import REPOSITORY
 from tests.unit.store.builders import SETUP, UNLIMITED, log_entry
 
 
@@ -117,3 +120,9 @@ def test_default_archive_slice_size_follows_reloaded_limits(start, tmp_path):
     assert data.archiving.archiver.bounds_of("foo").max_msgs == 25
     data.archiving.adopt_limits(options(tmp_path, limits=StoreLimits(max_msgs=40)))
     assert data.archiving.archiver.bounds_of("foo").max_msgs == 10
+
+
+def test_server_does_not_import_repair_or_archiving_in_advance():
+    script = "import sys, server.node.app; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", script], cwd=REPOSITORY, text=True).split()
+    assert not {"raft.journal.journal_repair", "store.lmdb.salvage", "store.lmdb.archiver"}.intersection(loaded)
