@@ -413,7 +413,7 @@ class State:
 
     def consumers_of(self, channel: Channel) -> list[Subscription | Group]:
         """Return the channel's queue groups, and its subscriptions that are not in one."""
-        plain = (one for one in map(self.subscriptions.__getitem__, channel.subscription_ids) if not one.group_id)
+        plain = [one for one in map(self.subscriptions.__getitem__, channel.subscription_ids) if not one.group_id]
         return [*map(self.groups.__getitem__, channel.group_ids), *plain]
 
     def epoch_of(self, name: str) -> int:

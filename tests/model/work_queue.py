@@ -27,6 +27,7 @@ class Queue(NamedTuple):
     last: int = 0
     mark: int = 0  # messages up to here are history, and later ones are jobs
     durables: frozenset = frozenset()
+    retired: frozenset = frozenset()  # (name, the last sequence when it stopped being a service)
 
 
 # ---- the rules
@@ -66,6 +67,14 @@ def remove_acked(queue):
     return queue._replace(first=max(queue.first, first_needed(queue)))
 
 
+def relist(queue, keep_for):
+    """A name that stops being a service keeps the jobs that its durables have."""
+    after = queue._replace(keep_for=keep_for)
+    retired = dict(queue.retired) | {one.name: queue.last for one in queue.durables if is_service(queue, one.name)}
+    kept = {(name, seq) for name, seq in retired.items() if seq >= queue.first and not is_service(after, name)}
+    return after._replace(retired=frozenset(kept))
+
+
 def subscribe(queue, name, client, start_after):
     """A new durable skips no job that waits for its name, or for a service that has yet to come."""
     same = [one for one in queue.durables if one.name == name]
@@ -80,13 +89,19 @@ def subscribe(queue, name, client, start_after):
 
 
 def unsubscribe(queue, one):
-    """The last durable of a service stays if it is listed or has unfinished jobs. Any other is deleted."""
-    stays = one.name in queue.keep_for or one.floor < queue.last
-    stays &= is_service(queue, one.name) and not any(other.name == one.name for other in queue.durables - {one})
+    """The last durable of a name stays if it is listed or has unfinished jobs. Any other is deleted."""
+    last_job = queue.last if is_service(queue, one.name) else dict(queue.retired).get(one.name, 0)
+    stays = is_last(queue, one) and (one.name in queue.keep_for or one.floor < last_job)
     return changed(queue, one, one._replace(state="unsubscribed")) if stays else delete(queue, one)
 
 
+def is_last(queue, one):
+    return not any(other.name == one.name for other in queue.durables - {one})
+
+
 def delete(queue, one):
+    if is_last(queue, one):
+        queue = queue._replace(retired=frozenset(item for item in queue.retired if item[0] != one.name))
     return changed(queue, one, None)
 
 
@@ -100,9 +115,11 @@ def changed(queue, old, new):
 class World(NamedTuple):
     queue: Queue
     owed: frozenset = frozenset()
-    """(name, sequence): the name has been a service ever since that publish, and has not finished it."""
+    """(name, sequence): the name was a service at that publish, and has not finished it."""
     settled: frozenset = frozenset()
     """The sequences that a durable has acknowledged, or that an operator has given up for one."""
+    served: frozenset = frozenset()
+    """(name, sequence): the message was stored while the name was a service, and it has had a durable ever since."""
 
 
 def services(queue):
@@ -120,14 +137,9 @@ def events(world):
         yield "publish", world._replace(queue=after, owed=world.owed | {(name, after.last) for name in services(queue)})
     yield "remove_acked", world._replace(queue=remove_acked(queue))
     for keep_for in LISTS:
-        after = queue._replace(keep_for=keep_for)
-        left = discarding(
-            world, [one for one in queue.durables if is_service(queue, one.name) and not is_service(after, one.name)]
-        )
-        yield (
-            f"keep_for {sorted(keep_for)}",
-            left._replace(queue=after, owed=frozenset(job for job in left.owed if job[0] in services(after))),
-        )
+        names = keep_for | {one.name for one in queue.durables}
+        owed = frozenset(job for job in world.owed if job[0] in names)
+        yield f"keep_for {sorted(keep_for)}", world._replace(queue=relist(queue, keep_for), owed=owed)
     for name, client in SUBSCRIBERS:
         if not any(one[:2] == (name, client) and one.state == "subscribed" for one in queue.durables):
             for word, start_after in (("new", queue.last), ("all", 0)):
@@ -143,12 +155,8 @@ def events(world):
         yield f"unsubscribe {who}", world._replace(queue=unsubscribe(queue, one))
         if one.floor < queue.last:
             job = one.name, one.floor + 1
-            yield (
-                f"ack {who}",
-                World(
-                    changed(queue, one, one._replace(floor=one.floor + 1)), world.owed - {job}, world.settled | {job[1]}
-                ),
-            )
+            after = changed(queue, one, one._replace(floor=one.floor + 1))
+            yield f"ack {who}", world._replace(queue=after, owed=world.owed - {job}, settled=world.settled | {job[1]})
 
 
 def broken_promises(before, event, world):
@@ -170,23 +178,34 @@ def broken_promises(before, event, world):
         one.state == "unsubscribed" and one.name == other.name for one in new.durables for other in new.durables - {one}
     ):
         yield "4. A service that unsubscribes and returns as another client, in either order, leaves no durable behind."
-    if (
-        event.startswith("unsubscribe")
-        and not is_service(old, event.split()[1].split("/")[0])
-        and len(new.durables) == len(old.durables)
-    ):
-        yield "5. A durable that keep_for omits is gone when it unsubscribes."
+    if event.startswith("unsubscribe") and len(new.durables) == len(old.durables):
+        (one,) = new.durables - old.durables
+        if not is_service(old, one.name) and (one.name, one.floor + 1) not in before.served:
+            yield "5. A durable that keep_for omits is gone when it unsubscribes, unless it has jobs from before that."
+
+
+def noting_services(world):
+    """Follows every event."""
+    queue = world.queue
+    names = {one.name for one in queue.durables}
+    served = {(name, seq) for name in names if is_service(queue, name) for seq in range(queue.first, queue.last + 1)}
+    return world._replace(served=frozenset(job for job in world.served | served if job[0] in names))
 
 
 def renumbered(world):
     """Numbers the stored messages from 1, which makes the states finite for any number of jobs."""
-    queue, gone = world.queue, world.queue.first - 1
+    queue = world.queue
+    gone = queue.first - 1
+    if not gone:
+        return world
+
+    def shifted(jobs):
+        return frozenset((name, seq - gone) for name, seq in jobs if seq > gone)
+
     durables = frozenset(one._replace(floor=one.floor - gone) for one in queue.durables)
-    owed, settled = (
-        frozenset((name, seq - gone) for name, seq in world.owed if seq > gone),
-        frozenset(seq - gone for seq in world.settled if seq > gone),
-    )
-    return World(Queue(queue.keep_for, 1, queue.last - gone, max(queue.mark - gone, 0), durables), owed, settled)
+    settled = frozenset(seq - gone for seq in world.settled if seq > gone)
+    queue = Queue(queue.keep_for, 1, queue.last - gone, max(queue.mark - gone, 0), durables, shifted(queue.retired))
+    return World(queue, shifted(world.owed), settled, shifted(world.served))
 
 
 def explore():
@@ -196,7 +215,7 @@ def explore():
     while waiting:
         before = waiting.popleft()
         for event, world in events(before):
-            world = world._replace(queue=marked(world.queue))
+            world = noting_services(world._replace(queue=marked(world.queue)))
             for promise in set(broken_promises(before, event, world)) - broken.keys():
                 steps, at = [event], before
                 while at is not None:

@@ -5,12 +5,15 @@ A *service* is a durable's name, whatever its client ID. With `keep_for`, only t
 
 1. The mark follows the slowest service. It never goes back, and does not move while the queue waits.
 2. A new durable starts no later than the others of its name or, if there are none and the queue waits, than the mark.
-3. An unsubscribe deletes a durable, unless it is a service's last one and is listed or has unfinished jobs.
+3. An unsubscribe deletes a durable, unless it is a service's last one and is listed or has unfinished jobs. A name
+   that has stopped being a service keeps the jobs that it had by then.
 
 The mark is brought up to date before each change of the durables or of `keep_for`, and precedes it in the log.
 """
 
 import logging
+import math
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -18,8 +21,16 @@ from typing import Final, NamedTuple
 from server.broker.channels import Channels
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.protection import recorded_fields
-from server.broker.queue_mark import QueueMark, digest
-from server.broker.retention.holds import Record, full_name, holds, oldest_hold, recorded_keep_for, recorded_mark
+from server.broker.queue_mark import UNSUBSCRIBED_MAX, QueueMark, digest
+from server.broker.retention.holds import (
+    Record,
+    ack_floor,
+    full_name,
+    holds,
+    oldest_hold,
+    recorded_keep_for,
+    recorded_mark,
+)
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.config.units import quote
 from store.entries.operations import SetExtensionState, Subscribe
@@ -70,11 +81,10 @@ def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[D
 
 def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_seq: int) -> bool:
     """Rule 3: return whether a durable that unsubscribes only goes offline."""
-    if not is_service(leaving.name, mark):
-        return False
+    last_job = last_seq if is_service(leaving.name, mark) else mark.retired_at(leaving.name)
     if namesakes:  # by rule 2 they get all its jobs, unless an earlier release created them
-        return leaving.floor < min(mark.unchecked_to, *(one.floor for one in namesakes))
-    return leaving.name in mark.keep_for or leaving.floor < last_seq
+        return leaving.floor < min(last_job, mark.unchecked_to, *(one.floor for one in namesakes))
+    return leaving.name in mark.keep_for or leaving.floor < min(last_job, last_seq)
 
 
 @dataclass(slots=True)
@@ -110,11 +120,14 @@ class WorkQueues:
             return
         mark = self._mark(live)
         if mark.keep_for != limits.keep_for or mark.keeps_for_all != limits.keeps_for_all:
-            durables = self._advance(live)
-            for name in sorted(set(mark.keep_for).difference(limits.keep_for, (one.name for one in durables))):
+            self._advance(live)
+            present = {full_name(one) for one in self._consumers(live) if self._latest(one) is not None}
+            services = sorted(name for name in present if is_service(name, mark))
+            for name in sorted(set(mark.keep_for).difference(limits.keep_for, present)):
                 self._log_given_up(live, name, mark.seq, "was removed from keep_for")
             mark.keep_for = limits.keep_for
             mark.keeps_for_all = limits.keeps_for_all
+            mark.retire((name for name in services if not is_service(name, mark)), live.seq)
             self._save(live)
         elif mark.is_unsaved:
             self._save(live)
@@ -148,9 +161,11 @@ class WorkQueues:
         mark = live.mark
         if mark is None or not mark.unsubscribed or not self.channels.limits_of(live.name).is_work_queue:
             return None
-        for one in self._durables(live, name):
-            if one.name == name and not isinstance(one.latest, Group) and mark.is_unsubscribed(one.latest.ack_inbox):
-                return one.latest
+        for one in self._consumers(live):
+            if one.durable_name == name and not isinstance(one, Group) and not one.queue_group:
+                latest = self._latest(one)
+                if isinstance(latest, AnySubscription) and mark.is_unsubscribed(latest.ack_inbox):
+                    return latest
         return None
 
     def release(self, subscription: AnySubscription, live: LiveChannel) -> bool:
@@ -160,14 +175,14 @@ class WorkQueues:
         if self.unapplied.has_other_members(subscription):
             return False
         mark = self._mark(live)
-        durables = self._advance(live, full_name(subscription))
+        durables = self._advance(live, *_identity(subscription))
         leaving = _find(durables, subscription)
         # The queue group "g" of the durable "d" does not share its jobs with a plain durable that is named "d:g".
         plain = [] if subscription.queue_group else [one for one in durables if one.client_id]
         namesakes = [one for one in plain if one.name == leaving.name and one is not leaving]
         is_deleted = not stays(leaving, namesakes, mark, live.seq)
         if is_deleted:
-            _note_deletion(mark, leaving)
+            _note_deletion(mark, leaving, durables)
             heir = min(namesakes, key=lambda one: one.floor, default=None)
             if heir is None:
                 self._log_given_up(live, leaving.name, leaving.floor, "has unsubscribed and is not in keep_for")
@@ -184,9 +199,9 @@ class WorkQueues:
         if live is None or not self.channels.limits_of(live.name).is_work_queue:
             return
         mark = self._mark(live)
-        durables = self._advance(live, full_name(record))
+        durables = self._advance(live, *_identity(record))
         if successor is None:
-            _note_deletion(mark, _find(durables, record))
+            _note_deletion(mark, _find(durables, record), durables)
         elif isinstance(record, Subscription) and mark.is_unsubscribed(record.ack_inbox):
             self._note_unsubscribed(live, successor.ack_inbox)
         self._save(live)
@@ -224,21 +239,20 @@ class WorkQueues:
                 names.add(record.durable_name)
         return mark
 
-    def _advance(self, live: LiveChannel, name: str = "") -> list[Durable]:
-        """Bring the mark up to date, and return the durables that matter for a decision about `name`."""
+    def _advance(self, live: LiveChannel, name: str = "", client_id: str = "") -> list[Durable]:
+        """Bring the mark up to date, and return the durables that matter for a decision about the given one."""
         mark = self._mark(live)
-        durables = self._durables(live, name)
+        durables = self._durables(live, name, client_id)
         mark.seq = advanced(mark, durables)
         return durables
 
     def _note_unsubscribed(self, live: LiveChannel, ack_inbox: str) -> None:
-        """Let any client resume a durable, and forget those that have been resumed or deleted."""
+        """Let any client resume a durable. Now and then, forget those that have been resumed or deleted."""
         mark = self._mark(live)
-        channel = self.state.channels_by_id.get(live.channel_id)
-        applied = [] if channel is None else [self.state.subscriptions[number] for number in channel.subscription_ids]
-        current = {digest(one.ack_inbox) for one in applied}
-        current.update(digest(one.ack_inbox) for one in self.unapplied.known_in(live.channel_id) if one is not None)
-        mark.unsubscribed = [one for one in mark.unsubscribed if one in current]
+        if len(mark.unsubscribed) % UNSUBSCRIBED_MAX == 0:
+            known = [*self._consumers(live), *self.unapplied.known_in(live.channel_id)]
+            current = {digest(one.ack_inbox) for one in known if isinstance(one, AnySubscription)}
+            mark.unsubscribed = [one for one in mark.unsubscribed if one in current]
         mark.unsubscribed.append(digest(ack_inbox))
 
     def _save(self, live: LiveChannel) -> None:
@@ -251,42 +265,78 @@ class WorkQueues:
             for key, value in changed.items():
                 batches.add(SetExtensionState(live.channel_id, key, value))
 
-    def _durables(self, live: LiveChannel, name: str) -> list[Durable]:
-        """Return the durables that have this name or a listed one, and enough others to apply the rules.
+    # ---- the durables
 
-        Further names change nothing once a service is known to exist and to hold the mark back.
-        """
-        mark = self._mark(live)
+    def _consumers(self, live: LiveChannel) -> list[Record | Subscribe]:
+        """Return the channel's consumers, the unapplied ones last."""
         channel = self.state.channels_by_id.get(live.channel_id)
         applied = [] if channel is None else self.state.consumers_of(channel)
-        candidates: list[Record | Subscribe] = [*applied, *self.unapplied.new_consumers(live.channel_id)]
-        wanted = {name, *mark.keep_for}
-        needs_others = not mark.keep_for or mark.keeps_for_all
+        self.channels.parser.charge(len(applied) // SEARCHED_PER_WORK)
+        return [*applied, *self.unapplied.new_consumers(live.channel_id)]
+
+    def _durables(self, live: LiveChannel, name: str, client_id: str) -> list[Durable]:
+        """Return the given durable if it exists, and enough others for the rules to decide as they would with all."""
+        mark = self._mark(live)
+        consumers = self._consumers(live)
+        wanted = {name, *mark.keep_for} - {""}
+        durable_names = wanted | {one.partition(":")[0] for one in wanted}
+        named = [one for one in consumers if one.durable_name in durable_names]
+        namesakes: defaultdict[str, list[Record | Subscribe]] = defaultdict(list)
         found: dict[tuple[str, str], Durable] = {}
-        for one in candidates:
-            if not (needs_others or full_name(one) in wanted):
+        for one in named:
+            if not (isinstance(one, Group) or one.queue_group or one.client_id == client_id):
+                namesakes[one.durable_name].append(one)
+            elif full_name(one) in wanted:
+                self._collect(live, [one], found)
+        for durable_name, same in namesakes.items():
+            self._collect(live, same, found, needs_sent=durable_name == name and not client_id)
+        if not mark.keep_for or mark.keeps_for_all:
+            self._collect(live, consumers, found, low_enough=mark.seq)
+        self.channels.parser.charge(len(found) // 4)
+        return list(found.values())
+
+    def _collect(
+        self,
+        live: LiveChannel,
+        consumers: Sequence[Record | Subscribe],
+        found: dict[tuple[str, str], Durable],
+        *,
+        low_enough: int = 0,
+        needs_sent: bool = False,
+    ) -> None:
+        """Add the slowest durable among `consumers` to `found`, and with `needs_sent` the one that has received most.
+
+        Describing a durable is expensive, so this skips those whose logged floor shows that they are not the slowest.
+        """
+        low_enough = max(low_enough, self._removed_to(live))
+        lowest = math.inf
+        sent_to = 0 if needs_sent else live.seq
+        for one in consumers:
+            logged_floor = one.last_sent if isinstance(one, Subscribe) else ack_floor(one)
+            if logged_floor >= lowest and (sent_to >= live.seq or self._sent_to(one, live) <= sent_to):
+                continue
+            latest = self._latest(one)
+            if latest is None:
                 continue
             key = _identity(one)
-            latest = None if key in found else self._latest(one)
-            if latest is not None:
-                durable = self._describe(one, latest, live)
-                found[key] = durable
-                # The unapplied ones come last, and none of them is certain.
-                if durable.floor <= mark.seq and (durable.is_certain or isinstance(one, Subscribe)):
-                    needs_others = False
-        self.channels.parser.charge(len(candidates) // SEARCHED_PER_WORK + len(found) // 4)
-        return list(found.values())
+            if key not in found:
+                found[key] = self._describe(one, latest, live)
+            sent_to = max(sent_to, found[key].sent_to)
+            if found[key].is_certain or isinstance(one, Subscribe):  # no certain one follows an unapplied one
+                lowest = min(lowest, found[key].floor)
+            if lowest <= low_enough and sent_to >= live.seq:
+                return
 
     def _describe(self, one: Record | Subscribe, latest: AnySubscription | Group, live: LiveChannel) -> Durable:
         if isinstance(one, Subscribe):
             floor = one.last_sent
-            sent_to = one.maybe_sent_to
             is_certain = False
         else:
             floor = self.flush_acks(one)
-            sent_to = max(self._sent_to(one, live), one.maybe_sent_to)
             is_certain = not isinstance(one, Group) or self.unapplied.lasts(one)
-        return Durable(*_identity(one), max(floor, self._removed_to(live)), sent_to, is_certain, latest)
+        return Durable(
+            *_identity(one), max(floor, self._removed_to(live)), self._sent_to(one, live), is_certain, latest
+        )
 
     def _latest(self, one: Record | Subscribe) -> AnySubscription | Group | None:
         """Return a durable's record or its unapplied subscribe. Return None if it is not durable or being deleted."""
@@ -297,10 +347,12 @@ class WorkQueues:
         latest = self.unapplied.durable((one.client_id, one.channel_id, one.durable_name))
         return latest if latest is not None and latest.subscription_id == one.subscription_id else None
 
-    def _sent_to(self, record: Record, live: LiveChannel) -> int:
-        if isinstance(record, Subscription) and record.is_online and self.unapplied.is_ending(record):
-            return live.seq  # its final progress is not applied yet
-        return self.last_sent(record)
+    def _sent_to(self, one: Record | Subscribe, live: LiveChannel) -> int:
+        if isinstance(one, Subscribe):
+            return one.maybe_sent_to
+        if isinstance(one, Subscription) and one.is_online and self.unapplied.is_ending(one):
+            return max(live.seq, one.maybe_sent_to)  # its final progress is not applied yet
+        return max(self.last_sent(one), one.maybe_sent_to)
 
     def _removed_to(self, live: LiveChannel) -> int:
         channel = self.state.channels_by_id.get(live.channel_id)
@@ -323,7 +375,9 @@ def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:
     return next(one for one in durables if (one.name, one.client_id) == key)
 
 
-def _note_deletion(mark: QueueMark, durable: Durable) -> None:
+def _note_deletion(mark: QueueMark, durable: Durable, durables: Sequence[Durable]) -> None:
+    if mark.retired and not any(one.name == durable.name and one is not durable for one in durables):
+        mark.retired.pop(digest(durable.name), None)
     mark.note_sent(durable.name, durable.sent_to)
     if is_service(durable.name, mark):
         mark.sent_to = max(mark.sent_to, durable.sent_to)

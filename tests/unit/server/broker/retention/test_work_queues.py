@@ -14,6 +14,7 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import Progress, SetDelays, SetExtensionState
 from store.machine.extension_state import VALUE_MAX_BYTES
 from tests.support.leader_harness import leading
+from tests.support.leader_steps import elect
 
 SERVICE = {"durable": "d", "start": pb.NewOnly}
 
@@ -181,12 +182,35 @@ def test_any_number_of_names_fits_into_the_store_and_stays_flagged():
     mark = QueueMark(seq=huge, sent_to=huge, unchecked_to=huge, checked_id=huge)
     for number in range(1, 200):
         mark.note_sent(f"name{number}", huge + number)
+        mark.retire([f"name{number}"], huge + number)
         mark.unsubscribed.append(digest(f"inbox{number}"))
     assert max(map(len, mark.encode().values())) <= VALUE_MAX_BYTES
     decoded = QueueMark.decode(mark.encode(), trusts_position=False)
+    assert all(decoded.retired_at(f"name{number}") >= huge + number for number in range(1, 200))
     assert all(
         decoded.last_job_sent(f"name{number}", to_any_service=False) >= huge + number for number in range(1, 200)
     )
+
+
+@pytest.mark.parametrize("listed", [(), ("d:old",)])
+def test_a_rolling_rename_keeps_the_jobs_that_the_new_workers_skipped(listed):
+    """B477: later jobs do not keep the old queue group."""
+    with leading(limits=limits(*listed, remove_acked=True)) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in.old", group="old", **SERVICE)
+        me.publish("foo", 2)
+        me.subscribe("foo", "in.new", group="new", **SERVICE)
+        renamed = limits("d:new", remove_acked=True)
+        leader.leadership.adopt_limits(renamed)
+        leader.loop.run()
+        me.publish("foo")
+        elect(leader, renamed)
+        me.end("unsub", "foo", "in.old")
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 3
+        me.ack(me.subscribe("foo", "in.again", group="old", **SERVICE), 1, 2)
+        me.end("unsub", "foo", "in.again")
+        assert [group.name for group in leader.store.state.groups.values()] == ["new"]
 
 
 def test_a_misspelled_name_and_the_jobs_that_are_given_up_are_logged(caplog):
@@ -284,6 +308,22 @@ def test_a_request_does_not_read_the_acks_of_every_other_service():
         me.subscribe("foo", "in", **SERVICE)
         me.end("unsub", "foo", "in")
         assert queues.flush_acks.call_count <= 3
+
+
+def test_a_request_finds_the_slowest_and_the_fastest_namesake_without_reading_the_acks_of_all():
+    """B473."""
+    with leading(limits=limits()) as leader:
+        clients = [leader.client(f"c{number}") for number in range(30)]
+        clients[0].publish("foo", 9)
+        durables = [one.subscribe("foo", one.client_id, max_in_flight=3, **SERVICE) for one in clients]
+        for number, client in enumerate(clients):
+            client.ack(durables[number], *{10: [1], 20: [1, 2, 3]}.get(number, [1, 2]))
+        leader.loop.move(2)
+        queues = leader.leadership.components.subscriptions.work_queues
+        with patch.object(queues, "flush_acks", wraps=queues.flush_acks) as flush_acks:
+            leader.client("new").subscribe("foo", "in", **SERVICE)
+        assert leader.seqs("in") == ["2r1", "3r1", "4r1", "5r1", "6r1", 7, 8, 9]
+        assert flush_acks.call_count == 3
 
 
 def test_subscription_ids_of_another_cluster_group_do_not_vouch_for_a_namesake(monkeypatch):
