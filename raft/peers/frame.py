@@ -115,6 +115,8 @@ class NodeInfo:
     release: str = ""
     settings_digest: int = 0
     """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
+    yields_settings: bool = False
+    """Whether a leader with other settings need not wait for this node to agree. Releases up to 0.8.0 never say so."""
     excluded_in_term: int = 0
     """The leader's term if it is telling the recipient that it is neither a member nor a learner, and otherwise 0."""
     space: SpaceLevel = SpaceLevel.OK

@@ -38,6 +38,8 @@ class Network:
     """Returns the number of a new link session. It must rise with every call and across restarts, as Unix time does."""
     settings_digest: Callable[[], int] = lambda: 0
     """Returns a hash of the settings that should be equal on all members. Hellos carry it, to reveal a mismatch."""
+    yields_settings: Callable[[], bool] = lambda: False
+    """Returns `NodeInfo.yields_settings`, which must change only together with the digest."""
     feature_level: int = 0
     accepts_level: Callable[[int], bool] = lambda _level: True
     """Returns whether a node that announces the given feature level may take part in the cluster.
@@ -84,6 +86,7 @@ class Peers:
         self._peers: tuple[str, ...] = ()
         self._peers_digest = 0
         self._settings_digest = network.settings_digest
+        self._yields_settings = network.yields_settings
         self._accepts_level = network.accepts_level
         self._info = NodeInfo(release=RELEASE, feature_level=network.feature_level)
         self._ignored: set[Member] = set()
@@ -151,6 +154,7 @@ class Peers:
             is_fresh=is_new,
             peers_digest=self._peers_digest,
             settings_digest=self._settings_digest(),
+            yields_settings=self._yields_settings(),
         )
         self._links.set_info(self._info)
         for member, info in self.peer_infos().items():
@@ -186,7 +190,7 @@ class Peers:
         """Send hellos if they are due or this node's settings have changed, and warn about unreachable members."""
         settings_digest = self._settings_digest()
         if settings_digest != self._info.settings_digest:
-            self._info = replace(self._info, settings_digest=settings_digest)
+            self._info = replace(self._info, settings_digest=settings_digest, yields_settings=self._yields_settings())
             self._links.set_info(self._info)
         self._links.tick()
         self._report_unreachable(self._clock())

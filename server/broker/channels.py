@@ -138,6 +138,9 @@ class Channels:
     """
     inherited: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The recorded settings of the work queues for which they keep more than this node's configuration (B478)."""
+    disputed: set[str] = field(default_factory=set)
+    """The names of the channels that stay unlimited, because they may be unrecorded work queues of another member."""
+    is_disputed: Callable[[], bool] = lambda: False
     awaits_confirmation: bool = False
     awaits_reload: bool = False
     """Whether a reload has superseded `rules`, so that `is_confirmed` does not refer to them."""
@@ -155,6 +158,8 @@ class Channels:
         self._next_id = self.state.next_channel_id
         for channel in tuple(self.state.channels.values()):
             self._inherit(channel)
+            if protection.is_unrecorded_and_unlimited(channel):
+                self.disputed.add(channel.name)
             live = LiveChannel(channel.name, channel.channel_id, channel.last_seq, channel.last_timestamp_ns)
             live.keep_from(channel.first_seq)
             self._remember(live)
@@ -171,6 +176,7 @@ class Channels:
 
     def clear_in_steps(self) -> Iterator[None]:
         """Empty the registry in steps after the leadership has ended. Results of proposals may still arrive."""
+        self.disputed.clear()
         for known in (self.inherited, self.by_name, self.by_folded_name, self._limits):
             yield from clear_in_steps(known)
 
@@ -192,7 +198,11 @@ class Channels:
 
     def configured_limits(self, name: str) -> EffectiveLimits:
         """Return the limits that a channel with this name has, or would be created with."""
-        return self._limits[name] if name in self.inherited else self._own_limits(name)
+        return self._limits[name] if self.is_overridden(name) else self._own_limits(name)
+
+    def is_overridden(self, name: str) -> bool:
+        """Return whether a channel keeps more messages than this node's configuration asks for (B478)."""
+        return name in self.inherited or name in self.disputed
 
     def _own_limits(self, name: str) -> EffectiveLimits:
         return EffectiveLimits(0, 0, 0, 0, 0) if self.is_outbox(name) else applicable_limits(self.rules, name)
@@ -385,6 +395,11 @@ class Channels:
     def _choose_limits(self, name: str) -> EffectiveLimits:
         """Return this node's limits, combined with the inherited ones unless those can be dropped now (B478)."""
         own = self._own_limits(name)
+        if name in self.disputed:
+            unlimited = protection.without_removing_limits(own)
+            if unlimited != own and (self.awaits_reload or self.is_disputed()):
+                return unlimited
+            self.disputed.remove(name)
         if name not in self.inherited:
             return own
         combined = protection.combine(own, self.inherited[name])
@@ -401,6 +416,7 @@ class Channels:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):
             known.pop(key, None)
         self.inherited.pop(name, None)
+        self.disputed.discard(name)
         self.parser.channel_changed(name)
 
     def created(self, creations: list[Creation], results: list[Result]) -> None:

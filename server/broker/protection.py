@@ -65,6 +65,20 @@ def earlier_settings(channel: Channel) -> EffectiveLimits | None:
     return EffectiveLimits(max_subs=0, **fields)
 
 
+def is_unrecorded_and_unlimited(channel: Channel) -> bool:
+    """Return whether the channel is stored like one with `refuse_when_full` whose leader could not record that."""
+    stored = channel.limits
+    ages = stored.by_leader
+    if ages is None or SETTINGS_KEY in channel.extension_state:
+        return False
+    return not (stored.max_msgs or stored.max_bytes or ages.max_age_ns or ages.max_inactivity_ns)
+
+
+@lru_cache
+def without_removing_limits(limits: EffectiveLimits) -> EffectiveLimits:
+    return limits if limits.refuse_when_full else replace(_unbounded(limits), max_age_ns=0, max_inactivity_ns=0)
+
+
 @lru_cache
 def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
     """Return settings that keep what either side keeps, and refuse a publish only if one side does.

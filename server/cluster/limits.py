@@ -51,6 +51,16 @@ def are_confirmed(own_digest: int, others: Sequence[int | None], *, was_reloaded
     return not unreachable or (was_reloaded and 1 + agreeing > unreachable)
 
 
+def are_disputed(own_digest: int, others: Sequence[NodeInfo | None]) -> bool:
+    """Return whether a running member may have a work queue that the leader's configuration lacks (B478).
+
+    Without a quorum, the leader cannot rule that out. A queue that a quorum has configured is therefore never missed.
+    """
+    running = [info for info in others if info is not None]
+    has_quorum = 2 * (len(running) + 1) > len(others) + 1
+    return not has_quorum or any(info.settings_digest != own_digest and not info.yields_settings for info in running)
+
+
 def limits_mismatch_warning(
     own_digest: int, members: Iterable[Member], peer_infos: Mapping[Member, NodeInfo]
 ) -> str | None:

@@ -10,13 +10,14 @@ from pathlib import Path
 from typing import Final, Unpack
 
 from raft.node import RaftNode
+from raft.peers.frame import NodeInfo
 from raft.peers.peers import Network
 from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap, announce_bootstrap
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.introductions import Introductions
-from server.cluster.limits import are_confirmed, digest_of, limits_mismatch_warning
+from server.cluster.limits import are_confirmed, are_disputed, digest_of, limits_mismatch_warning
 from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.step_down import StepDown
@@ -67,6 +68,7 @@ class ClusterNode:
         self._ping_subject = ping_subject
         self._last_session = 0
         self._limits_digest = 0
+        self._has_work_queues = True
         self.snapshots = Snapshots(data.store, data.directory, loop)
         self.link = RaftConnection(
             subjects=RaftSubjects(cluster_id, options.group),
@@ -96,6 +98,7 @@ class ClusterNode:
             carrier=self.link,
             new_session=self._new_session,
             settings_digest=lambda: self._limits_digest,
+            yields_settings=lambda: not self._has_work_queues,
             feature_level=FEATURE_LEVEL,
             accepts_level=self.level.accepts,
         )
@@ -103,14 +106,22 @@ class ClusterNode:
     def adopt_limits(self, limits: StoreLimits) -> None:
         """Announce a digest of `limits` to the other nodes, so that a new leader can warn if their limits differ."""
         self._limits_digest = digest_of(limits)
+        self._has_work_queues = limits.rules().has_work_queues()
 
     def are_limits_confirmed(self, *, was_reloaded: bool) -> bool:
-        assert self._node is not None
-        digests = {member.node_id: info.settings_digest for member, info in self._node.peer_infos().items()}
-        others = [digests.get(one) for one in self._node.statistics().members if one != self._data.node_id]
+        others = [None if info is None else info.settings_digest for info in self._other_members()]
         if not others and self._data.store.state.restored_ns and set(self._options.peers) - {self._data.node_id}:
             return was_reloaded  # a restored node is alone until its peers join, so nobody has agreed yet
         return are_confirmed(self._limits_digest, others, was_reloaded=was_reloaded)
+
+    def are_limits_disputed(self) -> bool:
+        return are_disputed(self._limits_digest, self._other_members())
+
+    def _other_members(self) -> list[NodeInfo | None]:
+        """Return what each other member announces, or None if it is unreachable."""
+        assert self._node is not None
+        infos = {member.node_id: info for member, info in self._node.peer_infos().items()}
+        return [infos.get(one) for one in self._node.statistics().members if one != self._data.node_id]
 
     async def connect(self) -> None:
         """Open the Raft connection. Raises NatsUnavailableError, or OptionError if NATS's max_payload is too small."""

@@ -109,7 +109,7 @@ class NodeMonitoringSource:
         return None if self.data is None or self.shutdown.is_stopping or self.shutdown.is_fatal else self.data.store
 
     def limits_of(self, name: str) -> EffectiveLimits:
-        if (broker := self._broker) is not None and name in broker.channels.inherited:
+        if (broker := self._broker) is not None and broker.channels.is_overridden(name):
             return broker.channels.limits_of(name)
         if self._rules is None or self._rules[0] is not self.options():  # a reload replaces the options
             self._rules = self.options(), self.options().limits.rules()

@@ -233,6 +233,7 @@ class RaftRole:
                     held=held,
                     missed=None if self._exchange is None else self._exchange.missed,
                     are_limits_confirmed=self._are_limits_confirmed,
+                    are_limits_disputed=lambda: self._cluster is not None and self._cluster.are_limits_disputed(),
                     is_clustered=self._cluster is not None,
                     lease=self.raft if ft_group is None else FtLease(self.raft, ft_group),
                     wall_ns=wall_ns,

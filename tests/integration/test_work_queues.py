@@ -352,7 +352,7 @@ async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(t
 
 
 async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
-    """B478: a plain channel follows the new leader, and a queue follows its reload, whatever `cluster_peers` lists."""
+    """B478: a plain channel follows the running nodes, and a queue follows a reload, whatever `cluster_peers` lists."""
     path = tmp_path / "stan.conf"
     options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT, "max_msgs: 0, max_bytes: 0")
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
@@ -369,11 +369,40 @@ async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
             configure(path, "", PATIENT, "max_msgs: 1")
             await reload(second)
             await admin(nodes.url, "cluster", "transfer", second.node_id, "--yes")
-            await wait_stored(second, "events", 1, last=3)
-            await reload(second)
-            assert (await client.publish("jobs", b"4")).error == FULL
             await reload(first)
+            await wait_stored(second, "events", 1, last=3)
+            assert (await client.publish("jobs", b"4")).error == FULL
+            await reload(second)
             await wait_stored(second, "jobs", 1, last=3)
+
+
+@pytest.mark.parametrize("is_queue", [True, False])
+async def test_only_a_member_with_a_work_queue_keeps_a_channel_unlimited(tmp_path: Path, is_queue: bool) -> None:
+    """B478: the queue cannot be recorded, because a node has been down since before it was configured."""
+    path = tmp_path / "stan.conf"
+    options = configure(path, "", PATIENT, "max_msgs: 1")
+    nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
+    for node in nodes.nodes.values():
+        node.monitoring_port = free_port()
+    with nodes:
+        async with Clients(nodes.url) as clients:
+            first = await all_follow(nodes, await clients.nats())
+            outdated, failed = nodes.followers()
+            failed.kill()
+            await wait_problem(first, "node_down")
+            settings = f"max_msgs: 3, {BOUNDED}" if is_queue else "max_msgs: 0, max_bytes: 0"
+            configure(path, f"jobs {{ {settings} }}", PATIENT)
+            await reload(first)
+            client = await clients.connect()
+            await publish_numbered(client, "jobs", 3)
+            await admin(nodes.url, "cluster", "transfer", outdated.node_id, "--yes")
+            if is_queue:
+                await wait_problem(outdated, "settings_inherited")
+                assert "feature level 4 is not in effect" in first.log
+                await wait_stored(outdated, "jobs", 3, last=3)
+                configure(path, "", PATIENT, "max_msgs: 1")
+                await reload(first)
+            await wait_stored(outdated, "jobs", 1, last=3)
 
 
 async def test_an_ft_server_without_remove_acked_keeps_the_history(tmp_path: Path) -> None:

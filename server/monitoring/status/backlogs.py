@@ -102,7 +102,9 @@ class BacklogSearch:
             if oldest <= channel.last_seq and rules.receives_dead_letters(name):
                 self._found(Backlog("dead_letters_waiting", name, channel.last_seq + 1 - oldest, oldest))
                 yield 2 * FINDING_US
-            if is_inherited := (registry := self._source.registry_of(name)) is not None and name in registry.inherited:
+            registry = self._source.registry_of(name)
+            is_inherited = registry is not None and registry.is_overridden(name)
+            if is_inherited:
                 self._found(Backlog("settings_inherited", name, channel.count, channel.first_seq))
             if (has_queues or is_inherited) and name not in state.arriving:
                 self._examine_work_queue(state, channel)

@@ -95,6 +95,7 @@ class NodeServices:
     """The client requests that arrived while the previous leader was handing over to this node."""
     limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
     """Ensures that each channel limit warning is logged once per process, across leaderships (O215)."""
+    are_limits_disputed: Callable[[], bool] = lambda: False
     are_limits_confirmed: Callable[[], bool] = lambda: True
     is_clustered: bool = False
     """True if other nodes share this cluster ID, in which case the duplicate server check is skipped (B146)."""
@@ -168,10 +169,12 @@ class Components:
 
     def await_confirmation(self) -> None:
         """Replace the inherited settings of work queues with this node's, once those are confirmed (B478)."""
-        if self.channels.awaits_confirmation and self.channels.is_confirmed():
-            self.channels.awaits_confirmation = False
+        channels = self.channels
+        is_settled = bool(channels.disputed) and not channels.is_disputed()
+        if is_settled or (channels.awaits_confirmation and channels.is_confirmed()):
+            channels.awaits_confirmation = False
             self.shell.schedule_in_slices(self._adopt_limits())
-        if self.channels.inherited or self.channels.group:  # a channel move can bring some
+        if channels.inherited or channels.disputed or channels.group:  # a channel move can bring some
             self.shell.call_later(CONFIRMATION_POLL_S, self.await_confirmation)
 
     def _flush_acks(self, record: Record) -> int:
@@ -207,6 +210,7 @@ class Components:
             refusal_log=self.refusal_log,
             group=options.cluster_group,
             is_confirmed=services.are_limits_confirmed,
+            is_disputed=services.are_limits_disputed,
         )
         work_queues = WorkQueues(state, self.channels, self.unapplied, self._flush_acks, self._last_sent)
         self.channels.before_recording = work_queues.adopt_settings

@@ -48,10 +48,11 @@ async def write_preamble(
     await batches.shell.run_in_slices(_divide(limit_changes, entries))
     if is_clustered and (warning := limits_replaced(limit_changes)) is not None:
         logger.warning("%s", warning)
-    if channels.inherited:
+    overridden = channels.disputed.union(channels.inherited)
+    if overridden:
         logger.warning(
             'keeping the earlier settings of channels, which this configuration weakens: channels=%d first="%s"',
-            len(channels.inherited), min(channels.inherited),
+            len(overridden), min(overridden),
         )  # fmt: skip
     for entry in entries:
         await _apply(batches, entry)

@@ -1,8 +1,12 @@
 """Detection of nodes whose limits differ from their new leader's."""
 
+from itertools import product
+
+import pytest
+
 from raft.membership import Member
 from raft.peers.frame import NodeInfo
-from server.cluster.limits import digest_of, limits_mismatch_warning
+from server.cluster.limits import are_disputed, digest_of, limits_mismatch_warning
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 
@@ -48,3 +52,17 @@ def test_members_with_other_limits_are_named():
         "Messages and channels expire according to the leader's max_age and max_inactivity"
     )
     assert '"a", "b"' in (limits_mismatch_warning(1, [B, A], peer_infos) or "")
+
+
+@pytest.mark.parametrize("size", range(1, 6))
+def test_a_queue_that_a_quorum_has_is_never_missed_and_nothing_else_makes_a_quorum_wait(size):
+    """B478: every combination of the other members' configurations, and of those that are running."""
+    same = NodeInfo(settings_digest=1)
+    queue = NodeInfo(settings_digest=2)
+    plain = NodeInfo(settings_digest=3, yields_settings=True)
+    for configured in product((same, queue, plain), repeat=size - 1):
+        for seen in product(*((info, None) for info in configured)):
+            if configured.count(queue) > size / 2 or queue in seen:
+                assert are_disputed(1, seen)
+            elif seen.count(None) < size / 2:
+                assert not are_disputed(1, seen)
