@@ -27,8 +27,7 @@ _WORD_END: Final = r"(?![^\s,;{}\[\]\"'#])"
 _PASTED: Final = re.compile(
     f"[\xa0\u2000-\u200f\u202f\u2060\u3000\ufeff\x1b\uff1a{_DOUBLE}{_SINGLE}{DASHES}]|```|^---", re.MULTILINE
 )
-_TOKENS: Final = re.compile(
-    rf"""
+_TOKENS: Final = rf"""
       (?P<plain> "(?:[^"\\\n]|\\.)*" | '[^'\n]*' | (?<![^\s,;{{}}\[\]\"'])(?:\#|//)[^\r\n]* )
     | {_WORD_START}[{_DOUBLE}](?P<double>[^{_DOUBLE}"\\\r\n]*)[{_DOUBLE}]
     | {_WORD_START}[{_SINGLE}](?P<single>[^{_SINGLE}'\r\n]*)[{_SINGLE}]
@@ -36,9 +35,8 @@ _TOKENS: Final = re.compile(
     | ^(?P<key>[ \t]*[A-Za-z_][\w.\-]*[ \t]*)\uff1a
     | \A\s*(?:```\w*|---)(?=[ \t]*\r?\n) | ^[ \t]*```(?=\s*\Z)
     | {_WORD_START}{_INVISIBLE} | {_INVISIBLE}{_WORD_END}
-    """,
-    re.VERBOSE | re.MULTILINE,
-)
+"""
+"""Compiled on first use, because that takes several milliseconds and few files need it."""
 
 _ODD: Final = re.compile(
     rf"""
@@ -60,7 +58,7 @@ _HOME: Final = re.compile(r"~[^/]*")
 
 def plain_text(text: str) -> str:
     """Return `text` with pasted characters replaced by their ASCII equivalents. The length does not change."""
-    return _TOKENS.sub(_plain, text) if _PASTED.search(text) else text
+    return re.sub(_TOKENS, _plain, text, flags=re.VERBOSE | re.MULTILINE) if _PASTED.search(text) else text
 
 
 def odd_character(text: str) -> str:
