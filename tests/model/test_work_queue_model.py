@@ -133,6 +133,7 @@ def check_walk(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_the_rules_keep_their_promises_in_every_state():
     count, broken = model.explore()
     assert broken == {}

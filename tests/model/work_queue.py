@@ -7,6 +7,7 @@ mirrors, moves and subscriptions that are not durable are left out.
 """
 
 from collections import deque
+from functools import cache
 from typing import NamedTuple
 
 LIMIT = 2
@@ -42,6 +43,7 @@ def is_waiting(queue):
     return not queue.durables or bool(queue.keep_for - {one.name for one in queue.durables})
 
 
+@cache
 def marked(queue):
     """Follows every event. The mark never goes back, and does not move while the queue waits."""
     if is_waiting(queue):
@@ -67,6 +69,7 @@ def remove_acked(queue):
     return queue._replace(first=max(queue.first, first_needed(queue)))
 
 
+@cache
 def relist(queue, keep_for):
     """A name that stops being a service keeps the jobs that its durables have."""
     after = queue._replace(keep_for=keep_for)
@@ -75,6 +78,7 @@ def relist(queue, keep_for):
     return after._replace(retired=frozenset(kept))
 
 
+@cache
 def subscribe(queue, name, client, start_after):
     """A new durable skips no job that waits for its name, or for a service that has yet to come."""
     same = [one for one in queue.durables if one.name == name]
@@ -212,17 +216,18 @@ def explore():
     """Returns the number of states, and a shortest sequence of events for each broken promise."""
     paths = {World(Queue(keep_for)): (None, f"keep_for {sorted(keep_for)}") for keep_for in LISTS}
     waiting, broken = deque(paths), {}
+    normalised = cache(lambda world: renumbered(noting_services(world)))
     while waiting:
         before = waiting.popleft()
         for event, world in events(before):
-            world = noting_services(world._replace(queue=marked(world.queue)))
+            world = world._replace(queue=marked(world.queue))
             for promise in set(broken_promises(before, event, world)) - broken.keys():
                 steps, at = [event], before
                 while at is not None:
                     at, step = paths[at]
                     steps.append(step)
                 broken[promise] = steps[::-1]
-            world = renumbered(world)
+            world = normalised(world)
             if world not in paths:
                 paths[world] = before, event
                 waiting.append(world)
