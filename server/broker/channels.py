@@ -173,6 +173,7 @@ class Channels:
         earlier = protection.earlier_settings(channel)
         if earlier is not None:
             self.inherited[channel.name] = earlier
+            self.disputed.discard(channel.name)  # a channel move can bring the record after an election
 
     def clear_in_steps(self) -> Iterator[None]:
         """Empty the registry in steps after the leadership has ended. Results of proposals may still arrive."""

@@ -7,6 +7,7 @@ from server.broker.channels import Channels
 from server.config.model import StoreLimits
 from server.config.work_queue_checks import KEEP_FOR_MAX_BYTES
 from server.protocol.responses import FULL_CHANNEL
+from store.entries.operations import SetExtensionState
 from tests.support.leader_harness import leading
 from tests.support.leader_steps import elect
 
@@ -50,6 +51,39 @@ def test_an_unconfirmed_reload_takes_effect_where_it_keeps_more():
             leader.loop.move(1)
             me.publish("foo", 2)
             assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (1, last_seq)
+
+
+def test_an_unlimited_channel_gets_the_new_limits_once_no_member_disputes_them():
+    """B478: that needs no confirmation."""
+    with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
+        leader.client().publish("foo", 3)
+        leader.are_limits_disputed = True
+        for _ in range(2):
+            elect(leader, OUTDATED)
+            assert leader.channel("foo").count == 3
+        leader.are_limits_disputed = False
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 0
+
+
+def test_a_disputed_channel_keeps_the_settings_that_its_move_brings():
+    """B478: the recipient's leader changes before the record arrives."""
+    with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
+        leader.client().publish("foo", 3)
+        leader.are_limits_disputed = True
+        elect(leader, OUTDATED)
+        channels = leader.leadership.components.channels
+        channels.close("foo")
+        record = protection.encode(QUEUE.rules().global_limits)
+        channels.batches.add(SetExtensionState(leader.channel("foo").channel_id, protection.SETTINGS_KEY, record))
+        leader.loop.run()
+        channels.open("foo")
+        leader.loop.run()
+        elect(leader, OUTDATED)
+        leader.are_limits_disputed = False
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 3
+        assert in_effect(leader).refuse_when_full
 
 
 def test_the_longest_settings_fit_into_the_log():
