@@ -4,6 +4,9 @@
 `expected.json` describes the workload: the stored sequences (`orders`: the last one, `odd`: sizes, `limited`: first and
 last), the sequences that the durable `billing` and the queue group `crew` acknowledged, and the messages that the queue
 members received first. The tests of the other archives describe their own workloads.
+
+Journal files consist mostly of preallocated zeros, which are slow to unpack. Most archives therefore store them as
+holes (`cp --sparse=always`, then `tar --sparse`). The encrypted ones and those of fd849eb keep the zeros.
 """
 
 import asyncio
