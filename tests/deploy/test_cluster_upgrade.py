@@ -34,7 +34,7 @@ from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
-from tests.support.releases import Release, former, levels
+from tests.support.releases import NEWEST, Release, former, levels
 from tests.support.server_process import SIGTERM_STATUS
 from tests.support.store_digest import digest
 from tests.support.three_nodes import PATIENT, ClusterNode, ThreeNodes, bad_lines
@@ -46,10 +46,10 @@ ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options
 
 OURS = Release(COMMIT)
 
-ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c19e3f": 6}
+ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c19e3f": 6, "fd849eb": 6}
 """The feature level of each earlier release that announces one."""
 
-REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0"}
+REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0", "fd849eb": "0.8.0"}
 """The version of each earlier release whose nodes send reports to each other."""
 
 
@@ -116,7 +116,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", "fd849eb"], indirect=True)  # a lower feature level, and the last release
+@pytest.mark.parametrize("former", ["1a748bf", NEWEST], indirect=True)  # a lower feature level, and the last release
 def test_rolling_upgrade_and_downgrade_lose_no_message(former: Release, tmp_path: Path) -> None:
     """O690, O693: order is preserved, and duplicates are marked as redelivered.
 

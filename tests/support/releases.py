@@ -25,7 +25,7 @@ class Release:
     host: Host | None = None
 
 
-@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f"])
+@pytest.fixture(scope="module", params=[*OLDER, NEWEST])
 def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """Provide an earlier release from the Git history of this checkout."""
     commit = request.param
