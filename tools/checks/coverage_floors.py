@@ -28,6 +28,9 @@ Tests that install a tracer of their own, such as `test_bounded_work.py`, would 
 
 QUICK_PYTEST: Final = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not slow")
 
+IN_PROCESS: Final = ("-k", "not (conformance and asyncio)")
+"""Deselects the conformance tests with the marker `asyncio`, because their server is a child process."""
+
 
 def measure(package: str, data_file: Path, *arguments: str) -> Coverage:
     """Run the package's tests under coverage.py. If one fails, print their output and exit."""
@@ -49,7 +52,7 @@ def main(packages: Sequence[str]) -> int:
     for package in packages or FLOORS:
         report = io.StringIO()
         with tempfile.TemporaryDirectory() as directory:
-            coverage = measure(package, Path(directory, "coverage"))
+            coverage = measure(package, Path(directory, "coverage"), *IN_PROCESS)
             percentages[package] = coverage.report(file=report, show_missing=True, skip_covered=True)
         if packages or percentages[package] < FLOORS[package]:
             print(report.getvalue())
