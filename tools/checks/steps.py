@@ -19,6 +19,7 @@ from typing import Final
 
 PROGRESS_S: Final = 10.0
 POLL_S: Final = 0.1
+NICENESS_MAX: Final = 19
 CORES: Final = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 MEMORY: Final = Path("/dev/shm")
 
@@ -34,6 +35,7 @@ class Step:
     command: Sequence[str]
     environment: Mapping[str, str] = field(default_factory=dict)
     slots: int = 1
+    """A step without slots runs at the lowest priority, so it must not depend on real time."""
     is_optional: bool = False
     """Whether status 2 means that this machine lacks a prerequisite. That is a failure only if CI is set."""
     needs: str = ""
@@ -47,6 +49,14 @@ class Step:
             return {}
         print(f"NOT RUN {self.name}: {self.needs} is not set", flush=True)
         return {self.name: "NOT RUN"}
+
+
+def lower_priority(session: int) -> None:
+    """Give a new session only the CPU time that other processes leave."""
+    with contextlib.suppress(OSError):
+        os.setpriority(os.PRIO_PGRP, session, NICENESS_MAX)
+        # With Linux's autogroups, the priority of a process counts only within its session.
+        Path(f"/proc/{session}/autogroup").write_text(str(NICENESS_MAX))
 
 
 class Run:
@@ -63,8 +73,11 @@ class Run:
             stdin=subprocess.DEVNULL,
             stdout=self._output,
             stderr=subprocess.STDOUT,
-            process_group=0,
+            process_group=0 if step.slots else None,
+            start_new_session=not step.slots,
         )
+        if not step.slots:
+            lower_priority(self.process.pid)
 
     def output(self) -> str:
         self._output.seek(0)
@@ -115,7 +128,7 @@ def run_steps(steps: Iterable[Step], slots: int) -> dict[str, str]:
             wait_until_used(slots - step.slots)
             running.append(Run(step))
             wait_until_used(slots - 1)  # so that the next step is drawn only when it can start
-        wait_until_used(0)
+        wait_until_used(-1)  # also for the steps without slots
     finally:
         for run in running:
             os.killpg(run.process.pid, signal.SIGINT)

@@ -55,6 +55,9 @@ PYTHON_LOOP: Final = (
 )
 """The tests that run again without the C modules. tests/fuzz/test_inner_loops.py compares the two loops directly."""
 
+SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds", "scenarios", "settings"))
+"""The longest tests that run entirely in virtual time."""
+
 
 def ignoring(paths: Sequence[str], below: str) -> list[str]:
     return [f"--ignore={path}" for path in paths if path.startswith(f"{below}/")]
@@ -87,27 +90,32 @@ def for_platform(name: str) -> list[str]:
 
 
 def remaining_steps() -> list[Step]:
-    """The second tier. A slot is about half a core, because most of these steps wait for much of their time."""
+    """The second tier. A slot is about half a core, because most of these steps wait for much of their time.
+
+    The steps without slots use the CPU time that is left while the steps after them build images and wait for clusters.
+    """
     workers = 2 * CORES + 1
     posix_only = "server/(admin/screen|nats/embedded/launcher).py"
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
+    patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
     return [
-        Step("tests", (*PYTEST, *slow, *ignoring(OWN_STEPS[1:], "tests")), slots=workers),
+        Step("tests", (*PYTEST, *slow, *ignoring((*OWN_STEPS[1:], *SIMULATION), "tests")), slots=workers),
         Step("coverage", (sys.executable, "tools/checks/coverage_floors.py")),
-        Step("windows", (*PYTHON, "mypy", *for_platform("win32"), "--exclude", posix_only)),
-        Step("macos", (*PYTHON, "mypy", *for_platform("darwin"))),
-        Step("docs", nox_session("docs")),
+        Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("workflows", nox_session("workflows"), is_optional=True),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
-        Step("sanitizers", nox_session("sanitizers")),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
         Step("original", ("tools/soak", "original"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
-        Step("images", ("tools/checks/containers", "--install"), is_optional=True),
+        Step("simulation", (*PYTEST, "-m", "slow", "-n", "2", *patient, *SIMULATION), slots=0),
+        Step("windows", (*PYTHON, "mypy", *for_platform("win32"), "--exclude", posix_only), slots=0),
+        Step("macos", (*PYTHON, "mypy", *for_platform("darwin")), slots=0),
+        Step("docs", nox_session("docs"), slots=0),
+        Step("sanitizers", nox_session("sanitizers"), slots=0),
         Step("containers", ("tools/checks/containers",), slots=4, is_optional=True),
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
-        Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
         Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
+        Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
         Step("versions", nox_session("versions"), slots=2, is_optional=True),
     ]
 
