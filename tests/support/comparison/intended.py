@@ -28,6 +28,7 @@ class Visit:
     worker: Worker
     settings: Settings
     received: frozenset[int]
+    held: frozenset[int]
 
     @property
     def is_service(self) -> bool:
@@ -49,8 +50,8 @@ def _visits(difference: Difference, outcome: Outcome) -> list[Visit]:
     saved = 0
     for index, step in enumerate(difference.steps):
         if step.action is Action.WORK:
-            received = outcome.steps[index][difference.channel].received
-            visits.append(Visit(step.workers[difference.channel], difference.settings_at(index), received))
+            seen = outcome.steps[index][difference.channel]
+            visits.append(Visit(step.workers[difference.channel], difference.settings_at(index), seen.received, seen.held))
         elif step.action in (Action.BACK_UP, *COPIES):
             saved = len(visits)
         elif step.action in REWINDS:
@@ -68,21 +69,41 @@ def _is_full_for(difference: Difference, name: str) -> bool:
     """Return whether the candidate's queue is full of messages that the durable `name` has not acknowledged."""
     settings = difference.settings
     held = difference.candidate.steps[difference.index][difference.channel].held
-    unfinished = [seq for seq in held if name not in _acked_by(difference, seq)]
-    return settings.refuse_when_full and len(unfinished) >= settings.max_msgs
+    acked: frozenset[int] = frozenset()
+    for visit in _visits(difference, difference.candidate):
+        if visit.worker.name == name:
+            acked = acked | visit.received if visit.worker.acks else acked - visit.received
+    return settings.refuse_when_full and len(held - acked) >= settings.max_msgs
+
+
+def _have_all_unsubscribed(difference: Difference) -> bool:
+    latest = {visit.worker.name: visit.worker for visit in _visits(difference, difference.candidate)}
+    return all(worker.unsubscribes for worker in latest.values())
 
 
 def _are_missing_finished(difference: Difference) -> bool:
     """Return whether a worker has acknowledged each missing message, and the settings allow its removal."""
+    return _may_remove(difference) and all(_acked_by(difference, seq) for seq in difference.missing)
+
+
+def _may_remove(difference: Difference) -> bool:
     settings = difference.settings
     held = difference.candidate.steps[difference.index][difference.channel].held
     needs_room = 0 < settings.max_msgs <= len(held)
-    may_remove = needs_room or (settings.remove_acked and not settings.min_age)
-    return may_remove and all(_acked_by(difference, seq) for seq in difference.missing)
+    return needs_room or (settings.remove_acked and not settings.min_age)
 
 
 def _waits_for_listed_name(difference: Difference) -> bool:
     return any(_is_full_for(difference, name) for name in difference.settings.keep_for)
+
+
+def _waits_for_formerly_listed_name(difference: Difference) -> bool:
+    """Its durable stayed when it unsubscribed, or its jobs wait for the next durable because there is none."""
+    visits = _visits(difference, difference.candidate)
+    names = {one.worker.name for one in visits if one.worker.unsubscribes and one.worker.name in one.settings.keep_for}
+    if _have_all_unsubscribed(difference):
+        names.update(name for index in range(difference.index) for name in difference.settings_at(index).keep_for)
+    return any(_is_full_for(difference, name) for name in names)
 
 
 def _waits_for_unsubscribed_service(difference: Difference) -> bool:
@@ -149,9 +170,11 @@ def _were_finished_before_new_name(difference: Difference) -> bool:
     for visit in _visits(difference, difference.candidate):
         if visit.worker.acks:
             acked |= visit.received
+        if not (visit.settings.is_work_queue or visit.worker.starts_at_first):
+            acked |= visit.held - visit.received  # what a durable skips on a plain channel is history too
         if listed - set(visit.settings.keep_for):
             finished |= acked
-    return difference.missing <= finished and _are_missing_finished(difference)
+    return difference.missing <= finished and _may_remove(difference)
 
 
 def _were_kept_for_unsubscribed_observer(difference: Difference) -> bool:
@@ -160,10 +183,10 @@ def _were_kept_for_unsubscribed_observer(difference: Difference) -> bool:
     return has_left and _are_missing_finished(difference)
 
 
-def _were_displaced_after_all_durables_left(difference: Difference) -> bool:
-    latest = {visit.worker.name: visit.worker for visit in _visits(difference, difference.candidate)}
-    have_left = all(worker.unsubscribes for worker in latest.values())
-    return have_left and difference.settings.refuse_when_full and _are_missing_finished(difference)
+def _were_removed_after_all_durables_left(difference: Difference) -> bool:
+    return (
+        _have_all_unsubscribed(difference) and difference.settings.is_work_queue and _are_missing_finished(difference)
+    )
 
 
 def _is_at_limit(difference: Difference) -> bool:
@@ -172,12 +195,26 @@ def _is_at_limit(difference: Difference) -> bool:
     return not difference.settings.refuse_when_full and 0 < difference.settings.max_msgs == len(held)
 
 
-def _follows_reload_with_member_down(difference: Difference) -> bool:
+def _was_reloaded_with_member_down(difference: Difference) -> bool:
     steps = difference.steps
     if difference.plan.topology is not Topology.CLUSTER or not is_node_down(steps):
         return False
-    was_reloaded = any(step.action is Action.RELOAD and is_node_down(steps[:index]) for index, step in enumerate(steps))
-    return was_reloaded and (_is_at_limit(difference) or _are_missing_finished(difference))
+    return any(step.action is Action.RELOAD and is_node_down(steps[:index]) for index, step in enumerate(steps))
+
+
+def _follows_reload_with_member_down(difference: Difference) -> bool:
+    return _was_reloaded_with_member_down(difference) and (
+        _is_at_limit(difference) or _are_missing_finished(difference)
+    )
+
+
+def _keeps_job_that_ignored_reload_lost(difference: Difference) -> bool:
+    """The release made room by removing a job that nobody had acknowledged, despite `refuse_when_full`."""
+    held = difference.candidate.steps[difference.index][difference.channel].held
+    removed = held - difference.release.steps[difference.index][difference.channel].held
+    is_full = difference.settings.refuse_when_full and len(held) >= difference.settings.max_msgs
+    has_lost = any(not _acked_by(difference, seq) for seq in removed)
+    return is_full and has_lost and _was_reloaded_with_member_down(difference)
 
 
 def _follows_first_limit(difference: Difference) -> bool:
@@ -188,6 +225,9 @@ def _follows_first_limit(difference: Difference) -> bool:
 CHANGES: Final = (
     Change(Kind.ACCEPTING, (0, 7), "keeps every job, even before they subscribe", _waits_for_listed_name),
     Change(
+        Kind.ACCEPTING, (0, 7), "Taking a name out of `keep_for` deletes no durable", _waits_for_formerly_listed_name
+    ),
+    Change(
         Kind.ACCEPTING,
         (0, 7),
         "a durable that unsubscribes with unfinished jobs goes offline",
@@ -196,7 +236,13 @@ CHANGES: Final = (
     Change(Kind.ACCEPTING, (0, 7), "a queue's earlier settings with its own", _refuses_under_earlier_settings),
     Change(Kind.ACCEPTING, (0, 7), "displaces acknowledged messages", _waits_for_replay_of_longer_history),
     Change(Kind.ACCEPTING, (0, 8), "every new durable gets the waiting jobs", _waits_for_jobs_given_to_new_durable),
-    Change(Kind.HOLDING, (0, 7), "displaces acknowledged messages", _were_displaced_after_all_durables_left),
+    Change(Kind.ACCEPTING, (0, 8), "A reload ends that while a member is down", _keeps_job_that_ignored_reload_lost),
+    Change(
+        Kind.HOLDING,
+        (0, 7),
+        "removes finished jobs even while it has no durable",
+        _were_removed_after_all_durables_left,
+    ),
     Change(
         Kind.HOLDING,
         (0, 8),
