@@ -5,10 +5,11 @@ stored only when durables or `keep_for` change. A mark that is too low is safe, 
 """
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import islice
 from typing import Final, Self
 
 MARK_KEY: Final = "queue.mark"
@@ -17,8 +18,8 @@ MARK_KEY: Final = "queue.mark"
 UNSUBSCRIBED_KEY: Final = "queue.unsubscribed"
 """The digests in `unsubscribed`, separated by spaces."""
 
-RETIRED_KEY: Final = "queue.retired"
-"""`retired` as a JSON object."""
+LAST_JOBS_KEY: Final = "queue.last_jobs"
+"""A JSON object with at most NAMES_MAX entries of `last_jobs`."""
 
 POSITION_KEY: Final = "queue.position"
 """`seq` and `sent_to` in decimal, for releases up to 0.8.0. They write the ack floor of any durable that they delete
@@ -48,8 +49,11 @@ class QueueMark:
     """The last sequence that was sent to a deleted durable, by the digest of its name."""
     unsubscribed: list[str] = field(default_factory=list)
     """The digests of the ack inboxes of the durables that any client may resume. A resume replaces the ack inbox."""
-    retired: dict[str, int] = field(default_factory=dict)
-    """The last job of each name that has stopped being a service and still has a durable, by the name's digest."""
+    last_jobs: dict[str, int] = field(default_factory=dict)
+    """By the digest of each durable's name that is not a service: the last sequence while it was one, or 0.
+
+    Losing an entry is safe, because a new leader then assumes that the name was a service until now.
+    """
     unchecked_to: int = 0
     """Up to this sequence, a durable that an earlier release created may have skipped jobs of another with its name."""
     checked_id: int = 0
@@ -76,7 +80,7 @@ class QueueMark:
         if trusts_position:
             mark.seq = max(mark.seq, position)
         mark.unsubscribed = values.get(UNSUBSCRIBED_KEY, b"").decode().split()
-        mark.retired = json.loads(values.get(RETIRED_KEY, b"{}"))
+        mark.last_jobs = json.loads(values.get(LAST_JOBS_KEY, b"{}"))
         mark.proposed = {key: values.get(key, default) for key, default in cls().encode().items()}
         return mark
 
@@ -86,7 +90,7 @@ class QueueMark:
                 [self.seq, self.unchecked_to, self.checked_id, self.epoch, self.sent_by_name]
             ).encode(),
             UNSUBSCRIBED_KEY: " ".join(self.unsubscribed[-UNSUBSCRIBED_MAX:]).encode(),
-            RETIRED_KEY: json.dumps(self.retired).encode() if self.retired else b"",
+            LAST_JOBS_KEY: json.dumps(dict(islice(self.last_jobs.items(), NAMES_MAX))).encode(),
             POSITION_KEY: b"%d %d" % (self.seq, self.sent_to),
         }
 
@@ -94,33 +98,18 @@ class QueueMark:
         return bool(self.unsubscribed) and digest(ack_inbox) in self.unsubscribed
 
     def note_sent(self, name: str, last_sent: int) -> None:
-        """Remember how far a deleted durable had received."""
+        """Remember how far a deleted durable had received. Beyond NAMES_MAX, the oldest entries count for all names."""
         key = digest(name)
         self.sent_by_name[key] = max(last_sent, self.sent_by_name.get(key, 0))
-        self.sent_by_name = _bounded({key: seq for key, seq in self.sent_by_name.items() if seq > self.seq})
-
-    def retire(self, names: Iterable[str], last_job: int) -> None:
-        self.retired = _bounded(self.retired | {digest(name): last_job for name in names})
-
-    def retired_at(self, name: str) -> int:
-        """Return the last job of a name that has stopped being a service, or 0."""
-        return _look_up(self.retired, name)
+        sent = {key: seq for key, seq in self.sent_by_name.items() if seq > self.seq}
+        while len(sent) > NAMES_MAX:
+            oldest = next(key for key in sent if key != _ANY_NAME)
+            sent[_ANY_NAME] = max(sent.pop(oldest), sent.get(_ANY_NAME, 0))
+        self.sent_by_name = sent
 
     def last_job_sent(self, name: str, *, to_any_service: bool) -> int:
         """Return the last job that a deleted durable with this name has received, or 0."""
-        sent = _look_up(self.sent_by_name, name)
+        sent = max(self.sent_by_name.get(digest(name), 0), self.sent_by_name.get(_ANY_NAME, 0))
         if to_any_service:
             sent = max(sent, self.sent_to)
         return sent if sent > self.seq else 0
-
-
-def _bounded(seqs: dict[str, int]) -> dict[str, int]:
-    """Reduce `seqs` to NAMES_MAX entries, by letting the oldest ones count for all names."""
-    while len(seqs) > NAMES_MAX:
-        oldest = next(key for key in seqs if key != _ANY_NAME)
-        seqs[_ANY_NAME] = max(seqs.pop(oldest), seqs.get(_ANY_NAME, 0))
-    return seqs
-
-
-def _look_up(seqs: Mapping[str, int], name: str) -> int:
-    return max(seqs.get(digest(name), 0), seqs.get(_ANY_NAME, 0))

@@ -158,7 +158,7 @@ def test_the_broker_follows_the_work_queue_model(seed, monkeypatch):
         (work_queues, "stays", lambda *_: True),
         (work_queues.WorkQueues, "unsubscribed", lambda *_: None),
         (work_queues.WorkQueues, "_save", lambda *_: None),
-        (work_queues.QueueMark, "retire", lambda *_: None),
+        (work_queues, "_update_last_jobs", lambda *_: None),
         (work_queues, "_note_deletion", lambda *_: None),
     ],
 )

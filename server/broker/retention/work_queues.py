@@ -81,7 +81,7 @@ def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[D
 
 def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_seq: int) -> bool:
     """Rule 3: return whether a durable that unsubscribes only goes offline."""
-    last_job = last_seq if is_service(leaving.name, mark) else mark.retired_at(leaving.name)
+    last_job = last_seq if is_service(leaving.name, mark) else mark.last_jobs.get(digest(leaving.name), last_seq)
     if namesakes:  # by rule 2 they get all its jobs, unless an earlier release created them
         return leaving.floor < min(last_job, mark.unchecked_to, *(one.floor for one in namesakes))
     return leaving.name in mark.keep_for or leaving.floor < min(last_job, last_seq)
@@ -121,13 +121,12 @@ class WorkQueues:
         mark = self._mark(live)
         if mark.keep_for != limits.keep_for or mark.keeps_for_all != limits.keeps_for_all:
             self._advance(live)
-            present = {full_name(one) for one in self._consumers(live) if self._latest(one) is not None}
-            services = sorted(name for name in present if is_service(name, mark))
+            present = self._names(live)
             for name in sorted(set(mark.keep_for).difference(limits.keep_for, present)):
                 self._log_given_up(live, name, mark.seq, "was removed from keep_for")
             mark.keep_for = limits.keep_for
             mark.keeps_for_all = limits.keeps_for_all
-            mark.retire((name for name in services if not is_service(name, mark)), live.seq)
+            _update_last_jobs(mark, present, live.seq)
             self._save(live)
         elif mark.is_unsaved:
             self._save(live)
@@ -147,6 +146,8 @@ class WorkQueues:
         awaited = sorted(set(mark.keep_for).difference(one.name for one in durables))
         if any(one.name == name and one.client_id for one in durables):
             mark.checked_id = subscription_id
+        if not (sent or is_service(name, mark)):
+            mark.last_jobs[digest(name)] = 0
         if awaited and not sent and name not in mark.keep_for:
             logger.warning(
                 'Durable %s is not in keep_for of channel "%s", which still waits for %s: is a name misspelled?',
@@ -228,6 +229,7 @@ class WorkQueues:
         if mark.epoch != epoch:  # a channel move renumbers the subscriptions
             mark.epoch = epoch
             mark.checked_id = 0
+        _update_last_jobs(mark, self._names(live), live.seq)
         names: set[str] = set()
         for number in sorted(channel.subscription_ids):
             record = self.state.subscriptions[number]
@@ -273,6 +275,9 @@ class WorkQueues:
         applied = [] if channel is None else self.state.consumers_of(channel)
         self.channels.parser.charge(len(applied) // SEARCHED_PER_WORK)
         return [*applied, *self.unapplied.new_consumers(live.channel_id)]
+
+    def _names(self, live: LiveChannel) -> set[str]:
+        return {full_name(one) for one in self._consumers(live) if self._latest(one) is not None}
 
     def _durables(self, live: LiveChannel, name: str, client_id: str) -> list[Durable]:
         """Return the given durable if it exists, and enough others for the rules to decide as they would with all."""
@@ -375,9 +380,14 @@ def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:
     return next(one for one in durables if (one.name, one.client_id) == key)
 
 
+def _update_last_jobs(mark: QueueMark, names: set[str], last_seq: int) -> None:
+    keys = [digest(name) for name in sorted(names) if not is_service(name, mark)]
+    mark.last_jobs = {key: mark.last_jobs.get(key, last_seq) for key in keys}
+
+
 def _note_deletion(mark: QueueMark, durable: Durable, durables: Sequence[Durable]) -> None:
-    if mark.retired and not any(one.name == durable.name and one is not durable for one in durables):
-        mark.retired.pop(digest(durable.name), None)
+    if not any(one.name == durable.name and one is not durable for one in durables):
+        mark.last_jobs.pop(digest(durable.name), None)
     mark.note_sent(durable.name, durable.sent_to)
     if is_service(durable.name, mark):
         mark.sent_to = max(mark.sent_to, durable.sent_to)

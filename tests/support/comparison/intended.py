@@ -51,7 +51,9 @@ def _visits(difference: Difference, outcome: Outcome) -> list[Visit]:
     for index, step in enumerate(difference.steps):
         if step.action is Action.WORK:
             seen = outcome.steps[index][difference.channel]
-            visits.append(Visit(step.workers[difference.channel], difference.settings_at(index), seen.received, seen.held))
+            visits.append(
+                Visit(step.workers[difference.channel], difference.settings_at(index), seen.received, seen.held)
+            )
         elif step.action in (Action.BACK_UP, *COPIES):
             saved = len(visits)
         elif step.action in REWINDS:

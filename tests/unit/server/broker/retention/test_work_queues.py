@@ -5,7 +5,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from server.broker.delivery.promises import Promise, Reason
-from server.broker.queue_mark import MARK_KEY, POSITION_KEY, QueueMark, digest
+from server.broker.queue_mark import LAST_JOBS_KEY, MARK_KEY, POSITION_KEY, QueueMark, digest
 from server.broker.requests.administration import Administration
 from server.broker.retention.work_queues import WorkQueues
 from server.broker.unapplied import Unapplied
@@ -182,19 +182,19 @@ def test_any_number_of_names_fits_into_the_store_and_stays_flagged():
     mark = QueueMark(seq=huge, sent_to=huge, unchecked_to=huge, checked_id=huge)
     for number in range(1, 200):
         mark.note_sent(f"name{number}", huge + number)
-        mark.retire([f"name{number}"], huge + number)
+        mark.last_jobs[digest(f"name{number}")] = huge
         mark.unsubscribed.append(digest(f"inbox{number}"))
     assert max(map(len, mark.encode().values())) <= VALUE_MAX_BYTES
     decoded = QueueMark.decode(mark.encode(), trusts_position=False)
-    assert all(decoded.retired_at(f"name{number}") >= huge + number for number in range(1, 200))
     assert all(
         decoded.last_job_sent(f"name{number}", to_any_service=False) >= huge + number for number in range(1, 200)
     )
 
 
+@pytest.mark.parametrize("is_recorded", [True, False])
 @pytest.mark.parametrize("listed", [(), ("d:old",)])
-def test_a_rolling_rename_keeps_the_jobs_that_the_new_workers_skipped(listed):
-    """B477: later jobs do not keep the old queue group."""
+def test_a_rolling_rename_keeps_the_jobs_that_the_new_workers_skipped(listed, is_recorded):
+    """B477: later jobs do not keep the old queue group. Release 0.8.0 and low feature levels record no rename."""
     with leading(limits=limits(*listed, remove_acked=True)) as leader:
         me = leader.client()
         me.subscribe("foo", "in.old", group="old", **SERVICE)
@@ -203,8 +203,10 @@ def test_a_rolling_rename_keeps_the_jobs_that_the_new_workers_skipped(listed):
         renamed = limits("d:new", remove_acked=True)
         leader.leadership.adopt_limits(renamed)
         leader.loop.run()
-        me.publish("foo")
+        if not is_recorded:
+            propose(leader, SetExtensionState(leader.channel("foo").channel_id, LAST_JOBS_KEY, b""))
         elect(leader, renamed)
+        me.publish("foo")
         me.end("unsub", "foo", "in.old")
         leader.loop.move(3)
         assert leader.channel("foo").count == 3
