@@ -85,7 +85,10 @@ REFUSALS: Final = {
 """For each kind of refused write, the words that describe the attempt, and the advice to the operator."""
 
 HOLDERS: Final = {
-    "offline": ("an offline consumer", "Start the consumer. If it is abandoned and not in `keep_for`, remove it"),
+    "offline": (
+        "an offline consumer",
+        "Start the consumer. To discard its jobs, leave it out of `keep_for` and remove it",
+    ),
     "online": ("an online consumer", "Fix the consumer or speed it up, or raise the limit"),
     "awaited": (
         "a durable that has yet to subscribe",
@@ -98,7 +101,8 @@ HOLDERS: Final = {
 """For each thing that can hold a work queue back, its description and the advice."""
 
 ABSENCES: Final = {
-    "unsubscribed": "Start the consumer, with any client ID. If it is abandoned and not in `keep_for`, remove it",
+    "unsubscribed": "Start the consumer, with any client ID. To discard its jobs, leave it out of `keep_for` and "
+    "remove it",
     "closed": "Only that client ID can resume it. If the ID will not return, subscribe with the same durable name "
     "and a new ID to get its jobs, and then remove it",
     "replaced": "Another client has a durable with this name, and gets its jobs. Unless this client ID will return, "
