@@ -101,10 +101,9 @@ def _waits_for_listed_name(difference: Difference) -> bool:
 
 def _waits_for_formerly_listed_name(difference: Difference) -> bool:
     """Its durable stayed when it unsubscribed, or its jobs wait for the next durable because there is none."""
-    visits = _visits(difference, difference.candidate)
-    names = {one.worker.name for one in visits if one.worker.unsubscribes and one.worker.name in one.settings.keep_for}
-    if _have_all_unsubscribed(difference):
-        names.update(name for index in range(difference.index) for name in difference.settings_at(index).keep_for)
+    names = {name for index in range(difference.index) for name in difference.settings_at(index).keep_for}
+    if not _have_all_unsubscribed(difference):
+        names &= {visit.worker.name for visit in _visits(difference, difference.candidate) if visit.worker.unsubscribes}
     return any(_is_full_for(difference, name) for name in names)
 
 
