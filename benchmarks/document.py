@@ -33,7 +33,7 @@ README: Final = """## Speed
 
 Ordinary stan.go programs ran against this server and the original, **both with their default options**, on {cores}
 cores that the servers shared with the clients. On three nodes, only this server fsyncs a message before it acknowledges
-it. The original does so with `--cluster_sync`.
+it. The original does so with `--cluster_sync`. Compare only within a row, as rows can come from different machines.
 
 {table}
 
