@@ -75,6 +75,8 @@ def _is_full_for(difference: Difference, name: str) -> bool:
     for visit in _visits(difference, difference.candidate):
         if visit.worker.name == name:
             acked = acked | visit.received if visit.worker.acks else acked - visit.received
+            if visit.worker.unsubscribes and not visit.settings.is_work_queue:
+                acked = frozenset()  # a plain channel forgets the acks of a deleted durable
     return settings.refuse_when_full and len(held - acked) >= settings.max_msgs
 
 
