@@ -50,7 +50,7 @@ class QueueMark:
     unsubscribed: list[str] = field(default_factory=list)
     """The digests of the ack inboxes of the durables that any client may resume. A resume replaces the ack inbox."""
     last_jobs: dict[str, int] = field(default_factory=dict)
-    """By the digest of each durable's name that is not a service: the last sequence while it was one, or 0.
+    """The last sequence at which each unlisted durable's name was a service, or 0, by the digest of the name.
 
     Losing an entry is safe, because a new leader then assumes that the name was a service until now.
     """
