@@ -30,19 +30,13 @@ STATIC: Final = (
 OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines")
 """The directories without quick tests."""
 
-UNDER_COVERAGE: Final = ("tests/unit/server/broker", "tests/unit/server/extensions")
-"""The quick tier leaves these to the step `coverage`, which runs them anyway. Conformance tests cover the broker."""
+UNDER_COVERAGE: Final = tuple(f"tests/unit/{name}" for name in ("raft", "store", "server/broker", "server/extensions"))
+"""The quick tier leaves these to the step `coverage`, which runs them anyway. Its other tests run through that code."""
 
-QUICK_GROUPS: Final = (
-    "tests/unit/server",
-    "tests/conformance",
-    "tests",
-    "tests/unit/store",
-    "tests/unit/server/monitoring",
-    "tests/unit/raft",
-    "tests/simulation",
-    "tests/unit/server/config",
-)
+LATER_UNITS: Final = ("tests/unit/server/monitoring", "tests/unit/server/config")
+"""The quick tier has no time for these, and leaves them to the step `units`."""
+
+QUICK_GROUPS: Final = ("tests/unit/server", "tests/conformance", "tests", "tests/simulation")
 """Each runs in one process, without the groups below it. Those that take longest come first.
 
 Unlike xdist's workers, these processes collect only their own tests.
@@ -69,10 +63,11 @@ def quick_steps(scratch: Path) -> list[Step]:
     for name in BASIC_PROGRAMS.split():
         (programs / name).symlink_to(shutil.which(name) or name)
     environment = {"PATH": os.pathsep.join((str(Path(sys.executable).parent), str(programs)))}
+    elsewhere = (*QUICK_GROUPS, *OWN_STEPS, *UNDER_COVERAGE, *LATER_UNITS)
     tests = [
         Step(
             "other tests" if path == "tests" else path,
-            (*PYTEST, "-m", "not slow", path, *ignoring((*QUICK_GROUPS, *OWN_STEPS, *UNDER_COVERAGE), path)),
+            (*PYTEST, "-m", "not slow", path, *ignoring(elsewhere, path)),
             environment,
         )
         for path in QUICK_GROUPS
@@ -103,6 +98,7 @@ def remaining_steps() -> list[Step]:
         Step("coverage", (sys.executable, "tools/checks/coverage_floors.py")),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("workflows", nox_session("workflows"), is_optional=True),
+        Step("units", (*PYTEST, "-m", "not slow", *LATER_UNITS)),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
