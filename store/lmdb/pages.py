@@ -10,13 +10,14 @@ import mmap
 import os
 import struct
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from io import FileIO
 from itertools import pairwise
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from store.errors import CorruptionError, StoreError
-from store.files.system import set_direct
+from store.files.system import open_file, set_direct
 
 FREE_LIST: Final = b""
 """The name by which this module refers to LMDB's tree of free pages."""
@@ -45,7 +46,7 @@ _OVERFLOW: Final = 4
 _META_PAGE: Final = 8
 _DATA_IN_OVERFLOW: Final = 1
 _DATABASE: Final = 2
-_DEPTH_MAX: Final = 32
+DEPTH_MAX: Final = 32
 _READ_MAX_BYTES: Final = 128 * 1024
 
 
@@ -66,6 +67,50 @@ class Commit(NamedTuple):
     main: bytes
     last_page: int
     page_bytes: int
+
+
+class TreePage:
+    """A branch or a leaf, whose items are decoded on demand. Raises CorruptionError or struct.error."""
+
+    __slots__ = ("_data", "_used_bytes", "is_leaf", "offsets")
+
+    def __init__(self, data: bytes, page: int, path: str) -> None:
+        number, kind, lower, upper = _HEADER.unpack_from(data)
+        if number != page or kind not in (_BRANCH, _LEAF) or not _HEADER.size < lower <= upper or lower % 2:
+            raise CorruptionError(f"{path}, page {page}", "a branch or a leaf", "other data")
+        self.is_leaf: bool = kind == _LEAF
+        self.offsets = memoryview(data)[_HEADER.size : lower].cast("H")
+        self._data = data
+        self._used_bytes = len(data) - upper
+
+    def offsets_from(self, key: bytes) -> Sequence[int]:
+        """Return the offsets of the items from the last one at or before `key`. All keys must have its length."""
+        data, begin, end = self._data, _NODE.size, _NODE.size + len(key)
+        return self.offsets[bisect_right(self.offsets, key, 1, key=lambda at: data[at + begin : at + end]) - 1 :]
+
+    def node(self, offset: int) -> Node:
+        data = self._data
+        size, flags, key_bytes = _NODE.unpack_from(data, offset)
+        end = offset + _NODE.size + key_bytes
+        key = data[end - key_bytes : end]
+        if not self.is_leaf:
+            return Node(key, flags << 32 | size, 0, b"")
+        if flags == _DATA_IN_OVERFLOW:
+            return Node(key, _NUMBER.unpack_from(data, end)[0], size, b"")
+        return Node(key, 0, size, data[end : end + size] if flags in (0, _DATABASE) else b"")
+
+    def checked_nodes(self, *, is_free_list: bool) -> list[Node]:
+        """Return all items, or an empty list unless they are ordered and fill the used space."""
+        nodes = list(map(self.node, self.offsets))
+        pointer_bytes = _NUMBER.size if self.is_leaf else 0
+        sizes = [_NODE.size + len(node.key) + (pointer_bytes if node.page else len(node.data)) for node in nodes]
+        if is_free_list:  # those keys are little-endian numbers
+            nodes = [Node(key[::-1], page, size, data) for key, page, size, data in nodes]
+        if not self.is_leaf:  # LMDB ignores the first key
+            nodes[0] = nodes[0]._replace(key=b"")
+        # LMDB leaves no space between records, so the sum reveals any that have vanished from the page's index.
+        is_filled = sum([size + size % 2 for size in sizes]) == self._used_bytes
+        return nodes if is_filled and all(one.key < two.key for one, two in pairwise(nodes)) else []
 
 
 class PageFile:
@@ -90,7 +135,7 @@ class PageFile:
             return node.data
         parts = self._overflow_parts(node.page, node.size)
         first = next(parts)
-        if _overflow_length(node.page, first) != self.pages_for(node.size):
+        if overflow_pages(node.page, first) != self.pages_for(node.size):
             raise self._damaged(node.page, f"the start of a value of {node.size} bytes")
         return b"".join([first, *parts])[_HEADER.size :]
 
@@ -101,7 +146,7 @@ class PageFile:
     def overflow_length(self, page: int) -> int:
         """Return the number of pages of the value that begins in `page`, or 0 if none does or the page is damaged."""
         try:
-            return _overflow_length(page, self.read(page, _HEADER.size))
+            return overflow_pages(page, self.read(page, _HEADER.size))
         except CorruptionError:
             return 0
 
@@ -122,29 +167,11 @@ class PageFile:
 
     def parse(self, page: int, *, is_free_list: bool) -> tuple[bool, list[Node]]:
         """Return whether a page of a tree is a leaf, and its items."""
-        data = self.read(page, self.page_bytes)
-        number, kind, lower, upper = _HEADER.unpack_from(data)
-        if number != page or kind not in (_BRANCH, _LEAF) or not _HEADER.size < lower <= upper:
-            raise self._damaged(page, "a branch or a leaf")
-        nodes: list[Node] = []
-        used = 0
-        for (offset,) in struct.iter_unpack("=H", data[_HEADER.size : lower]):
-            size, flags, key_bytes = _NODE.unpack_from(data, offset)
-            end = offset + _NODE.size + key_bytes
-            key = data[end - key_bytes : end][:: -1 if is_free_list else 1]  # those keys are little-endian numbers
-            if kind == _BRANCH:
-                nodes.append(Node(key if nodes else b"", flags << 32 | size, 0, b""))  # LMDB ignores the first key
-            elif flags == _DATA_IN_OVERFLOW:
-                nodes.append(Node(key, _NUMBER.unpack_from(data, end)[0], size, b""))
-                end += _NUMBER.size
-            elif flags in (0, _DATABASE):
-                nodes.append(Node(key, 0, size, data[end : end + size]))
-                end += size
-            used += end + end % 2 - offset
-        # LMDB leaves no space between records, so the sum reveals any that have vanished from the page's index.
-        if used != len(data) - upper or not nodes or any(one.key >= two.key for one, two in pairwise(nodes)):
+        found = TreePage(self.read(page, self.page_bytes), page, self.path)
+        nodes = found.checked_nodes(is_free_list=is_free_list)
+        if not nodes:
             raise self._damaged(page, "ordered records that fill the used space")
-        return kind == _LEAF, nodes
+        return found.is_leaf, nodes
 
     def read(self, page: int, size: int) -> bytes:
         offset = page * self.page_bytes
@@ -180,9 +207,9 @@ class Pages(PageFile):
         newest = max(map(self.commit, range(META_PAGES)))
         if newest.transaction_id < transaction_id:
             raise CorruptionError(path, f"commit {transaction_id}", f"commit {newest.transaction_id}")
-        databases = self._walk(_root(newest.main), b"", is_free_list=False)
-        self._roots = {node.key: _root(node.data) for node in databases}
-        self._roots[FREE_LIST] = _root(newest.free_list)
+        databases = self._walk(root_of(newest.main), b"", is_free_list=False)
+        self._roots = {node.key: root_of(node.data) for node in databases}
+        self._roots[FREE_LIST] = root_of(newest.free_list)
 
     def nodes(self, name: bytes, start: bytes) -> Iterator[Node]:
         """Yield the records of a database in order, from the last one at or before `start` in that key's page."""
@@ -198,7 +225,7 @@ class Pages(PageFile):
         if page not in self._parsed:
             self._parsed[page] = self.parse(page, is_free_list=is_free_list)
         is_leaf, nodes = self._parsed[page]
-        if depth > _DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
+        if depth > DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
             raise self._damaged(page, "keys within the range of its parent")
         for at in range(max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0), len(nodes)):
             if is_leaf:
@@ -208,10 +235,17 @@ class Pages(PageFile):
                 yield from self._walk(nodes[at].page, start, *bounds, depth + 1, is_free_list=is_free_list)
 
 
-def _root(record: bytes) -> int:
+def root_of(record: bytes) -> int:
     return int(DATABASE_RECORD.unpack(record)[-1])
 
 
-def _overflow_length(page: int, data: bytes) -> int:
+def overflow_pages(page: int, data: bytes) -> int:
+    """Return the number of pages of the value that begins in `page`, which starts with `data`, or 0 if none does."""
     number, flags, low, high = _HEADER.unpack_from(data)
     return int(high << 16 | low) if (number, flags) == (page, _OVERFLOW) else 0
+
+
+def has_known_layout(path: Path) -> bool:
+    """Return whether this module can read the data file at `path`. Raises OSError."""
+    with FileIO(open_file(path, os.O_RDONLY)) as file:
+        return file.read(_HEADER.size + 8)[_HEADER.size :] == struct.pack("=II", _MAGIC, 1)

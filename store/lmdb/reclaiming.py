@@ -1,8 +1,7 @@
 """Punches holes where the data file has free pages, so that compaction can run on a nearly full disk (O541).
 
 LMDB keeps a B-tree that maps the ID of each transaction to the pages that it freed. The binding does not expose that
-tree, so this module reads it from the file. It supports data format 1 of LMDB 0.9 on 64-bit machines, and releases
-nothing from a file of another format.
+tree, so this module reads it with `store.lmdb.pages`, and releases nothing from a file of another format.
 
 A page is *released* (replaced by a hole) only if the next write transaction could overwrite it (`mdb_page_alloc`). That
 is, it was freed before the last commit and before every open read transaction began. Neither a reader nor crash
@@ -19,6 +18,7 @@ import os
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from io import FileIO
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -34,7 +34,8 @@ from store.files.system import (
     sync_file_system,
     write_at,
 )
-from store.lmdb.environment import Environment
+from store.lmdb.environment import Environment, translate_errors
+from store.lmdb.pages import FREE_LIST, HEADER_BYTES, META_PAGES, NO_PAGE, Pages, has_known_layout, overflow_pages
 
 REWRITE_STEP_BYTES: Final = 4 * 1024 * 1024
 """Bytes of data around the holes that are written again in one step, which ends with an fsync."""
@@ -48,21 +49,7 @@ RELEASED_MIN_BYTES: Final = 1024 * 1024
 STEP_PAGES: Final = 8192
 """Number of pages examined per step. Steps are bounded because the file system locks the file while it frees pages."""
 
-_PAGE_HEADER: Final = struct.Struct("=Q2xHH2x")
-"""LMDB page header: page number, flags, and the end of the node offsets that follow the header."""
-
-_META: Final = struct.Struct("=II56xQ56xQ")
-"""LMDB meta page: magic number, data format, root page of the tree of free pages, and transaction ID."""
-
-_NODE: Final = struct.Struct("=IHH")
-"""LMDB node header: data size, flags and key size. In a branch page, the first two hold the child's page number."""
-
 _NUMBER: Final = struct.Struct("=Q")
-_KNOWN_FORMAT: Final = (0xBEEFC0DE, 1)
-_NO_PAGE: Final = 2**64 - 1
-_META_PAGES: Final = 2
-_BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
-_DATA_IN_OVERFLOW: Final = 1
 
 
 class Reclaiming:
@@ -140,7 +127,7 @@ class FreePages:
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
-        self._end = _NO_PAGE
+        self._end = NO_PAGE
         """Lowest page number examined so far. The search for free pages runs backwards from the end of the file."""
         self._has_begun = False
 
@@ -158,74 +145,47 @@ class FreePages:
         handle, path = self._environment.handle, self._environment.data_path
         info, page_bytes = handle.info(), handle.stat()["psize"]
         end = min(self._end, info["last_pgno"] + 1)
-        self._end = max(end - STEP_PAGES, _META_PAGES)
+        self._end = max(end - STEP_PAGES, META_PAGES)
         oldest_id = min([info["last_txnid"], *_reader_ids(handle.readers())])
-        descriptor = open_file(Path(path), os.O_RDWR)
-        try:
-            self._environment.fence.hold(descriptor)
-            with mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ) as file:
-                pages = _Tree(file, page_bytes, path).pages(info["last_txnid"], oldest_id, range(self._end, end))
+        if not has_known_layout(Path(path)):
+            return False
+        with translate_errors(path), FileIO(open_file(Path(path), os.O_RDWR), "r+") as file:
+            self._environment.fence.hold(file.fileno())
+            with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
+                pages = Pages(file, path, page_bytes, info["last_txnid"])
+                free = sorted(_free_pages(pages, mapped, oldest_id, range(self._end, end)))
             is_supported = all(
-                punch_hole(descriptor, at * page_bytes, count * page_bytes) for at, count in _runs(pages)
+                punch_hole(file.fileno(), at * page_bytes, count * page_bytes) for at, count in _runs(free)
             )
-        finally:
-            os.close(descriptor)
-        return is_supported and end > _META_PAGES
+        return is_supported and end > META_PAGES
 
 
-class _Tree:
-    def __init__(self, file: mmap.mmap, page_bytes: int, path: str) -> None:
-        self._file = file
-        self._page_bytes = page_bytes
-        self._path = path
+def _free_pages(pages: Pages, mapped: mmap.mmap, oldest_id: int, wanted: range) -> Iterator[int]:
+    """Yield the page numbers in `wanted` that were freed before transaction `oldest_id`.
 
-    def pages(self, last_id: int, oldest_id: int, wanted: range) -> list[int]:
-        """Return the page numbers in `wanted` that can be returned to the file system, in ascending order.
+    A long list is searched in the `mapped` file, because each step needs only a small part of it.
+    """
+    for node in pages.nodes(FREE_LIST, b""):
+        if int.from_bytes(node.key) >= oldest_id:
+            return
+        start = node.page * pages.page_bytes
+        if not node.page:
+            yield from _among(node.data, 0, wanted)
+        elif overflow_pages(node.page, mapped[start : start + HEADER_BYTES]):
+            yield from _among(mapped, start + HEADER_BYTES, wanted)
+        else:
+            raise CorruptionError(pages.path, f"page {node.page} of the free list", "other data")
 
-        These pages are free as of transaction `last_id`, and were freed before transaction `oldest_id`.
-        """
-        meta_at = last_id % _META_PAGES * self._page_bytes + _PAGE_HEADER.size
-        magic, version, root, meta_id = _META.unpack_from(self._file, meta_at)
-        if (magic, version) != _KNOWN_FORMAT or meta_id != last_id or root == _NO_PAGE:
-            return []
-        try:
-            lists = [offset for transaction_id, offset in self._lists(root) if transaction_id < oldest_id]
-            return sorted(page for offset in lists for page in self._among(offset, wanted))
-        except struct.error as error:
-            raise CorruptionError(self._path, "a free list within the file", str(error)) from error
 
-    def _among(self, offset: int, wanted: range) -> Iterator[int]:
-        """Yield the page numbers in `wanted` from the free list at file `offset`.
+def _among(data: bytes | mmap.mmap, offset: int, wanted: range) -> Iterator[int]:
+    """Yield the page numbers in `wanted` from the list at `offset`: its length, and numbers in descending order."""
 
-        A free list is stored as its length, followed by page numbers in descending order.
-        """
-        offsets = range(offset + _NUMBER.size, offset + (1 + self._number(offset)) * _NUMBER.size, _NUMBER.size)
-        first = bisect_right(offsets, -wanted.stop, key=lambda position: -self._number(position))
-        return takewhile(wanted.__contains__, map(self._number, offsets[first:]))
+    def number(position: int) -> int:
+        return int(_NUMBER.unpack_from(data, position)[0])
 
-    def _lists(self, page: int) -> Iterator[tuple[int, int]]:
-        """Yield the transaction ID and file offset of each free list in the subtree rooted at `page`."""
-        start, flags, offsets_end = self._header(page, (_BRANCH, _LEAF))
-        for (offset,) in struct.iter_unpack("=H", self._file[start + _PAGE_HEADER.size : start + offsets_end]):
-            size, node_flags, key_bytes = _NODE.unpack_from(self._file, start + offset)
-            key_at = start + offset + _NODE.size
-            if flags == _BRANCH:
-                yield from self._lists(node_flags << 32 | size)
-            elif node_flags & _DATA_IN_OVERFLOW:
-                overflow_start, _, _ = self._header(self._number(key_at + key_bytes), (_OVERFLOW,))
-                yield self._number(key_at), overflow_start + _PAGE_HEADER.size
-            else:
-                yield self._number(key_at), key_at + key_bytes
-
-    def _header(self, page: int, allowed_flags: tuple[int, ...]) -> tuple[int, int, int]:
-        start = page * self._page_bytes
-        found, flags, offsets_end = _PAGE_HEADER.unpack_from(self._file, start)
-        if found != page or flags not in allowed_flags:
-            raise CorruptionError(self._path, f"page {page} of the free list", f"page {found} with flags {flags}")
-        return start, flags, offsets_end
-
-    def _number(self, offset: int) -> int:
-        return int(_NUMBER.unpack_from(self._file, offset)[0])
+    offsets = range(offset + _NUMBER.size, offset + (1 + number(offset)) * _NUMBER.size, _NUMBER.size)
+    first = bisect_right(offsets, -wanted.stop, key=lambda position: -number(position))
+    return takewhile(wanted.__contains__, map(number, offsets[first:]))
 
 
 def _reader_ids(table: str) -> list[int]:
