@@ -5,7 +5,7 @@ entry after `last_applied`. An entry without data is a new leader's no-op, and c
 also keeps the newest cluster configuration, because a snapshot without it would lose the list of members.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -34,6 +34,12 @@ class StateMachine(Protocol):
 
     def configuration(self) -> bytes:
         """Return the encoded cluster configuration as of `last_applied`, or empty bytes if none has been applied."""
+
+    def is_ready_for(self, entry: CommittedEntry, resume: Callable[[], object]) -> bool:
+        """Return whether the next batch of operations can be applied without waiting for a read.
+
+        If not, the read runs in the background, and `resume` is called when it is worth asking again.
+        """
 
     def apply(self, entries: Iterable[CommittedEntry]) -> Sequence[object]:
         """Apply consecutive entries that start at `last_applied` + 1, and return one result for each.

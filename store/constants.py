@@ -47,6 +47,9 @@ SPLIT_MAX_BYTES: Final = scaled(8 * 1024 * 1024)
 READ_CACHE_MAX_BYTES: Final = scaled(8 * 1024 * 1024, at_least=512 * 1024)
 """The size limit of the cache of older messages that were read from the backend for slow subscribers."""
 
+READ_AHEAD_BYTES: Final = scaled(512 * 1024, at_least=128 * 1024)
+"""How much of a channel the file store requests from the disk at a time, for a sequential reader."""
+
 PENDING_MAX_BYTES: Final = scaled(128 * 1024 * 1024)
 """The size limit of the messages that are applied in memory but not yet written to the backend.
 

@@ -15,7 +15,7 @@
     │   ├── DamagedBlockError         skip or repair: the other blocks can still be read
     │   └── UnreadableError           retry: the database is not responding
     ├── GapError                      skip: rows were deleted from a standalone server's database
-    ├── NotLoadedError                retry: the messages are still being read from the database
+    ├── NotLoadedError                retry: the messages are still being read from the disk or the database
     ├── SourceError                   operator: the SQL data source name is invalid
     ├── DatabaseError                 the SQL database rejected a statement
     │   ├── DatabaseConflictError     retry: conflict with a concurrent transaction
@@ -163,7 +163,7 @@ class GapError(StoreError):
 
 
 class Load(Protocol):
-    """A background read from an SQL database. The fetched block stays cached while this object is referenced."""
+    """A background read of old messages or their sizes. Its result stays cached while this object is referenced."""
 
     def when_done(self, callback: Callable[[], object]) -> None:
         """Call `callback` on the store's thread once the read has succeeded or failed."""

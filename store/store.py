@@ -17,7 +17,7 @@ The writer thread reports back to that thread through `Callbacks.post`.
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,25 +33,26 @@ from store.constants import (
     WRITE_DUE_BYTES,
 )
 from store.encryption.operator_key import OperatorKey
-from store.entries.entry import EncodedEntry, decode, decode_own
+from store.entries.entry import EncodedEntry, Entry, decode, decode_own
 from store.entries.operations import Operation
-from store.errors import DamagedBlockError, InvariantError, StoreError
+from store.errors import InvariantError, NotLoadedError, StoreError
 from store.files.directory import DataDirectory, private_directory
 from store.files.fence import NO_FENCE, Fence
 from store.lmdb.backend import LmdbBackend, Space
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.file_reader import FileReader
 from store.lmdb.scrub import ScrubPosition, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.lmdb.transaction import Patch
 from store.machine import cluster, owners, recounts
 from store.machine.apply import apply_entry
-from store.machine.limits import lengths_at, remove_before
-from store.machine.reading import ChannelReader
+from store.machine.limits import remove_before
 from store.machine.state import Channel, Result, State, free_gradually
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
-from store.persistence.loader import Loader, SlowReader
+from store.persistence.loader import SlowReader
+from store.persistence.reads import Reads
 from store.persistence.writer import Writer
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class Callbacks:
         self.post(lambda: self.on_fatal(error))
 
 
-class Store:
+class Store(Reads):
     """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
 
     `install` replaces `state` with a new object, so callers must not keep references into the state across that call.
@@ -105,7 +106,9 @@ class Store:
         self._is_closed = self._is_step_posted = False
         self._thread_id: int | None = None
         self._slow_reader: SlowReader | None = None
-        self._loader: Loader | None = None
+        self._reads_in_background = False
+        self._decoded: tuple[int, Entry] | None = None
+        """The index and content of the entry that `is_ready_for` has decoded."""
         self._start_from(backend, *backend.load())
 
     def _start_from(self, backend: Backend, state: State, index: int, term: int) -> None:
@@ -146,6 +149,20 @@ class Store:
         """Return the data of the last applied Raft configuration entry, or b"" if there has been none."""
         return self.state.configuration
 
+    def is_ready_for(self, entry: EncodedEntry, resume: Callable[[], object]) -> bool:
+        """Return whether the next entry can be applied without reading from the disk. If not, call `resume` later."""
+        if self._measurer is None or not entry.data:
+            return True
+        operations: Sequence[Operation] | None = entry.encoded_from  # type: ignore[assignment]  # opaque to Raft
+        if operations is None:
+            if self._decoded is None or self._decoded[0] != entry.index:
+                self._decoded = entry.index, decode(entry.data)
+            operations = self._decoded[1].operations
+        load = self._measurer.prepare(operations, is_urgent=True)
+        if load is not None:
+            load.when_done(resume)
+        return load is None
+
     def apply(self, entries: Iterable[EncodedEntry]) -> list[list[Result]]:
         """Apply consecutive entries that follow the last applied one. Return a list of results for each entry.
 
@@ -179,7 +196,11 @@ class Store:
             cluster.configure(self.state, bytes(entry.data))
         elif entry.data:
             encoded_from: list[Operation] | None = entry.encoded_from  # type: ignore[assignment]  # opaque to Raft
-            decoded = decode(entry.data) if encoded_from is None else decode_own(entry.data, encoded_from)
+            if self._decoded is not None and self._decoded[0] == entry.index:
+                decoded = self._decoded[1]
+            else:
+                decoded = decode(entry.data) if encoded_from is None else decode_own(entry.data, encoded_from)
+            self._decoded = None
             results = apply_entry(self.state, decoded, entry.index, self._backend)
         self._index, self._term = entry.index, entry.term
         if self.is_commit_point:
@@ -261,64 +282,22 @@ class Store:
 
     # ---- reading
 
-    def read_in_background(self, reader: SlowReader) -> None:
-        """Read old messages through `reader` on a thread. From now on, reading messages can raise NotLoadedError."""
-        self._slow_reader = reader
+    def read_in_background(self, reader: SlowReader | None = None) -> None:
+        """Stop waiting for old messages. From now on, reads can raise NotLoadedError. An SQL store needs `reader`."""
+        self._slow_reader = reader or self._slow_reader
+        self._reads_in_background = True
         self._start_reading()
 
     def _start_reading(self) -> None:
-        if self._loader is not None:
-            self._loader.close()
-        if self._slow_reader is not None:
-            self._loader = Loader(self._slow_reader, self._callbacks.post)
-        self._reading = ChannelReader(self._loader or self._backend)
-        self._reading.on_damage = lambda: self.on_damage()  # noqa: PLW0108  the owner sets it later
+        reader = self._slow_reader
+        sizes = None
+        if self._reads_in_background and isinstance(self._backend, LmdbBackend):
+            reader = sizes = FileReader(self._backend)
+        self._read_through(reader, sizes, self._callbacks.post)
 
     @property
     def pending_bytes(self) -> int:
         return self._writing_bytes + self.state.changes.block_bytes
-
-    def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
-        """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
-
-        The result has at most `max_count` messages and `max_bytes` bytes, but a larger first message is still returned.
-        It is empty beyond the end of the channel. Raises CorruptionError, naming the channel and the sequence.
-        """
-        return self._reading.messages(channel, seq, max_count, max_bytes)
-
-    @property
-    def unreadable(self) -> Mapping[int, int]:
-        """A sequence that could not be read, keyed by channel ID. Only `recheck_unreadable` removes entries."""
-        return self._reading.unreadable
-
-    def recheck_unreadable(self) -> None:
-        """Forget the unreadable messages that have been removed or can be read again."""
-        self._reading.recheck_unreadable(self.state.channels_by_id)
-
-    def next_block(self, channel: Channel, seq: int) -> int:
-        """Return the first sequence of the next block after the unreadable message `seq`, so that it can be skipped.
-
-        Return `last_seq + 1` if there is no further block. Raises CorruptionError.
-        """
-        return channel.gap_at(seq, (self._loader or self._backend).next_block(channel.channel_id, seq)).stop
-
-    def first_message_at_or_after(self, channel: Channel, timestamp_ns: int) -> int:
-        """Return the first sequence with a timestamp >= `timestamp_ns`, or `last_seq + 1` if none (B220, B221)."""
-        if self._loader is not None:
-            return self._loader.first_at_or_after(self._reading, channel, timestamp_ns)
-        return self._reading.first_at_or_after(channel, timestamp_ns)
-
-    def timestamp_of(self, channel: Channel, seq: int) -> int:
-        """Return the timestamp of message `seq`, which must exist, in Unix nanoseconds."""
-        return self._reading.timestamp_ns(channel, seq)
-
-    def lengths_from(self, channel: Channel, seq: int) -> Sequence[int]:
-        """Return the sizes of message `seq` and some of the next, with 0 for damaged ones. Raises StoreError."""
-        try:
-            first_seq, lengths = lengths_at(channel, seq, self._backend)
-        except DamagedBlockError as error:
-            return [0] * len(channel.gap_at(seq, error.next_seq))
-        return lengths[seq - first_seq :]
 
     # ---- scrubbing and repair
 
@@ -326,10 +305,6 @@ class Store:
         """Verify a part of the data file, or return None while it is being replaced. Blocks; thread-safe."""
         assert isinstance(self._backend, LmdbBackend)
         return self._backend.scrub(position)
-
-    def read_block(self, channel: Channel, seq: int, last: int) -> bytes:
-        """Return a block of the messages or placeholders from `seq`, up to `last` at most. Raises StoreError."""
-        return self._reading.block_from(channel, seq, last)
 
     def patch(self, patch: Patch) -> None:
         """Replace damaged blocks after the next transaction. The state does not change, so this needs no log entry."""
@@ -346,11 +321,16 @@ class Store:
         """Take a step in each recount, up to the first that needs more, and schedule the next step."""
         self.on_damage()
         for channel_id in list(self.state.recounts):
-            if recounts.step(self.state, self.state.channels_by_id[channel_id], self._backend):
-                if not self._is_step_posted:
-                    self._is_step_posted = True
-                    self._callbacks.post(self._continue_recount)
-                break
+            channel, schedule = self.state.channels_by_id[channel_id], self._callbacks.post
+            try:
+                if not recounts.step(self.state, channel, self._backend, self._measurer or self._backend):
+                    continue
+            except NotLoadedError as missing:
+                schedule = missing.load.when_done
+            if not self._is_step_posted:
+                self._is_step_posted = True
+                schedule(self._continue_recount)
+            break
         if not self.state.recounts:
             self.write_soon()  # snapshots have been waiting for the exact size
         for channel_id, recount in self.state.recounts.items():
@@ -581,10 +561,17 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
             path = None if directory is None else directory.store_path
             if directory is None:
                 with private_directory() as private:
-                    environment = open_environment(private, identity, is_synced=False, operator_key=operator_key)
+                    environment = open_environment(
+                        private, identity, is_synced=False, operator_key=operator_key, is_random=True
+                    )
             else:
                 environment = open_environment(
-                    directory.store_path, identity, is_synced=True, operator_key=operator_key, fence=directory.fence
+                    directory.store_path,
+                    identity,
+                    is_synced=True,
+                    operator_key=operator_key,
+                    fence=directory.fence,
+                    is_random=True,
                 )
             on_failure.callback(environment.close)
             backend = LmdbBackend(environment, path, archiver)

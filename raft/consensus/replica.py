@@ -432,7 +432,7 @@ class Replica:
             self._sample_due_s = now + self._timing.heartbeat_s
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
-        is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and not self._ports.may_apply()
+        is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and self.consensus.is_paused()
         if message.entries and (is_stuck or not self.claim_space(sum(map(len, map(_COMMAND, message.entries))))):
             self.consensus.heartbeat(member, message.term)
             # Applying the entries that the log already has may free disk space.

@@ -150,6 +150,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
         Once it is applied, all entries committed in earlier terms are too.
         """
+        self.awaits_read = False
+        """Whether applying is paused until the store has read what the next entry needs."""
         self._round = 0
         self._history = b""
         self._is_forced = False
@@ -183,9 +185,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """The index of the last entry in the log, whether or not it is durable."""
         return self._log[-1].index
 
+    def is_paused(self) -> bool:
+        """Return whether the store cannot apply the next entry now."""
+        return self.awaits_read or not self._ports.may_apply()
+
     @property
     def has_committed_unapplied(self) -> bool:
-        return self.commit_index > self.applied_index and self._ports.may_apply()
+        return self.commit_index > self.applied_index and not self.awaits_read and self._ports.may_apply()
 
     def can_commit(self) -> bool:
         """Return whether this leader has enough new acknowledgements for a tick to commit something."""
@@ -250,8 +256,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             command, _, term = entry = log[position]
             kind, data = command[:1], memoryview(command)[1:]
             if kind == REGULAR:
-                encoded_from = self._ports.encoded_from(index, term)
-                yield CommittedCommand(CommittedEntry(index, term, data, False, encoded_from)), index, term
+                committed = CommittedEntry(index, term, data, False, self._ports.encoded_from(index, term))
+                if self.awaits_read or not self._store.is_ready_for(committed, self._resume):
+                    self.awaits_read = True
+                    break
+                yield CommittedCommand(committed), index, term
             elif kind in (NO_OP, CONFIGURATION):
                 self._store.apply((CommittedEntry(index, term, data, kind == CONFIGURATION),))
                 yield entry
@@ -260,6 +269,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             applied.append(entry)
         if applied:
             self._ports.on_applied(applied)
+
+    def _resume(self) -> None:
+        self.awaits_read = False
+        self._ports.on_store_ready()
 
     # Elections.
 

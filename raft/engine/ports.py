@@ -91,6 +91,9 @@ class ConsensusPorts(Protocol):
     def may_apply(self) -> bool:
         """Return whether the store can apply an entry: not if it has too much unwritten data or needs a snapshot."""
 
+    def on_store_ready(self) -> None:
+        """Called when the store has finished the read for which applying was paused."""
+
     def encoded_from(self, index: int, term: int) -> object:
         """Return an entry's unencoded form if this node proposed it, so that it need not be decoded, or else None."""
 

@@ -384,6 +384,9 @@ class RaftNode:
     def may_apply(self) -> bool:
         return not (self._missing_up_to or self._state_machine.is_full() or self._driver.is_closed)
 
+    def on_store_ready(self) -> None:
+        self._driver.step_soon()
+
     def encoded_from(self, index: int, term: int) -> object:
         return self._proposals.encoded_from(index, term)
 

@@ -14,6 +14,7 @@ from server.broker import protection, removal_steps
 from server.broker.ingest.batches import Batches, Creation
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
+from server.broker.loading import loads_for
 from server.broker.refusal_log import RefusalLog
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.errors import RequestError
@@ -30,7 +31,9 @@ from store.entries.operations import (
     SetExtensionState,
     SetLimits,
 )
+from store.errors import Load
 from store.machine.state import Channel, Refusal, Result, State
+from store.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -111,6 +114,7 @@ class Channels:
     Invariant: `by_name` and `by_folded_name` hold the same channels, and no two names differ only in case (B63).
     """
 
+    store: Store
     state: State
     parser: IngestParser
     batches: Batches
@@ -126,6 +130,8 @@ class Channels:
     frozen: set[str] = field(default_factory=set)
     feeds: dict[str, Feed] = field(default_factory=dict)
     """The feeds by the names of their channels, which need not exist."""
+    expired: dict[int, int] = field(default_factory=dict)
+    """The first unexpired sequence, by the ID of each channel whose expired messages are still being removed (B328)."""
     unexpiring: set[str] = field(default_factory=set)
     """The names of the channels in which an extension keeps its own data, which must not expire."""
     copier: Copier = field(default_factory=Copier)
@@ -254,16 +260,19 @@ class Channels:
             self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None)
         self.record_settings(channel)
 
-    def _limit_operations(self, channel: LiveChannel, limits: Limits) -> Iterator[SetLimits]:
+    def _limit_operations(self, channel: LiveChannel, limits: Limits) -> Iterator[SetLimits | Load]:
         """Yield operations that change `channel` to `limits` gradually, so that none removes too many messages at once.
 
         Nothing more is yielded if the configured limits change again meanwhile.
         """
         record = self.state.channels_by_id.get(channel.channel_id)
         for step in [limits] if record is None else removal_steps.steps(record, limits):
-            if self.by_name.get(channel.name) is channel and self.stored_limits(channel.name) == limits:
-                yield SetLimits(channel.channel_id, step)
-                self.note_removed(channel.channel_id)
+            operation = SetLimits(channel.channel_id, step)
+            yield from loads_for(self.store, operation)
+            if self.by_name.get(channel.name) is not channel or self.stored_limits(channel.name) != limits:
+                return
+            yield operation
+            self.note_removed(channel.channel_id)
 
     def record_settings(self, live: LiveChannel, earlier: Result = None) -> None:
         """Propose the channel's work queue settings for the next leader, until the log has the current ones."""

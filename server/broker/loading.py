@@ -1,18 +1,30 @@
-"""Lets tasks and callbacks wait for messages that an SQL store reads in the background (see `NotLoadedError`)."""
+"""Lets tasks and callbacks wait for messages that the store reads in the background (see `NotLoadedError`)."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import TypeVar
 
 from server.broker.shell import Shell
+from store.entries.operations import Operation
 from store.errors import Load, NotLoadedError
+from store.store import Store
 
 T = TypeVar("T")
 
 
 def after_load(shell: Shell, load: Load, callback: Callable[[], object]) -> None:
     """Call `callback` when `load` is done, unless the leadership has ended by then."""
-    load.when_done(partial(shell.call_soon, callback))
+
+    def call(_load: Load) -> None:  # the reference keeps the result in memory
+        callback()
+
+    load.when_done(partial(shell.call_soon, partial(call, load)))
+
+
+def loads_for(store: Store, operation: Operation) -> Iterator[Load]:
+    """Yield the loads to wait for, one after the other, until `operation` can be applied without delaying others."""
+    while (load := store.measure_for(operation)) is not None:
+        yield load
 
 
 async def wait_for_load(shell: Shell, load: Load) -> None:

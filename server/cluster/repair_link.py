@@ -10,14 +10,14 @@ import asyncio
 import secrets
 import struct
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from raft.node import RaftNode
 from server.cluster.connection import RaftConnection
 from server.cluster.subjects import signed, verified
 from store.entries import block, message
-from store.errors import CorruptionError, StoreError
+from store.errors import CorruptionError, NotLoadedError, StoreError
 from store.store import Store
 
 HEADER: Final = struct.Struct("<c8sQQQI")
@@ -111,16 +111,25 @@ class RepairLink:
             if nonce in self._waiting and not self._waiting[nonce].done():
                 self._waiting[nonce].set_result(body)
         elif kind in (FETCH, SCRUB) and (sender := body.decode(errors="replace")) in self.others:
-            reply = self._chunk(*numbers) if kind == FETCH else LAST + self._start_scrub().encode()
-            self._send(sender, HEADER.pack(REPLY, nonce, *numbers) + reply)
+            try:
+                reply = self._chunk(*numbers) if kind == FETCH else LAST + self._start_scrub().encode()
+            except NotLoadedError as missing:
+                missing.load.when_done(partial(self._received, payload, b""))
+            else:
+                self._send(sender, HEADER.pack(REPLY, nonce, *numbers) + reply)
 
     def _chunk(self, channel_id: int, seq: int, last: int, offset: int) -> bytes:
         channel = self._store.state.channels_by_id.get(channel_id)
         if channel is not None and seq < channel.first_seq:
             return REMOVED + channel.first_seq.to_bytes(8)
         if channel is not None and seq <= min(last, channel.last_seq):
-            with suppress(StoreError):  # the store records its own damage, and the sender tries again
+            try:
                 data = self._store.read_block(channel, seq, last)
+            except NotLoadedError:
+                raise
+            except StoreError:  # the store records its own damage, and the sender tries again
+                return b""
+            else:
                 end = offset + min(CHUNK_MAX_BYTES, self._link.connection.max_payload - OVERHEAD_BYTES)
                 return (MORE if end < len(data) else LAST) + data[offset:end]
         return b""

@@ -236,6 +236,7 @@ class Server:
             self._source.data = data = await asyncio.wrap_future(start_in_thread(opening))
         self._stops.enter_context(recording_crashes(options))  # a new node has a directory only now
         self._stops.callback(self._close, data)
+        data.store.read_in_background()
         if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
             record_location(data.directory, streams)
         if self._ft_group is not None:

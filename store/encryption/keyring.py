@@ -97,6 +97,15 @@ class Keyring:
                 pass
         raise DecryptionError(f"a value of {len(sealed)} bytes")
 
+    def peek(self, start: bytes) -> bytes:
+        """Decrypt the `start` of a sealed value WITHOUT authenticating it. Clients must never receive the result.
+
+        Both ciphers XOR the data with a key stream, so encrypting it again decrypts it. The tag is discarded.
+        """
+        prefix, number = start[: HEAD.size - 8], start[HEAD.size - 8 : HEAD.size]
+        cipher = self._ciphers.get(prefix) or self._derive(prefix)
+        return cipher.encrypt(number.ljust(NONCE_BYTES, b"\0"), start[HEAD.size :], None)[:-TAG_BYTES]
+
     def _derive(self, prefix: bytes) -> AESGCM | ChaCha20Poly1305:
         """Derive and cache the AEAD object for values that start with `prefix` (cipher, key ID and salt)."""
         data_key = self._keys.get(key_id(prefix))

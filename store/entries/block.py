@@ -114,10 +114,17 @@ def _head(block: bytes | memoryview) -> bytes:
     return bytes(block[begin : begin + _HEAD_BYTES])
 
 
-def has_valid_lengths(block: bytes | memoryview) -> bool:
-    """Return whether the count and the lengths of a block, which need not be verified, add up to its size."""
+def start_bytes(message_count: int) -> int:
+    """Return how much of a block `lengths`, `first_seq` and `subject` read."""
+    return _messages_offset(message_count) + _HEAD_BYTES
+
+
+def has_valid_lengths(block: bytes | memoryview, size: int = 0) -> bool:
+    """Return whether an unverified block's count and lengths add up to its size. With `size`, its start is enough."""
     begin = _messages_offset(count(block))
-    return HEADER.size < begin <= len(block) == begin + content_bytes(memoryview(block)[HEADER.size : begin])
+    return HEADER.size < begin <= len(block) and (size or len(block)) == begin + content_bytes(
+        memoryview(block)[HEADER.size : begin]
+    )
 
 
 def message_bytes(block: bytes | memoryview) -> int:

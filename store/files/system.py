@@ -176,7 +176,7 @@ else:
         return os.open(path, flags | os.O_CLOEXEC | (os.O_DSYNC if is_synced else 0), 0o600)
 
     def read_at(descriptor: int, length: int, offset: int) -> bytes:
-        """Read up to `length` bytes at `offset`. Only one thread at a time may use the descriptor."""
+        """Read up to `length` bytes at `offset`. On Windows, only one thread at a time may use the descriptor."""
         return os.pread(descriptor, length, offset)
 
     def write_at(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> int:

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from store.archive.files import ArchivedSlice, SliceWriter, fits, part_bytes
 from store.archive.slices import ArchiveSlice, BoundsOf, OpenSlice, SliceBounds
-from store.constants import ARCHIVE_RETRY_S
+from store.constants import ARCHIVE_RETRY_S, READ_AHEAD_BYTES
 from store.encryption.ciphers import NONCE_BYTES
 from store.encryption.keyring import Keyring
 from store.encryption.payloads import PayloadCipher
@@ -37,6 +37,7 @@ from store.lmdb import layout, records, stored
 from store.lmdb.batch import ChannelEnd
 from store.lmdb.environment import decode_block
 from store.lmdb.placement import check_place
+from store.lmdb.tree import Tree
 from store.machine.state import State
 
 if TYPE_CHECKING:
@@ -68,6 +69,7 @@ class Archiver:
         self._directory = directory
         self._on_archived = on_archived
         self._keyring: Keyring | None = None
+        self._tree: Tree | None = None
         self._written: list[ArchivedSlice] = []
         """The slices whose files are written but not yet reported to `on_archived`."""
         self.begin()
@@ -145,6 +147,7 @@ class Archiver:
         transaction: "lmdb.Transaction[memoryview]",
         meta: "_Database",
         messages: "lmdb.Cursor[memoryview]",
+        tree: Tree,
         ends: Collection[ChannelEnd],
         keyring: Keyring | None = None,
     ) -> list[tuple[int, int]]:
@@ -153,7 +156,7 @@ class Archiver:
         The start of each open slice is saved in `transaction`, which must already contain all other changes. Returns
         (channel ID, sequence) pairs: the blocks below that sequence are archived and may be deleted.
         """
-        self._keyring = keyring
+        self._keyring, self._tree = keyring, tree
         self._deferred = set()
         deadline_s = monotonic() + TIME_BUDGET_S
         has_time = True
@@ -360,16 +363,22 @@ class Archiver:
         if not found or cursor.key() != wanted:
             found = (cursor.prev() if found else cursor.last()) and _holds_message(cursor, channel_id, seq)
             found = found or cursor.set_range(wanted)
+        read_bytes = prefetched_bytes = 0
         while found:
             found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
             if found_id != channel_id:
                 return
+            if read_bytes >= prefetched_bytes and self._tree is not None:  # many callers want only one block
+                size = min(read_bytes, READ_AHEAD_BYTES)
+                self._tree.prefetch(self._tree.blocks(channel_id, first_seq), size)
+                prefetched_bytes = read_bytes + size
             try:
                 data = decode_block(bytes(cursor.key()), bytes(cursor.value()), "store", self._keyring)
                 check_place(cursor, data)
             except CorruptionError as error:
                 logger.error("damaged messages are not archived: %s", error)  # noqa: TRY400
             else:
+                read_bytes += len(data)
                 yield first_seq, data
             found = cursor.next()
 

@@ -6,22 +6,24 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import lmdb
 
+from store.constants import READ_AHEAD_BYTES
 from store.encryption.keyring import received_keyring
-from store.entries import block
-from store.errors import CorruptionError, DamagedBlockError, StoreError
+from store.errors import StoreError
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
-from store.lmdb import layout, placement, records, stored
 from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
-from store.lmdb.environment import Environment, translate_errors
+from store.lmdb.deletion import Deletions
+from store.lmdb.environment import Environment
 from store.lmdb.load import load
+from store.lmdb.reader import LmdbReader
 from store.lmdb.scrub import ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
 from store.lmdb.transaction import Patch, write, write_patch
+from store.lmdb.view import View
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 
@@ -29,124 +31,6 @@ if TYPE_CHECKING:
     from store.lmdb.archiver import Archiver
 
 logger = logging.getLogger(__name__)
-
-PROBE_MESSAGES: Final = 1000
-"""The number of messages that count as unreadable if a damaged page hides where the next block begins."""
-
-
-class LmdbReader:
-    """Reads stored blocks and their message sizes from LMDB. The `BlockReader` protocol documents the methods.
-
-    All calls share one read transaction, the *view*, which the writer thread replaces after each commit. Beginning one
-    would block the event loop while the volume is frozen.
-    """
-
-    def __init__(self, environment: Environment) -> None:
-        self._renewing = threading.Lock()
-        self._switch_to(environment, environment.view())
-
-    def _switch_to(self, environment: Environment, view: "lmdb.Transaction[memoryview]") -> None:
-        self._environment = environment
-        self._view = view
-        self._messages = environment.databases[layout.MESSAGES]
-
-    def _renew_view(self) -> None:
-        with self._renewing:  # so that an older view cannot replace a newer one
-            self._view = self._environment.view()  # the old one ends with its last reference
-
-    @contextmanager
-    def _cursor(self) -> "Iterator[lmdb.Cursor[memoryview]]":
-        try:
-            with self._view.cursor(self._messages) as cursor:
-                yield cursor
-        except lmdb.Error:
-            self._renew_view()  # after a damaged page, LMDB refuses every further read in that transaction
-            raise
-
-    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        with self._reading(channel_id, seq) as cursor:
-            first_seq, data = self._block(cursor, channel_id, seq, self._name(channel_id), needs_payloads=True)
-            return first_seq, bytes(data)
-
-    @contextmanager
-    def _reading(self, channel_id: int, seq: int) -> "Iterator[lmdb.Cursor[memoryview]]":
-        """Yield a cursor on the block that should contain `seq`, and report any damage as a DamagedBlockError."""
-        try:
-            with translate_errors(self._environment.data_path), self._cursor() as cursor:
-                if not placement.find(cursor, channel_id, seq)[0]:
-                    raise CorruptionError("block", "a block", "none")  # noqa: TRY301
-                yield cursor
-        except CorruptionError as error:
-            next_seq = seq + PROBE_MESSAGES
-            with suppress(CorruptionError):
-                next_seq = self.next_block(channel_id, seq)
-            raise DamagedBlockError(f"channel {channel_id}, sequence {seq}", error, next_seq) from error
-
-    def _name(self, channel_id: int) -> str:
-        """Return the channel's stored name, unverified: a damaged one merely fails to confirm a block."""
-        record = self._view.get(layout.ID_KEY.pack(channel_id), db=self._environment.databases[layout.CHANNELS]) or b""
-        return str(record[records.CHECKSUM.size + records.CHANNEL.size :], errors="replace")
-
-    def _block(
-        self, cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int, name: str, *, needs_payloads: bool
-    ) -> tuple[int, bytes | memoryview]:
-        """Return the block at `cursor` with its first sequence, or raise CorruptionError unless it contains `seq`.
-
-        Without `needs_payloads`, the lengths in a plain block are validated by their sum instead of the checksum, so
-        that limits can still remove a damaged message.
-        """
-        key, value = cursor.item()
-        found_channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
-        if found_channel_id != channel_id:
-            raise CorruptionError("block", "a block", "none")
-        data: bytes | memoryview = value
-        if not needs_payloads and block.has_valid_lengths(value):
-            if not _has_damaged_sequence(value, first_seq):
-                stored.check_sequence(key, value)
-        else:
-            data = stored.from_stored(bytes(key), bytes(value), self._environment.keyring)
-        last_seq = first_seq + block.count(data) - 1
-        if not first_seq <= seq <= last_seq:
-            raise CorruptionError("block", "a block", f"a block with sequences {first_seq} to {last_seq}")
-        placement.check_place(cursor, data, name)
-        return first_seq, data
-
-    def next_block(self, channel_id: int, seq: int) -> int:
-        with translate_errors(self._environment.data_path), self._cursor() as cursor:
-            key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, seq + 1)) else b""
-        found_channel_id, first_seq = layout.MESSAGE_KEY.unpack(key) if key else (0, 0)
-        return first_seq if found_channel_id == channel_id else 0
-
-    def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        with suppress(CorruptionError), self._reading(channel_id, seq) as cursor:  # `lengths_at` reports the damage
-            name = self._name(channel_id)
-            while cursor.key() == layout.MESSAGE_KEY.pack(channel_id, seq):
-                value = cursor.value()
-                is_plain = value[:4] != stored.SEALED
-                if is_plain:
-                    self._block(cursor, channel_id, seq, name, needs_payloads=False)
-                else:
-                    stored.verify(b"", bytes(value), None)
-                number, size = stored.sizes(value)
-                seq += number
-                cursor.next()
-                if is_plain or cursor.key() == layout.MESSAGE_KEY.pack(channel_id, seq):  # decrypting would be slow
-                    yield number, size
-
-    def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        with self._reading(channel_id, seq) as cursor:
-            first_seq, data = self._block(cursor, channel_id, seq, self._name(channel_id), needs_payloads=False)
-            return first_seq, block.lengths(data).tolist()
-
-
-def _has_damaged_sequence(data: memoryview, first_seq: int) -> bool:
-    """Return whether a plain block disagrees with its key because the block is damaged, rather than the key."""
-    try:
-        if block.first_seq(data) != first_seq:
-            block.verify(bytes(data))
-    except CorruptionError:
-        return True
-    return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +45,7 @@ class Space:
     has_failed: bool = False
 
 
-class LmdbBackend(LmdbReader):
+class LmdbBackend:
     """Persists the state in the LMDB `environment`, which it owns.
 
     `store_directory` contains the data file. It is None for the MEMORY store, whose file is unlinked. If `archiver` is
@@ -174,17 +58,20 @@ class LmdbBackend(LmdbReader):
     def __init__(
         self, environment: Environment, store_directory: Path | None, archiver: "Archiver | None" = None
     ) -> None:
-        super().__init__(environment)
+        self._environment = environment
+        self.view = View(environment)
+        """The newest commit. The writer thread replaces it, as that would block the event loop on a frozen volume."""
+        self._deletions = Deletions()
         self._store_directory = store_directory
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
         self._collector = Collector()
         self._switching = threading.Lock()
-        """Keeps a snapshot thread from picking up the LMDB environment while compaction is replacing it."""
+        """Keeps another thread from picking up the LMDB environment while compaction is replacing it."""
         self._compaction: Compaction | None = None
         self._has_failed = self._is_withheld = False
-        self._peak_bytes = environment.usage(self._view).file_bytes
-        self._compacted_view: lmdb.Transaction[memoryview] | None = None
+        self._peak_bytes = environment.usage(self.view.transaction).file_bytes
+        self._compacted_view: View | None = None
         self._patches: list[Patch] = []
         self._has_bad_page = False
         self._at_path: SharedEnvironment | None = self._shared
@@ -195,12 +82,44 @@ class LmdbBackend(LmdbReader):
         return self._environment.data_path
 
     def load(self) -> tuple[State, int, int]:
-        return load(self._environment)
+        state, index, term = load(self._environment)
+        self._resume_deleting(state)
+        return state, index, term
+
+    def _resume_deleting(self, state: State) -> None:
+        if self._archiver is None:
+            self._deletions.add((one.channel_id, one.first_seq) for one in state.channels.values() if one.first_seq > 1)
+
+    @contextmanager
+    def reading(self) -> Iterator[View]:
+        """Yield the newest commit and keep its file open, on any thread. Raises StoreError if the backend is closed."""
+        with ExitStack() as stack:
+            with self._switching:
+                stack.enter_context(self._shared.in_use())
+                view = self.view
+            yield view
+
+    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        """Read for a tool or a repair, which continues with the following blocks. Thread-safe."""
+        with self.reading() as view:
+            found = view.intact_block(channel_id, seq, may_wait=False)
+            if found is None:
+                view.prefetch(channel_id, seq, READ_AHEAD_BYTES)
+            return found or view.block_at(channel_id, seq)
+
+    def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
+        return self.view.lengths_at(channel_id, seq)
+
+    def next_block(self, channel_id: int, seq: int) -> int:
+        with self.reading() as view:
+            return LmdbReader(view.environment).next_block(channel_id, seq)
 
     @property
     def has_background_work(self) -> bool:
-        """Whether a repair, compaction or archiving needs a transaction. They advance only when one is written."""
-        return bool(self._patches or self._compaction) or (self._archiver is not None and self._archiver.is_behind)
+        """Whether a repair, deletion, compaction or archiving needs a transaction. They advance only with one."""
+        return bool(self._patches or self._compaction or self._deletions.is_behind) or (
+            self._archiver is not None and self._archiver.is_behind
+        )
 
     def collect_part(self, state: State) -> bool:
         return self._collector.collect_part(state)
@@ -212,7 +131,7 @@ class LmdbBackend(LmdbReader):
         replace_file = self._end_compaction()
         environment = self._environment
         compaction = self._compaction
-        self._peak_bytes = max(self._peak_bytes, environment.usage(self._view).live_bytes)
+        self._peak_bytes = max(self._peak_bytes, environment.usage(self.view.transaction).live_bytes)
         patches = self._patches
         self._patches = []
 
@@ -221,7 +140,7 @@ class LmdbBackend(LmdbReader):
                 replace_file()
             message_keys = self._write(environment, batch)
             patched = [write_patch(environment, patch) for patch in patches]
-            self._renew_view()
+            self.view = View(environment)
             for patch, keys in zip(patches, patched, strict=True):
                 message_keys += keys
                 patch.done(bool(keys))
@@ -231,7 +150,7 @@ class LmdbBackend(LmdbReader):
                 compaction.has_bad_page = self._has_bad_page
                 compaction.step(batch, message_keys)
                 if compaction.result is not None:
-                    self._compacted_view = compaction.result.view()
+                    self._compacted_view = View(compaction.result)
 
         return Transaction(index, batch.block_bytes, commit)
 
@@ -239,13 +158,13 @@ class LmdbBackend(LmdbReader):
         """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""
         if not self._has_bad_page:
             try:
-                return write(environment, batch, self._archiver)
+                return write(environment, batch, self._archiver, self._deletions)
             except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
                 logger.warning("the store has a damaged page, and is written around it: %s", error)
             self._has_bad_page = True
             if self._archiver is not None:
                 self._archiver.begin()  # it finds the files that it has written, as after a crash
-        return write(environment, batch, self._archiver, has_bad_page=True)
+        return write(environment, batch, self._archiver, self._deletions, has_bad_page=True)
 
     def scrub(self, position: ScrubPosition) -> Step | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""
@@ -274,7 +193,7 @@ class LmdbBackend(LmdbReader):
         About `step_bytes` are copied after each transaction. `reserve_bytes` is the disk space to leave free.
         """
         if self._compaction is None and MOVES_OPEN_FILES:
-            usage = self._environment.usage(self._view)
+            usage = self._environment.usage(self.view.transaction)
             logger.info("compacting the store: file_bytes=%d live_bytes=%d", usage.file_bytes, usage.live_bytes)
             self._compaction = Compaction(
                 self._environment, self._store_directory, reserve_bytes, step_bytes, is_withheld=self._is_withheld
@@ -295,17 +214,15 @@ class LmdbBackend(LmdbReader):
         if compaction.result is None:
             return None
         self._at_path = None
-        with self._switching:
-            replaced = self._shared
-            self._shared = SharedEnvironment(compaction.result)
         assert self._compacted_view is not None
-        old_views = [self._view]
-        view = self._compacted_view
+        replaced, old_views = self._shared, [self.view]
+        with self._switching:
+            self._shared = SharedEnvironment(compaction.result)
+            self._environment, self.view = compaction.result, self._compacted_view
         self._compacted_view = None
-        self._switch_to(compaction.result, view)
         self._peak_bytes = compaction.peak_bytes
         self._has_bad_page = False
-        file_bytes = compaction.result.usage(view).file_bytes
+        file_bytes = compaction.result.usage(self.view.transaction).file_bytes
 
         def replace_file() -> None:
             descriptor = None
@@ -328,7 +245,7 @@ class LmdbBackend(LmdbReader):
             self._compaction = None
 
     def space(self) -> Space:
-        usage = self._environment.usage(self._view)
+        usage = self._environment.usage(self.view.transaction)
         return Space(
             file_bytes=usage.file_bytes,
             live_bytes=usage.live_bytes,
@@ -346,7 +263,7 @@ class LmdbBackend(LmdbReader):
     def free_bytes(self) -> int:
         """Return the bytes available for new data: the possible growth of the file plus its free pages."""
         with self._shared.in_use() as environment:
-            usage = environment.usage(self._view)
+            usage = environment.usage(self.view.transaction)
             growth = environment.handle.info()["map_size"] - usage.file_bytes
         if self._store_directory is None:  # no other component monitors the MEMORY store's disk space
             growth = min(growth, self._environment.disk_free_bytes())
@@ -355,7 +272,7 @@ class LmdbBackend(LmdbReader):
     def reusable_bytes(self) -> int:
         """Return the bytes in the file's free pages, except pages that compaction has returned to the file system."""
         with self._shared.in_use() as environment:
-            usage = environment.usage(self._view)
+            usage = environment.usage(self.view.transaction)
         occupied = usage.file_bytes
         if self._store_directory is not None:
             with suppress(FileNotFoundError):  # the file may have been unlinked while it is open
@@ -363,10 +280,8 @@ class LmdbBackend(LmdbReader):
         return max(0, occupied - usage.live_bytes)
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        with ExitStack() as stack:
-            with self._switching:
-                environment = stack.enter_context(self._shared.in_use())
-            return copy_environment(environment, directory)
+        with self.reading() as view:
+            return copy_environment(view.environment, directory)
 
     def copy_key(self) -> bytes:
         keyring = self._environment.keyring
@@ -380,12 +295,9 @@ class LmdbBackend(LmdbReader):
             self._environment.identity,
             is_synced=self._environment.is_synced,
             keyring_of=lambda _: received_keyring(key) if own is None else own.joined(key),
-            own=self._block_on_any_thread if may_mend else None,
+            own=self.block_at if may_mend else None,
+            is_random=True,
         )
-
-    def _block_on_any_thread(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        with self._shared.in_use() as environment:
-            return LmdbReader(environment).block_at(channel_id, seq)
 
     def install(self, prepared: Prepared) -> "LmdbBackend":
         assert isinstance(prepared, PreparedCopy)
@@ -399,7 +311,9 @@ class LmdbBackend(LmdbReader):
         self._shared.close(must_wait=False)  # a copy in progress closes the old file when it finishes
         if self._archiver is not None:
             self._archiver.begin()
-        return LmdbBackend(environment, self._store_directory, self._archiver)
+        backend = LmdbBackend(environment, self._store_directory, self._archiver)
+        backend._resume_deleting(prepared.state)
+        return backend
 
     def begin_shutdown(self) -> None:
         """Do nothing: this backend has no retries or waits to cut short at shutdown."""

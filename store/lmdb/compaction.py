@@ -35,12 +35,14 @@ from store.lmdb.environment import (
     DATA_FILE,
     Environment,
     open_handle,
+    open_random,
     remove_compact_files,
     translate_errors,
 )
 from store.lmdb.pages import Pages
 from store.lmdb.reclaiming import Reclaiming
 from store.lmdb.snapshot import replace_store_files
+from store.lmdb.tree import Tree
 
 if TYPE_CHECKING:
     from lmdb import Transaction
@@ -168,15 +170,14 @@ class Compaction:
             raise StoreError(f"copying {self._source.data_path} needs {needed} bytes of free disk space, found {free}")
 
     def _create_target(self) -> Environment:
-        if self._directory is None:
-            # The copy inherits `data_path`, where free space is measured, so it must be on the same file system.
-            with private_directory(Path(self._source.data_path).parents[1]) as directory:
-                handle = open_handle(directory, is_synced=False)
-        else:
-            directory = self._fence.workspace(self._directory)
-            remove_compact_files(directory)
-            handle = open_handle(directory / COMPACT_FILE, is_synced=self._source.is_synced)
-        with ExitStack() as undo:
+        with ExitStack() as unlink, ExitStack() as undo:
+            if self._directory is None:
+                # The copy inherits `data_path`, where free space is measured, so it must be on the same file system.
+                directory = unlink.enter_context(private_directory(Path(self._source.data_path).parents[1]))
+            else:
+                directory = self._fence.workspace(self._directory)
+                remove_compact_files(directory)
+            handle = open_handle(directory / COMPACT_FILE, is_synced=self._source.is_synced, is_random=True)
             undo.callback(handle.close)
             self._fence.hold_all(directory / COMPACT_FILE)
             # Where address space is limited the second map is smaller. It must still let the store grow.
@@ -188,8 +189,9 @@ class Compaction:
                 )
             with handle.begin(write=True) as transaction:
                 databases = {name: handle.open_db(name, txn=transaction) for name in layout.DATABASES}
+            file = open_random(directory / COMPACT_FILE)
             undo.pop_all()
-        return replace(self._source, handle=handle, databases=databases)
+        return replace(self._source, handle=handle, databases=databases, file=file)
 
     def _copy(self, target: Environment, changed: Mapping[bytes, list[bytes]], added_bytes: int) -> None:
         # Each step copies more than the transaction added, so the copy catches up at any publish rate.
@@ -236,6 +238,11 @@ class Compaction:
         items: list[tuple[bytes | memoryview, bytes | memoryview]] = []
         used = 0
         self._position = (number + 1, b"")
+        tree = Tree(self._source, reading, name)
+        if name == layout.MESSAGES:
+            tree.prefetch(tree.nodes(first_key), budget + self._step_bytes)  # the next step's are read meanwhile
+        elif not first_key:
+            tree.prefetch_pages()
         for key, value in self._items(reading, name, first_key):
             if used >= budget:
                 self._position = (number, bytes(key))

@@ -1,13 +1,14 @@
 """Deletes the blocks of deleted channels, and those that limits have removed, within the writer's transaction.
 
-Both functions take the place below which each channel's blocks are dead, and return the keys that they have deleted.
+The functions take the place below which each channel's blocks are dead, and return the keys that they have deleted.
 A block whose damaged count reaches beyond that place is left for the healer, and does not protect the later ones.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from io import FileIO
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -19,8 +20,70 @@ from store.lmdb import layout, stored
 from store.lmdb.environment import Environment
 from store.lmdb.pages import Pages
 from store.lmdb.placement import Place
+from store.lmdb.tree import IRREGULAR, Tree
 
 SEQ_MAX: Final = (1 << 64) - 1
+
+STEP_BLOCKS: Final = 1024
+"""The number of blocks that a transaction deletes, beyond those that its new messages displace."""
+
+
+class Deletions:
+    """The channels that may have dead blocks. Only the writer thread changes it while a transaction is written.
+
+    LMDB reads the first page of each block that it deletes. Emptying a large channel in one transaction would keep new
+    messages waiting, so the rest is left to later ones. All releases accept blocks below a channel's first sequence.
+    """
+
+    def __init__(self) -> None:
+        self.is_behind = False
+        """Whether the last transaction has left work."""
+        self.first_seqs: dict[int, int] = {}
+
+    def add(self, ends: Iterable[Place]) -> None:
+        self.first_seqs.update(ends)
+
+    def step(self, tree: Tree, cursor: "lmdb.Cursor[memoryview]", budget: int) -> tuple[list[bytes], list[int]]:
+        """Delete up to `budget` blocks. Return their keys, and the IDs of the finished channels."""
+        deleted: list[bytes] = []
+        finished: list[int] = []
+        for end in self.first_seqs.items():
+            keys = _delete_unread(tree, cursor, end, budget)
+            deleted += keys
+            if len(keys) < budget:
+                finished.append(end[0])
+            budget -= len(keys) + 1
+            if budget <= 0:
+                break
+        return deleted, finished
+
+    def forget(self, channel_ids: list[int]) -> None:
+        for channel_id in channel_ids:
+            self.first_seqs.pop(channel_id, None)
+        self.is_behind = bool(self.first_seqs)
+
+
+def delete_channels(tree: Tree, cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[bytes]:
+    """Delete all their blocks now. A repair would recreate a channel from blocks that have outlived it."""
+    return [key for end in ends for key in _delete_unread(tree, cursor, end)]
+
+
+def _delete_unread(tree: Tree, cursor: "lmdb.Cursor[memoryview]", end: Place, most: int | None = None) -> list[bytes]:
+    """Delete at `most` that many of the dead blocks in `tree`, and read only their first pages if they are intact."""
+    deleted: list[bytes] = []
+    end_key = layout.MESSAGE_KEY.pack(*end)
+    with suppress(*IRREGULAR):
+        for node in tree.with_first_pages(takewhile(lambda one: one.key < end_key, tree.blocks(end[0], 0))):
+            if len(deleted) == most:
+                return deleted
+            if _is_dead(node.key, tree.value(node, stored.HEAD.size), end):
+                if not cursor.set_key(node.key):
+                    break
+                cursor.delete()
+                deleted.append(node.key)
+        else:
+            return deleted
+    return deleted + delete_below(cursor, [end])
 
 
 def delete_below(cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[bytes]:

@@ -8,6 +8,7 @@ before they were ever written. To distinguish the two cases, the file is extende
 import errno
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -23,9 +24,11 @@ from store.encryption.operator_key import OperatorKey
 from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
 from store.files.fence import NO_FENCE, Fence
+from store.files.random_reads import RandomReads, is_supported
 from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, sync_directory
 from store.files.volume import read_volume, wait_until_thawed
 from store.lmdb import layout, records, stored
+from store.lmdb.pages import has_known_layout
 from store.machine.state import State
 
 if TYPE_CHECKING:
@@ -93,6 +96,13 @@ class Environment:
     keyring: Keyring | None = None
     """The keys that encrypt and decrypt blocks, or None if the store is not encrypted."""
     fence: Fence = NO_FENCE
+    file: RandomReads | None = None
+    """The data file, if it was opened for random access. Its map then reads only one page per fault, so code that
+    reads many values must prefetch them (`store.lmdb.tree`)."""
+
+    @property
+    def page_bytes(self) -> int:
+        return self.handle.stat()["psize"]
 
     def view(self) -> "lmdb.Transaction[memoryview]":
         """Begin a read transaction. That writes to the mapped lock file with the GIL held, which must not block."""
@@ -115,6 +125,8 @@ class Environment:
         """Close the environment. No transaction may be open."""
         with opening:
             self.handle.close()
+            if self.file is not None:
+                self.file.close()
 
 
 def open_environment(
@@ -125,8 +137,11 @@ def open_environment(
     operator_key: OperatorKey | None = None,
     keyring: Keyring | None = None,
     fence: Fence = NO_FENCE,
+    is_random: bool = False,
 ) -> Environment:
     """Open or create the environment in the existing `directory`. Pass `keyring` if the store's keys are known.
+
+    `is_random` asks for random access (see `Environment.file`), which suits a running store.
 
     Raises:
         EncryptionKeyError: the store is encrypted, and `operator_key` does not decrypt it.
@@ -137,7 +152,7 @@ def open_environment(
     data_path = directory / DATA_FILE
     remove_compact_files(directory, fence)
     with translate_errors(str(data_path)):
-        handle = _open_for_writing(directory, fence, is_synced=is_synced)
+        handle = _open_for_writing(directory, fence, is_synced=is_synced, is_random=is_random)
         try:
             fence.hold_all(data_path)
             with extend_if_short(handle, data_path, fence) as is_extended:
@@ -146,6 +161,7 @@ def open_environment(
                     with handle.begin() as transaction:
                         _read_all(transaction, databases, str(data_path))
             keyring = keyring or _open_keyring(handle, databases[layout.META], operator_key, str(data_path))
+            file = open_random(data_path) if is_random else None
         except BaseException:
             handle.close()
             raise
@@ -154,10 +170,22 @@ def open_environment(
         logger.warning(
             "%s can grow to only %d MiB because the address space is limited (ulimit -v)", data_path, map_bytes >> 20
         )
-    return Environment(handle, databases, str(data_path), identity, is_synced, keyring, fence)
+    return Environment(handle, databases, str(data_path), identity, is_synced, keyring, fence, file)
 
 
-def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool) -> lmdb.Environment:
+def open_random(file: Path) -> RandomReads | None:
+    """Return `Environment.file` for a data file whose handle was opened with `is_random`."""
+    return RandomReads(file) if _allows_random(file) else None
+
+
+def _allows_random(file: Path) -> bool:
+    """Return whether the file's values can be prefetched. If not, its map keeps the kernel's read-ahead."""
+    with suppress(OSError):
+        return is_supported() and sys.maxsize > 2**32 and (_engine_for(file) == ENGINE or has_known_layout(file))
+    return False
+
+
+def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool, is_random: bool) -> lmdb.Environment:
     """Open or create the data file in `directory`. With a workspace, LMDB gets a new lock file.
 
     LMDB writes its lock file, and the first pages of a new data file, before their descriptors can be fenced. Both are
@@ -165,7 +193,7 @@ def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool) -> lmdb
     """
     workspace = fence.workspace(directory)
     if workspace == directory:
-        return open_handle(directory, is_synced=is_synced)
+        return open_handle(directory, is_synced=is_synced, is_random=is_random)
     data_path = directory / DATA_FILE
     link = workspace / DATA_FILE
     lock = workspace / LOCK_FILE
@@ -174,7 +202,7 @@ def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool) -> lmdb
         fence.rename(link, data_path)
     with ExitStack() as undo:
         link.symlink_to(data_path.absolute())
-        handle = open_handle(workspace, is_synced=is_synced)
+        handle = open_handle(workspace, is_synced=is_synced, is_random=is_random)
         undo.callback(handle.close)
         link.unlink()
         fence.remove(directory / LOCK_FILE, missing_ok=True)
@@ -300,7 +328,7 @@ def translate_errors(data_path: str) -> "Iterator[None]":
 
 
 def open_handle(
-    path: Path, *, is_synced: bool = True, is_read_only: bool = False, is_shared: bool = False
+    path: Path, *, is_synced: bool = True, is_read_only: bool = False, is_shared: bool = False, is_random: bool = False
 ) -> lmdb.Environment:
     """Open the LMDB environment at `path`, which is a directory or a data file of any name.
 
@@ -324,6 +352,7 @@ def open_handle(
                     sync=is_synced,
                     readonly=is_read_only,
                     lock=is_shared or not is_read_only,
+                    readahead=not (is_random and _allows_random(file)),
                     max_dbs=len(layout.DATABASES),
                     max_spare_txns=2,
                     lib_version=engine,  # type: ignore[arg-type]  # the stub omits None, which is the default

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from store.errors import CorruptionError
 from store.lmdb import layout, records
 from store.lmdb.environment import Environment, meta_content, translate_errors
+from store.lmdb.tree import Tree
 from store.machine import extension_state, subscribers
 from store.machine.state import Channel, Recount, State
 
@@ -40,6 +41,9 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
     """
     path = environment.data_path
     with translate_errors(path), environment.handle.begin() as transaction:
+        for name in layout.DATABASES:
+            if name != layout.MESSAGES:
+                Tree(environment, transaction, name).prefetch_pages()
         meta = environment.databases[layout.META]
         index, term = records.decode_applied(meta_content(transaction, meta, layout.APPLIED_KEY, path))
         state = records.decode_cluster(meta_content(transaction, meta, layout.CLUSTER_KEY, path))

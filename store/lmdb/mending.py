@@ -5,18 +5,16 @@ own copies of them, and lacks only those that neither node has.
 """
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError
 from store.lmdb import layout, placement, stored
 from store.lmdb.environment import Environment
+from store.machine.reading import BlockAt
 from store.machine.state import Recount, State
 
 logger = logging.getLogger(__name__)
-
-BlockAt = Callable[[int, int], tuple[int, bytes]]
-"""`BlockSource.block_at` of the store that the snapshot will replace."""
 
 
 def mend(copy: Environment, state: State, own: BlockAt) -> None:

@@ -11,13 +11,14 @@ import os
 import shutil
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import astuple, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 import lmdb
 
+from stan_common.memory_budget import scaled
 from store.constants import NEW_STORE_INDEX
 from store.encryption.keyring import Keyring, open_keyring
 from store.errors import CorruptionError, EncryptionKeyError, IdentityError, StoreError, WriteError
@@ -41,11 +42,18 @@ from store.lmdb.environment import (
     wrapped_keys,
 )
 from store.lmdb.load import load
-from store.lmdb.mending import BlockAt, mend
+from store.lmdb.mending import mend
 from store.lmdb.structure import check_structure
+from store.lmdb.tree import Tree
+from store.machine.reading import BlockAt
 from store.machine.state import State
 
 logger = logging.getLogger(__name__)
+
+COPY_AHEAD_BYTES: Final = scaled(16 * 1024 * 1024, at_least=4 * 1024 * 1024)
+"""How far ahead of a copy its blocks are prefetched. It exceeds the 2 MiB that LMDB buffers before it writes."""
+
+COPY_POLL_S: Final = 0.005
 
 
 @dataclass(slots=True)
@@ -202,7 +210,8 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
             # Omit free pages: after messages expire they can be most of the file, which is sent to other nodes.
             # Measured on 115 MB with no free pages: 60 ms with `compact` and 250 ms without it
             # (40 ms with direct I/O, which `copy` uses).
-            environment.handle.copyfd(descriptor, compact=True)
+            with _reading_ahead(environment, descriptor):
+                environment.handle.copyfd(descriptor, compact=True)
         finally:
             os.close(descriptor)
         if needs_conversion(environment.handle):
@@ -216,6 +225,35 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
     except StoreError:
         path.unlink()
         raise
+
+
+@contextmanager
+def _reading_ahead(environment: Environment, output: int) -> Iterator[None]:
+    """Prefetch the blocks that LMDB is about to copy. Only the size of the file `output` shows its progress."""
+    if environment.file is None:
+        yield
+        return
+    is_done = threading.Event()
+
+    def prefetch() -> None:
+        with suppress(lmdb.Error, OSError), environment.view() as transaction:  # the copy reports any error
+            for name in layout.DATABASES:
+                if name != layout.MESSAGES:
+                    Tree(environment, transaction, name).prefetch_pages()
+            tree = Tree(environment, transaction)
+            nodes, size = tree.nodes(b""), 0
+            while not is_done.is_set() and (added := tree.prefetch(nodes, COPY_AHEAD_BYTES // 4)):
+                size += added
+                while size > os.fstat(output).st_size + COPY_AHEAD_BYTES and not is_done.wait(COPY_POLL_S):
+                    pass
+
+    thread = threading.Thread(target=prefetch, name="store-prefetch", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_done.set()
+        thread.join()
 
 
 def _change_engine(directory: Path, *, is_synced: bool) -> None:
@@ -244,13 +282,15 @@ def prepare_copy(
     is_synced: bool,
     keyring_of: Callable[[bytes | None], Keyring | None] = lambda wrapped: open_keyring(wrapped, None),
     own: BlockAt | None = None,
+    is_random: bool = False,
 ) -> PreparedCopy:
     """Verify and load the store copy in `directory`, and write `identity` into it, durably if `is_synced`.
 
     The function takes ownership of `directory` and removes it on failure. `keyring_of` receives the copy's wrapped data
     keys and returns the keyring that the copy should use. If that keyring encrypts, unencrypted blocks are encrypted.
     If this node has no operator's key to wrap the keyring with, all blocks are decrypted. With this node's `own`
-    blocks, damaged messages are no reason to reject the copy.
+    blocks, damaged messages are no reason to reject the copy. With `is_random`, the verified copy is reopened for
+    random access.
 
     Raises:
         EncryptionKeyError: the copy is encrypted, and the keyring does not decrypt it.
@@ -275,6 +315,11 @@ def prepare_copy(
                 rewrite = compact if is_converted else _change_engine
                 rewrite(directory, is_synced=is_synced)
                 environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=lambda _: keyring)
+            if is_random:
+                environment.close()
+                environment = open_environment(
+                    directory, identity, is_synced=is_synced, keyring=environment.keyring, is_random=True
+                )
     except BaseException:
         _remove(directory)
         raise

@@ -28,12 +28,6 @@ def count(value: bytes | memoryview) -> int:
     return block.count(value) or int.from_bytes(value[4:8], "little")
 
 
-def sizes(value: bytes | memoryview) -> tuple[int, int]:
-    """Return the number of messages in a stored block and their total size in bytes, without verifying them."""
-    number, sealing = count(value), HEAD.size + OVERHEAD_BYTES if value[:4] == SEALED else 0
-    return number, len(value) - sealing - block.encoded_bytes(number, 0)
-
-
 def data_key_id(value: bytes | memoryview) -> bytes:
     """Return the ID of the data key of a sealed block, or PLAIN_ID for a plain one."""
     return PLAIN_ID if value[:4] != SEALED else key_id(value[HEAD.size :])
@@ -62,6 +56,25 @@ def from_stored(key: bytes, value: bytes, keyring: Keyring | None) -> bytes:
         return keyring.open(value[HEAD.size :], _associated_data(key, number))
     except DecryptionError as error:
         raise CorruptionError("block", "data that its data key can decrypt", str(error)) from error
+
+
+def start_bytes(start: bytes) -> int:
+    """Return how much `checked_start` needs of the stored block that begins with `start`."""
+    return SEALING_BYTES + block.start_bytes(count(start))
+
+
+def checked_start(key: bytes, start: bytes, size: int, keyring: Keyring | None) -> bytes:
+    """Return the start of a block, given that of its stored form of `size` bytes. Raises StoreError.
+
+    The checksum needs the whole block, so the lengths are validated by their sum. Nothing else may be relied on.
+    """
+    data = start
+    if start[:4] == SEALED and keyring is not None:
+        data, size = keyring.peek(start[HEAD.size :]), size - HEAD.size - OVERHEAD_BYTES
+    if block.count(data) != count(start) or not block.has_valid_lengths(data, size):
+        raise CorruptionError("block", f"lengths that add up to {size} bytes", "others")
+    check_sequence(key, data)
+    return data
 
 
 def check_sequence(key: bytes | memoryview, data: bytes | memoryview) -> None:

@@ -20,6 +20,7 @@ from store.errors import CorruptionError
 from store.lmdb import deletion, layout, placement, stored
 from store.lmdb.batch import REMOVED, Batch, Stored
 from store.lmdb.environment import Environment, translate_errors
+from store.lmdb.tree import Tree
 
 if TYPE_CHECKING:
     from store.lmdb.archiver import Archiver
@@ -34,7 +35,12 @@ The threshold is above 0 because ext4 cuts writes short while it still reports s
 
 
 def write(
-    environment: Environment, batch: Batch, archiver: "Archiver | None" = None, *, has_bad_page: bool = False
+    environment: Environment,
+    batch: Batch,
+    archiver: "Archiver | None" = None,
+    deletions: deletion.Deletions | None = None,
+    *,
+    has_bad_page: bool = False,
 ) -> list[bytes]:
     """Write and commit `batch`, and return the keys of the blocks that were stored or deleted.
 
@@ -42,7 +48,7 @@ def write(
     have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
     try:
-        return _write(environment, batch, archiver, has_bad_page=has_bad_page)
+        return _write(environment, batch, archiver, deletions or deletion.Deletions(), has_bad_page=has_bad_page)
     except SystemError as error:  # the binding reports some errors of a cursor this way
         if isinstance(error.__cause__, lmdb.Error):
             raise error.__cause__ from None
@@ -55,42 +61,76 @@ def write(
         raise
 
 
-def _write(environment: Environment, batch: Batch, archiver: "Archiver | None", *, has_bad_page: bool) -> list[bytes]:
+def _write(
+    environment: Environment,
+    batch: Batch,
+    archiver: "Archiver | None",
+    deletions: deletion.Deletions,
+    *,
+    has_bad_page: bool,
+) -> list[bytes]:
     databases = environment.databases
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
     environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
         messages = transaction.cursor(databases[layout.MESSAGES])
-        values: list[tuple[bytes, bytes | memoryview]] = []
-
-        def delete(first_seqs: list[tuple[int, int]]) -> list[bytes]:
-            ends = [(channel_id, deletion.SEQ_MAX) for channel_id in batch.deleted_channels] + first_seqs
+        tree = Tree(environment, transaction)
+        whole = [(channel_id, deletion.SEQ_MAX) for channel_id in batch.deleted_channels]
+        deleted: list[bytes] = []
+        finished: list[int] = []
+        if archiver is None:
+            deletions.add(batch.first_seqs)
+            deletions.forget(batch.deleted_channels)
             if has_bad_page:
-                return deletion.delete_around_damage(environment, transaction, ends, values)
-            return deletion.delete_below(messages, ends)
-
-        deleted = delete(batch.first_seqs) if archiver is None else []
+                finished = list(deletions.first_seqs)
+                deleted = deletion.delete_around_damage(
+                    environment, transaction, [*whole, *deletions.first_seqs.items()], []
+                )
+            else:
+                displaced = 2 * (len(batch.first_seqs) + batch.block_bytes // BLOCK_SMALL_BYTES)
+                deleted, finished = deletions.step(tree, messages, deletion.STEP_BLOCKS + displaced)
+                deleted += deletion.delete_channels(tree, messages, whole)
         _rewrite_keys(environment, transaction)
-        for name, items in batch.records.items():
-            for key, record in items:
-                if record == REMOVED:
-                    transaction.delete(key, db=databases[name])
-                else:
-                    transaction.put(key, record, db=databases[name])
-        small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1))
-        for channel_id, new in batch.blocks.items():
-            blocks = new
-            if sum([len(data) for _, data in new]) < small_bytes and not has_bad_page:
-                blocks = _small_predecessor(messages, channel_id, new[0], small_bytes, environment.keyring) + new
-            for start, run in block.runs([data for _, data in blocks]):
-                key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
-                data = run[0] if len(run) == 1 else block.merge(run)
-                values.append((key, stored.to_stored(key, data, environment.keyring)))
+        _write_records(environment, transaction, batch)
+        values = _block_values(messages, batch, environment.keyring, may_merge=not has_bad_page)
         messages.putmulti(values)
         if archiver is not None:
             meta = databases[layout.META]
-            deleted = delete(archiver.archive(transaction, meta, messages, batch.ends, environment.keyring))
+            first_seqs = archiver.archive(transaction, meta, messages, tree, batch.ends, environment.keyring)
+            ends = whole + first_seqs
+            if has_bad_page:
+                deleted = deletion.delete_around_damage(environment, transaction, ends, values)
+            else:  # the tree lacks this transaction's blocks, and the archiver has just read those below `first_seqs`
+                deleted = deletion.delete_channels(tree, messages, whole) + deletion.delete_below(messages, ends)
+    deletions.forget(finished)
     return deleted + [key for key, _ in values]
+
+
+def _write_records(environment: Environment, transaction: "lmdb.Transaction[memoryview]", batch: Batch) -> None:
+    databases = environment.databases
+    for name, items in batch.records.items():
+        for key, record in items:
+            if record == REMOVED:
+                transaction.delete(key, db=databases[name])
+            else:
+                transaction.put(key, record, db=databases[name])
+
+
+def _block_values(
+    messages: "lmdb.Cursor[memoryview]", batch: Batch, keyring: Keyring | None, *, may_merge: bool
+) -> list[tuple[bytes, bytes | memoryview]]:
+    """Return the keys and values of the new blocks. With `may_merge`, one can replace its small stored predecessor."""
+    values = []
+    small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1))
+    for channel_id, new in batch.blocks.items():
+        blocks = new
+        if sum([len(data) for _, data in new]) < small_bytes and may_merge:
+            blocks = _small_predecessor(messages, channel_id, new[0], small_bytes, keyring) + new
+        for start, run in block.runs([data for _, data in blocks]):
+            key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
+            data = run[0] if len(run) == 1 else block.merge(run)
+            values.append((key, stored.to_stored(key, data, keyring)))
+    return values
 
 
 def _rewrite_keys(environment: Environment, transaction: "lmdb.Transaction[memoryview]") -> None:

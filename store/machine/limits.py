@@ -7,8 +7,9 @@ operation can remove it. Invariant: `Channel.total_bytes` is the exact size of t
 damage has hidden the sizes of removed ones. `store.machine.recounts` then restores it, and enforces the size limit.
 """
 
+from array import array
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from itertools import accumulate
 
 from store.entries import block
@@ -101,23 +102,26 @@ def remove(
         channel.total_bytes -= freed
         excess_count -= number
         excess_bytes -= freed + overhead * number
-        if excess_count > available or excess_bytes > head.ends[-1]:  # otherwise the next block is probably the last
-            excess_count, excess_bytes = _remove_blocks(channel, excess_count, excess_bytes, last, reader)
+        if 2 * (begin + number) > len(head.ends):
+            head.first_seq, head.ends = channel.first_seq, head.ends[begin + number :]
+        if excess_count > available or excess_bytes > freed:  # otherwise the next block is probably the last
+            excess_count, excess_bytes = _remove_blocks(channel, excess_count, excess_bytes, last)
     if recount is not None:
         recount.measured_bytes -= total_bytes - channel.total_bytes
     _record_trim(state, channel)
 
 
-def _remove_blocks(
-    channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: BlockReader
-) -> tuple[int, int]:
-    """Remove the oldest whole blocks that the channel has in excess of its limits. Return the excess that remains.
+def _remove_blocks(channel: Channel, excess_count: int, excess_bytes: int, last: int) -> tuple[int, int]:
+    """Remove the whole blocks in memory that the channel has in excess of its limits. Return the remaining excess.
 
     The excess is a message count and a number of bytes. No sequence above `last` is removed. There can be very many
     such blocks, so the lengths of their individual messages are not read.
     """
     overhead = channel.limits.message_overhead
-    for number, size in _block_sizes(channel, reader):
+    for recent in channel.tail if channel.first_seq >= channel.stored_end else ():
+        if recent.first_seq != channel.first_seq:
+            continue
+        number, size = recent.count, block.message_bytes(recent.data)
         counted = size + overhead * number
         if channel.first_seq + number - 1 > last or (excess_count < number and excess_bytes < counted):
             break
@@ -128,24 +132,10 @@ def _remove_blocks(
     return excess_count, excess_bytes
 
 
-def _block_sizes(channel: Channel, reader: BlockReader) -> Iterator[tuple[int, int]]:
-    """Yield (message count, message bytes) for each of the channel's stored blocks, oldest first.
-
-    The caller must remove each block before taking the next, because a block is yielded only if it starts exactly at
-    the channel's current first sequence.
-    """
-    oldest = channel.tail.oldest()
-    if oldest is None or channel.first_seq < oldest.first_seq:
-        yield from reader.sizes_from(channel.channel_id, channel.first_seq)
-    for recent in channel.tail:
-        if recent.first_seq == channel.first_seq:
-            yield recent.count, block.message_bytes(recent.data)
-
-
-def _count_to_free(ends: list[int], begin: int, excess_bytes: int, overhead: int, available: int) -> int:
+def _count_to_free(ends: Sequence[int], begin: int, excess_bytes: int, overhead: int, available: int) -> int:
     """Return how many messages, starting at index `begin`, must be removed to free `excess_bytes`.
 
-    `ends[i]` is the total size of a block's first `i` messages, and each frees `overhead` bytes more than its size. The
+    `ends` is the running total of the message sizes, and each frees `overhead` bytes more than its size. The
     result exceeds `available` if removing that many messages is not enough.
     """
     if excess_bytes <= 0:
@@ -164,13 +154,21 @@ def lengths_at(channel: Channel, seq: int, reader: BlockReader) -> tuple[int, Se
 
 
 def _head(channel: Channel, reader: BlockReader) -> HeadLengths:
-    """Return the cumulative message sizes of the channel's oldest block, and cache them in the channel."""
-    seq = channel.first_seq
+    """Return the cumulative sizes of the channel's oldest messages, and cache them in the channel."""
     head = channel.head
-    if head is None or not head.first_seq <= seq <= head.last_seq:
-        first_seq, lengths = lengths_at(channel, seq, reader)
-        ends = list(accumulate(lengths, initial=0))
-        head = channel.head = HeadLengths(first_seq, first_seq + len(ends) - 2, ends)
+    if head is None or not head.first_seq <= channel.first_seq <= head.last_seq:
+        return extend_head(channel, *lengths_at(channel, channel.first_seq, reader))
+    return head
+
+
+def extend_head(channel: Channel, seq: int, lengths: Sequence[int]) -> HeadLengths:
+    """Cache the sizes of the messages from `seq`, as far as they continue those of the channel's oldest messages."""
+    head, first_seq = channel.head, channel.first_seq
+    if head is None or not head.first_seq <= first_seq <= head.last_seq:
+        head = channel.head = HeadLengths(first_seq, first_seq - 1, array("q", [0]))
+    if seq <= head.last_seq + 1:
+        head.ends.fromlist(list(accumulate(lengths[head.last_seq + 1 - seq :], initial=head.ends.pop())))
+        head.last_seq = head.first_seq + len(head.ends) - 2
     return head
 
 

@@ -6,7 +6,7 @@ messages. The cache is limited in bytes and evicts the least recently used block
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 from typing import Final, Protocol
@@ -31,6 +31,8 @@ SPLIT_OVERHEAD_BYTES: Final = 64
 Split = tuple[int, list[bytes], int]
 """A cached block: its first sequence, its messages, and its estimated memory use in bytes."""
 
+BlockAt = Callable[[int, int], tuple[int, bytes]]
+
 
 class BlockSource(Protocol):
     """Reads the blocks that are no longer in memory from the backend."""
@@ -42,18 +44,11 @@ class BlockSource(Protocol):
         """
 
 
-class BlockReader(BlockSource, Protocol):
-    """Reads stored blocks and message sizes for applying entries. Reads block instead of running in the background."""
-
-    def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        """Yield (message count, message bytes) for a channel's consecutive stored blocks, starting at `seq`.
-
-        Only the sizes are verified. The iterator may stop early or yield nothing, in which case the caller gets the
-        remaining sizes block by block from `lengths_at`.
-        """
+class BlockReader(Protocol):
+    """Reads message sizes for applying entries. Reads block instead of running in the background."""
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """Return the first sequence of a block that contains `seq`, and the byte lengths of its messages.
+        """Return the first sequence and the byte lengths of some consecutive messages that include `seq`.
 
         This method waits if the backend is unavailable. Raises DamagedBlockError if the state machine can continue
         without the result, and otherwise CorruptionError.
@@ -83,6 +78,8 @@ class ChannelReader:
         self.unreadable: dict[int, int] = {}
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self.on_damage: Callable[[], None] = lambda: None
+        self.sequential_block_at: BlockAt = reader.block_at
+        """Reads a block for a caller that may want the following ones too."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
@@ -151,7 +148,7 @@ class ChannelReader:
 
     def _from_block(self, channel: Channel, seq: int, last: int) -> list[bytes]:
         """Return the messages from `seq` to `last`, or to the end of the block if that comes first."""
-        first_seq, messages = self._split_at(channel, seq)
+        first_seq, messages = self._split_at(channel, seq, self.sequential_block_at)
         taken = messages[seq - first_seq : last + 1 - first_seq]
         if not taken:
             raise CorruptionError(
@@ -171,7 +168,7 @@ class ChannelReader:
                 f"the channel has sequences {channel.first_seq} to {channel.last_seq}"
             )
         try:
-            first_seq, messages = self._split_at(channel, seq)
+            first_seq, messages = self._split_at(channel, seq, self._reader.block_at)
         except GapError as gap:
             return gap.timestamp_ns
         try:
@@ -179,15 +176,15 @@ class ChannelReader:
         except CorruptionError as error:
             raise CorruptionError(f"channel {channel.name}, sequence {seq}", error.expected, error.found) from error
 
-    def first_at_or_after(self, channel: Channel, time_ns: int) -> int:
-        """Return the first sequence with a timestamp >= `time_ns`, or `last_seq + 1` if there is none (B221).
+    def first_at_or_after(self, channel: Channel, time_ns: int, start: int = 0) -> int:
+        """Return the first sequence from `start` with a timestamp >= `time_ns`, or `last_seq + 1` if none (B221).
 
         Timestamps never decrease within a channel (B203).
         """
         end = channel.last_seq + 1
         if channel.last_timestamp_ns < time_ns:
             return end
-        found = search(range(channel.first_seq, end), time_ns, partial(self._latest_timestamp_ns, channel))
+        found = search(range(max(channel.first_seq, start), end), time_ns, partial(self._latest_timestamp_ns, channel))
         if found < end and channel.channel_id in self.unreadable:
             self.timestamp_ns(channel, found)  # raises if the answer lies among unreadable messages
         return found
@@ -201,7 +198,7 @@ class ChannelReader:
                 seq = channel.gap_at(seq, error.next_seq).stop
         return channel.last_timestamp_ns
 
-    def _split_at(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
+    def _split_at(self, channel: Channel, seq: int, block_at: BlockAt) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""
         recent = channel.tail.find(seq)
         if recent is not None and recent.messages is not None:
@@ -214,14 +211,14 @@ class ChannelReader:
             first_seq = recent.first_seq
             data = recent.data
         else:
-            first_seq, data = self._stored_block(channel.channel_id, seq)
+            first_seq, data = self._stored_block(channel.channel_id, seq, block_at)
         messages = block.split(data)
         self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
         return first_seq, messages
 
-    def _stored_block(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+    def _stored_block(self, channel_id: int, seq: int, block_at: BlockAt) -> tuple[int, bytes]:
         try:
-            return self._reader.block_at(channel_id, seq)
+            return block_at(channel_id, seq)
         except (GapError, NotLoadedError, UnreadableError):
             raise
         except StoreError:

@@ -19,13 +19,16 @@ STEP_BYTES: Final = 2 * 1024 * 1024
 STEP_BLOCKS: Final = 128
 
 
-def step(state: State, channel: Channel, reader: BlockReader) -> bool:
-    """Advance the channel's recount, and return whether a further step has messages to measure."""
+def step(state: State, channel: Channel, reader: BlockReader, measurer: BlockReader) -> bool:
+    """Advance the channel's recount, and return whether a further step has messages to measure.
+
+    `measurer` reads those messages' sizes. If it raises NotLoadedError, the step can be repeated.
+    """
     channel_id = channel.channel_id
     gaps = state.recounts[channel_id].gaps
     if gaps and _is_readable(channel, gaps[0].start, reader):
         state.recounts[channel_id] = Recount(channel.first_seq)
-    _measure(channel, state.recounts[channel_id], reader)
+    _measure(channel, state.recounts[channel_id], measurer)
     while channel.limits.max_bytes and channel.count > 1:
         excess_bytes = _least_counted_bytes(channel, state.recounts[channel_id]) - channel.limits.max_bytes
         if excess_bytes <= 0:

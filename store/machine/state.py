@@ -4,6 +4,7 @@ Fields marked "Not persisted" and the lookup indexes of `State` are rebuilt from
 loaded. A *restore* replaces the state with that of a backup.
 """
 
+from array import array
 from bisect import bisect_right
 from dataclasses import dataclass, field, fields
 from operator import itemgetter
@@ -51,14 +52,14 @@ class Client:
 
 @dataclass(slots=True)
 class HeadLengths:
-    """The message sizes of a channel's oldest block, cached so that enforcing limits reads each block once.
+    """The sizes of a channel's oldest messages, cached so that enforcing limits reads each block once.
 
-    `ends[i]` is the total size in bytes of the block's first `i` messages.
+    `ends[i] - ends[0]` is the total size in bytes of the first `i` of them.
     """
 
     first_seq: int
     last_seq: int
-    ends: list[int]
+    ends: "array[int]"
 
 
 @dataclass(slots=True)
@@ -104,7 +105,7 @@ class Channel:
     tail: ChannelTail = field(default_factory=ChannelTail)
     """The channel's most recent blocks, kept in memory. Not persisted."""
     head: HeadLengths | None = None
-    """The message sizes of the oldest block, cached by `store.machine.limits`. Not persisted."""
+    """The sizes of the oldest messages, cached by `store.machine.limits`. Not persisted."""
     subscription_ids: dict[int, None] = field(default_factory=dict)
     """The IDs of all the channel's subscriptions, including offline durables and queue members. Not persisted."""
     group_ids: dict[int, None] = field(default_factory=dict)
@@ -120,6 +121,12 @@ class Channel:
     @property
     def count(self) -> int:
         return self.last_seq - self.first_seq + 1
+
+    @property
+    def stored_end(self) -> int:
+        """The sequence after the messages that only the backend has. It can be below `first_seq`."""
+        recent = self.tail.oldest()
+        return self.last_seq + 1 if recent is None else recent.first_seq
 
     def gap_at(self, seq: int, next_stored: int) -> range:
         """Return the sequences from the unreadable `seq` to the next block. `next_stored` is 0 if none is stored."""

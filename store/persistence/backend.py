@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from store.machine.reading import BlockReader
+from store.machine.reading import BlockReader, BlockSource
 from store.machine.state import State
 
 
@@ -48,7 +48,7 @@ class Prepared(Protocol):
         """Release the snapshot's resources. Does nothing after it has been installed. May be called from any thread."""
 
 
-class Backend(BlockReader, Protocol):
+class Backend(BlockSource, BlockReader, Protocol):
     """Persistent storage for the replicated state. Methods run on the store's thread unless they say otherwise."""
 
     @property

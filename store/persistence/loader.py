@@ -1,27 +1,28 @@
-"""Reads old messages on a thread, because an SQL database may take arbitrarily long to return them (O565).
+"""Reads old messages on threads, because a disk or a database may take arbitrarily long to return them (O565, O970).
 
-A read whose result is not in memory starts a *load* (a query on that thread) and raises NotLoadedError. The caller
-repeats the read when that load has finished, and then gets the result or the error. Applying an entry never reads
-through this module.
+A read whose result is not in memory starts a *load* (a query on one of those threads) and raises NotLoadedError. The
+caller repeats the read when that load has finished, and then gets the result or the error. Loads are small and run in
+the order of their start, and a reader has at most two, so no reader can starve the others.
 """
 
-import threading
+from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from queue import SimpleQueue
+from operator import itemgetter
 from time import monotonic
 from typing import Any, Final, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from stan_common.memory_budget import scaled
 from store.entries import block
-from store.errors import CorruptionError, GapError, NotLoadedError, UnreadableError
+from store.errors import CorruptionError, GapError, Load, NotLoadedError, UnreadableError
 from store.machine.reading import ChannelReader, search
 from store.machine.state import Channel
+from store.persistence.threads import Threads
 
 KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
 """The size limit of the results that are kept for repeated reads. The newest result is kept even if it is larger."""
@@ -36,13 +37,24 @@ T = TypeVar("T")
 
 
 class SlowReader(Protocol):
-    """The queries that a `Loader` runs on its thread, which `store.sql.reader.TableReader` implements.
+    """The queries that a `Loader` runs on its threads, which `FileReader` and `TableReader` implement.
 
     They raise CorruptionError. Limits may remove old messages while they run.
     """
 
-    def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """Return the first stored sequence at or after `seq`, and a block that starts there. May raise GapError."""
+    threads: int
+    """The number of queries that may run at once."""
+    read_ahead_bytes: int
+    """The most that one load reads ahead of a subscriber."""
+
+    def cached_block(self, channel_id: int, seq: int) -> tuple[int, bytes] | None:
+        """On the store's thread, return the block that contains `seq` if it can be read without waiting."""
+
+    def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:
+        """Return consecutive blocks of about `max_bytes`, at least one, each after its first sequence.
+
+        The first contains `seq`, or a later message if that is removed. May raise GapError.
+        """
 
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first stored sequence after `seq`, or 0 if there is none."""
@@ -55,12 +67,16 @@ class SlowReader(Protocol):
 class _Load:
     """One background query, with its result and the callbacks that are waiting for it."""
 
-    channel_id: int
+    channel_id: int = 0
     result: Any = None
     """The value or the exception, or None until the read has finished."""
     seqs: range = range(0)
     """The sequences of the messages that the query has read. Empty unless it found a block or a gap."""
     size: int = RESULT_MIN_BYTES
+    ahead_bytes: int = 0
+    """How much to read after these blocks once they are used. It is 0 unless their reader seems to be sequential."""
+    is_unused: bool = False
+    """Whether a reader of messages has asked for these blocks, and has not come back for them."""
     valid_until_s: float = inf
     waiters: list[Callable[[], object]] = field(default_factory=list)
 
@@ -72,7 +88,7 @@ class _Load:
 
 
 class Loader:
-    """Runs the queries of `reader` on a thread and caches the results. `post` runs a function on the store's thread."""
+    """Runs the queries of `reader` on threads and caches the results. `post` runs a function on the store's thread."""
 
     def __init__(self, reader: SlowReader, post: Callable[[Callable[[], None]], None]) -> None:
         self._reader, self._post = reader, post
@@ -80,33 +96,57 @@ class Loader:
         self._kept: OrderedDict[_Load, None] = OrderedDict()
         """The finished loads whose results are cached, least recently used first."""
         self._kept_bytes = 0
-        self._queue: SimpleQueue[tuple[_Load, Callable[[], object]] | None] = SimpleQueue()
-        threading.Thread(target=self._run, name="store-loader", daemon=True).start()
+        self._all_threads: list[Threads] = []
+        self._threads = self.new_threads(reader.threads)
 
-    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+    def block_at(self, channel_id: int, seq: int, *, may_read_ahead: bool = False) -> tuple[int, bytes]:
+        """Return the block that contains `seq`, after its first sequence.
+
+        With `may_read_ahead`, a read that continues an earlier load gets twice as much. So does one that a limit has
+        overtaken while it waited. A reader whose loads are evicted starts again with one block.
+        """
+        key, max_bytes = ("block", seq), 0
         for load in reversed(self._kept):
-            if load.channel_id == channel_id and seq in load.seqs:
-                self._kept.move_to_end(load)
-                if isinstance(load.result, GapError):
-                    raise load.result.with_traceback(None)
-                return cast("tuple[int, bytes]", load.result)
+            if load.channel_id == channel_id and load.seqs:
+                if seq in load.seqs:
+                    self._kept.move_to_end(load)
+                    return self._take(load, seq)
+                if may_read_ahead and (seq == load.seqs.stop or (load.is_unused and seq > load.seqs.stop)):
+                    max_bytes = max(max_bytes, min(2 * load.size, self._reader.read_ahead_bytes))
+        found = self._find(channel_id, key)
+        if (found is None or found.result is not None) and (cached := self._reader.cached_block(channel_id, seq)):
+            return cached
+        if found is None:
+            found = self._load_blocks(channel_id, seq, max_bytes)
+            found.is_unused = may_read_ahead
+        return self._take(found, seq)
+
+    def _take(self, load: _Load, seq: int) -> tuple[int, bytes]:
+        blocks: list[tuple[int, bytes]] = _result_of(load)
         # The query accepts a later block because a limit may remove `seq` meanwhile. The caller then skips it too.
-        first_seq, data = self._result(channel_id, ("block", seq), partial(self._reader.block_from, channel_id, seq))
-        if first_seq != seq:
-            raise CorruptionError(f"channel {channel_id}, sequence {seq}", "a message", "none")
-        return first_seq, data
+        if seq not in load.seqs:
+            raise CorruptionError(f"channel {load.channel_id}, sequence {seq}", "a message", "none")
+        if load.ahead_bytes and self._find(load.channel_id, ("block", load.seqs.stop)) is None:
+            self._load_blocks(load.channel_id, load.seqs.stop, load.ahead_bytes, is_guess=True)
+        load.ahead_bytes, load.is_unused = 0, False
+        return blocks[bisect_right(blocks, seq, key=itemgetter(0)) - 1]
+
+    def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, *, is_guess: bool = False) -> _Load:
+        query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)
+        load = self._load(channel_id, ("block", seq), query, is_guess=is_guess)
+        load.ahead_bytes = min(2 * max_bytes, self._reader.read_ahead_bytes)
+        return load
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        return self._result(channel_id, ("next", seq), partial(self._reader.next_block, channel_id, seq))
+        return self.result(channel_id, ("next", seq), partial(self._reader.next_block, channel_id, seq))
 
-    def first_at_or_after(self, reading: ChannelReader, channel: Channel, time_ns: int) -> int:
-        """Return the channel's first sequence with a timestamp >= `time_ns`. `reading` must read through this loader.
+    def first_at_or_after(self, reading: ChannelReader, channel: Channel, time_ns: int, start: int) -> int:
+        """Return the first sequence from `start` with a timestamp >= `time_ns`. `reading` must use this loader.
 
-        A search that needs more than the blocks in memory runs entirely on the background thread. Loading its blocks
-        one by one might never end, because the search starts from the oldest message, which a limit can keep removing.
+        A search that needs more than the blocks in memory runs entirely on a thread. Loading its blocks one by one
+        might never end, because the search starts from the oldest message, which a limit can keep removing.
         """
-        recent, end = channel.tail.oldest(), channel.last_seq + 1
-        stored = range(channel.first_seq, end if recent is None else max(recent.first_seq, channel.first_seq))
+        stored, end = range(start, max(channel.stored_end, start)), channel.last_seq + 1
         timestamp_of = partial(reading.timestamp_ns, channel)
         if channel.last_timestamp_ns < time_ns:
             return end
@@ -114,46 +154,70 @@ class Loader:
             return search(range(stored.stop, end), time_ns, timestamp_of)
         with suppress(NotLoadedError):  # expiry usually finds its answer in the oldest block
             if (channel.channel_id, "time", time_ns) not in self._loads:
-                return search(stored, time_ns, timestamp_of)
+                return reading.first_at_or_after(channel, time_ns, start)
         query = partial(self._reader.first_at_or_after, channel.channel_id, stored, time_ns)
-        return max(self._result(channel.channel_id, ("time", time_ns), query), channel.first_seq)
+        found = self.result(channel.channel_id, ("time", time_ns), query)
+        if found in stored:
+            timestamp_of(found)  # raises if the answer lies among unreadable messages
+        return max(found, start)
+
+    def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
+        """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
+        return cast("T", _result_of(self._find(channel_id, key) or self._load(channel_id, key, query)))
+
+    def new_threads(self, count: int) -> Threads:
+        self._all_threads.append(Threads(count))
+        return self._all_threads[-1]
+
+    def start(self, threads: Threads, query: Callable[[], T], done: Callable[[T | Exception], None]) -> Load:
+        """Run `query` without caching its result. `done` receives that before the load's waiters are called."""
+        load = _Load()
+        threads.submit(partial(self._run, load, query, done))
+        return load
 
     def close(self) -> None:
-        """Stop the thread after the queued reads, without waiting for it."""
-        self._queue.put(None)
+        """Stop the threads after the queued reads, without waiting for them."""
+        for threads in self._all_threads:
+            threads.close()
 
-    def _result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
-        now_s = monotonic()
-        load = self._loads.get((channel_id, *key))
-        if load is None or load.valid_until_s < now_s:
-            load = self._loads.get((channel_id,))  # after one failed query, the channel's other reads fail at once
-        if load is None or load.valid_until_s < now_s:
-            load = self._loads[channel_id, *key] = _Load(channel_id)
-            self._queue.put((load, query))
-        if load.result is None:
-            raise NotLoadedError(load)
-        if isinstance(load.result, Exception):
-            raise load.result.with_traceback(None)
-        return cast("T", load.result)
+    def _find(self, channel_id: int, key: tuple[str, int]) -> _Load | None:
+        if self._loads:
+            for name in (
+                (channel_id, *key),
+                (channel_id,),
+            ):  # after one failed query, the channel's others fail at once
+                load = self._loads.get(name)
+                if load is not None and load.valid_until_s >= monotonic():
+                    return load
+        return None
 
-    def _run(self) -> None:
-        for load, query in iter(self._queue.get, None):
-            seqs = range(0)
-            try:
-                if isinstance(result := query(), tuple):
-                    seqs = range(result[0], result[0] + len(block.lengths(result[1])))
-            except GapError as gap:
-                result, seqs = gap, gap.seqs
-            except Exception as error:  # noqa: BLE001  the repeated read raises it
-                result = error
-            with suppress(RuntimeError):  # the owner's loop is closed
-                self._post(partial(self._finish, load, result, seqs))
+    def _load(
+        self, channel_id: int, key: tuple[str, int], query: Callable[[], object], *, is_guess: bool = False
+    ) -> _Load:
+        load = self._loads[channel_id, *key] = _Load(channel_id)
+        self._threads.submit(partial(self._run, load, query, partial(self._keep, load, is_guess=is_guess)))
+        return load
 
-    def _finish(self, load: _Load, result: Any, seqs: range) -> None:
-        load.result, load.seqs = result, seqs
-        if isinstance(result, tuple):
-            load.size = max(load.size, len(result[1]))
-        elif not seqs:
+    def _run(self, load: _Load, query: Callable[[], object], done: Callable[[Any], None]) -> None:
+        try:
+            result = query()
+        except Exception as error:  # noqa: BLE001  the repeated read raises it
+            # Their frames would keep a read transaction open, so that LMDB could not reuse pages.
+            error.__cause__ = error.__context__ = None
+            result = error.with_traceback(None)
+        with suppress(RuntimeError):  # the owner's loop is closed
+            self._post(partial(_finish, load, result, done))
+
+    def _keep(self, load: _Load, result: object, *, is_guess: bool) -> None:
+        if isinstance(result, list):
+            load.seqs = range(result[0][0], result[-1][0] + block.count(result[-1][1]))
+            load.size = max(load.size, sum(len(data) for _, data in result))
+        elif is_guess:  # those messages may not have been stored yet
+            load.valid_until_s = -inf
+            return
+        elif isinstance(result, GapError):
+            load.seqs = result.seqs
+        else:
             load.valid_until_s = monotonic() + VALID_S
         if isinstance(result, UnreadableError):
             self._loads[load.channel_id,] = load
@@ -161,6 +225,19 @@ class Loader:
         while self._kept and self._kept_bytes > KEPT_MAX_BYTES:
             self._kept_bytes -= self._kept.popitem(last=False)[0].size
         self._kept[load] = None
-        waiters, load.waiters = load.waiters, []
-        for callback in waiters:
-            callback()
+
+
+def _finish(load: _Load, result: object, done: Callable[[Any], None]) -> None:
+    load.result = result
+    done(result)
+    waiters, load.waiters = load.waiters, []
+    for callback in waiters:
+        callback()
+
+
+def _result_of(load: _Load) -> Any:
+    if load.result is None:
+        raise NotLoadedError(load)
+    if isinstance(load.result, Exception):
+        raise load.result.with_traceback(None)
+    return load.result

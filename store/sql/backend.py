@@ -2,7 +2,7 @@
 
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -196,10 +196,6 @@ class SqlBackend:
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first stored sequence after `seq`, or 0 if there is none. Raises CorruptionError."""
         return self.reader.next_block(channel_id, seq)
-
-    def sizes_from(self, _channel_id: int, _seq: int) -> Iterator[tuple[int, int]]:
-        """Yield no block sizes, as SQL stores no blocks. Callers then use the message sizes, which are in memory."""
-        return iter(())
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
         """Return `seq` and the sizes of consecutive messages starting at `seq`.

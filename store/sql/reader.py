@@ -41,6 +41,9 @@ class TableReader:
     cluster node, and otherwise a gap (O632).
     """
 
+    threads = 1
+    read_ahead_bytes = 0  # one query already returns READ_MAX_BYTES
+
     def __init__(self, database: Database, keeper: LockKeeper, *, is_clustered: bool) -> None:
         """Read from `database`. While `keeper` cannot reach it to renew the store lock, reads fail immediately."""
         self._database, self._keeper = database, keeper
@@ -57,7 +60,14 @@ class TableReader:
         self._channels = state.channels_by_id
         self.newest = {number: (each.last_seq, each.last_timestamp_ns) for number, each in self._channels.items()}
 
+    def cached_block(self, _channel_id: int, _seq: int) -> None:
+        """Return no block, because every query can wait."""
+
+    def blocks_from(self, channel_id: int, seq: int, _max_bytes: int) -> list[tuple[int, bytes]]:
+        return [self.block_from(channel_id, seq)]
+
     def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        """Return the first stored sequence at or after `seq`, and a block that starts there. May raise GapError."""
         last_seq, last_ns = self.newest.get(channel_id, (0, 0))  # before the query, so that no later row looks missing
         with self._reading(channel_id, seq) as connection:
             sizes = _sizes(connection, channel_id, seq)

@@ -64,6 +64,8 @@ class DeliveryContext:
 
     def read(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         bound = self.read_max_bytes
+        if expired := self.channels.expired:
+            seq = max(seq, expired.get(channel.channel_id, 0))
         return self.store.read_messages(channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes))
 
     def count_dropped(self, given_up: GivenUp) -> None:

@@ -52,7 +52,7 @@ class Scheduler(Generic[S]):
     _background: OrderedDict[int, S] = field(default_factory=OrderedDict)
     """The background queue, which is served round robin."""
     _loading: dict[int, S] = field(default_factory=dict)
-    """The dispatchers that wait for an SQL store to read messages. They join the background queue afterwards."""
+    """The dispatchers that wait for the store to read messages. They join the background queue afterwards."""
     _is_scheduled: bool = False
     _background_paused_ns: int = 0
     """When the background queue was last served. The time since then is the length of its next time slice."""
@@ -86,7 +86,7 @@ class Scheduler(Generic[S]):
             self._acked[dispatcher.key] = dispatcher
 
     def wake_after(self, load: Load, dispatcher: S) -> None:
-        """Suspend the dispatcher until the SQL store's background read `load` is done, and then queue it again."""
+        """Suspend the dispatcher until the store's background read `load` is done, and then queue it again."""
 
         def wake() -> None:
             if self._loading.get(dispatcher.key) is dispatcher:

@@ -16,11 +16,13 @@ from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.open_batch import ChannelMessages, LiveChannel, OpenBatch
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.ingest.pub_acks import PubAcks
+from server.broker.loading import after_load
 from server.broker.shell import Cancellable, Shell
 from server.protocol import responses
 from stan_common.memory_budget import scaled
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient, ConnectClient, CreateChannel, Operation, ReceiveChannel, Subscribe
+from store.errors import Load
 from store.machine.state import Refusal, Result
 
 PROGRESS_INTERVAL_S: Final = 0.02
@@ -105,6 +107,7 @@ class Batches:
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
+    _loading: dict[Done, None] = field(default_factory=dict)
     full: deque[EntryBatch] = field(default_factory=deque)
     """The full batches that wait to be proposed, oldest first. If there are none, the backlog is the open batch."""
     proposed: Sequence[ChannelMessages] = ()
@@ -170,20 +173,31 @@ class Batches:
         self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s))
         self.shell.finish_soon()
 
-    def add_sequentially(self, operations: Iterator[Operation], done: Done) -> None:
+    def add_sequentially(self, operations: Iterator[Operation | Load], done: Done) -> None:
         """Add each operation only after the previous one is applied, so that other work can run in between.
 
-        `done` receives the last result, or the first Refusal.
+        `done` receives the last result, or the first Refusal. A load among `operations` is waited for.
         """
 
         def add_next(result: Result = None) -> None:
+            self._loading.pop(add_next, None)
             operation = None if isinstance(result, Refusal) else next(operations, None)
             if operation is None:
                 done(result)
-            else:
+            elif isinstance(operation, Operation):
                 self.add(operation, add_next)
+            elif self.is_stopped:
+                done(Refusal(responses.NOT_LEADER))
+            else:
+                self._loading[add_next] = None
+                after_load(self.shell, operation, add_next)
 
         add_next()
+
+    def refuse_loading(self) -> None:
+        """Refuse the sequences of operations that wait for a load, because the leadership has ended."""
+        for done in list(self._loading):
+            done(Refusal(responses.NOT_LEADER))
 
     def keep(self, operation: Operation) -> None:
         """Prevent a queued operation from being dropped for waiting too long, because a later one depends on it."""

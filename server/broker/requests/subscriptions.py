@@ -70,7 +70,7 @@ class Subscriptions:
         self.wall_ns = context.wall_ns
         self.refusal_log = self.channels.refusal_log
         self._postponed: dict[tuple[str, str], Cancellable] = {}
-        """The timeouts of the requests that wait for an SQL store or for the log, by client ID and inbox."""
+        """The timeouts of the requests that wait for the store or for the log, by client ID and inbox."""
 
     @property
     def ack_inbox_prefix(self) -> str:
@@ -294,7 +294,7 @@ class Subscriptions:
         """Return the sequence before a new subscription's first message (B220).
 
         Messages that are accepted but not yet applied count as part of the channel (B126). A start by time counts back
-        from `now_ns` (0 means now), and raises NotLoadedError if an SQL store must first read messages.
+        from `now_ns` (0 means now), and raises NotLoadedError if the store must first read messages.
         """
         record = self.state.channels_by_id.get(channel.channel_id)
 
@@ -325,7 +325,7 @@ class Subscriptions:
             raise RequestError(
                 responses.MESSAGE_UNREADABLE, field="startTimeDelta", value=request.startTimeDelta
             ) from error
-        return max(last_sent, channel.kept_from - 1)
+        return max(last_sent, channel.kept_from - 1, self.channels.expired.get(channel.channel_id, 0) - 1)
 
     # ---- unsubscribe and close
 

@@ -5,6 +5,7 @@ While it has messages it is also polled, which covers the rarer events, such as 
 """
 
 import logging
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,7 +22,7 @@ from server.broker.retention.room import Room
 from server.broker.retention.work_queues import WorkQueues
 from server.broker.shell import Shell
 from store.entries.operations import Expire, GroupProgress, Progress
-from store.errors import NotLoadedError, StoreError
+from store.errors import Load, NotLoadedError, StoreError
 from store.machine.state import Channel, Result, State
 from store.store import Store
 
@@ -48,7 +49,7 @@ class AckedRemoval:
     checks: Deadlines[int] = field(default_factory=Deadlines)
     """The time of the next check, by channel ID. Every work queue with messages is here or in `_busy`."""
     _busy: set[int] = field(default_factory=set)
-    """The IDs of the channels whose check waits for the log, or for an SQL store to read messages."""
+    """The IDs of the channels whose check waits for the log, or for the store to read messages."""
 
     def check(self, channel_id: int, delay_ns: int = 0) -> None:
         """Have the channel checked in the first sweep after `delay_ns`, or earlier."""
@@ -71,7 +72,8 @@ class AckedRemoval:
                 self._remove(channel_id, self.shell.wall_ns())
             yield
 
-    def _remove(self, channel_id: int, now_ns: int) -> None:
+    def _remove(self, channel_id: int, now_ns: int, most: int = sys.maxsize) -> None:
+        """Propose one step, up to the sequence `most`. Without that bound, new acks could outrun every load."""
         self._busy.discard(channel_id)
         channel = self.state.channels_by_id.get(channel_id)
         if channel is None or self.shell.is_stopping or not channel.count:
@@ -83,10 +85,9 @@ class AckedRemoval:
             return
         self.channels.record_settings(live)  # an earlier attempt may have had to wait for the feature level
         try:
-            first_seq = self._first_kept(channel, live, now_ns)
+            first_seq = min(self._first_kept(channel, live, now_ns), most)
         except NotLoadedError as missing:
-            self._busy.add(channel_id)
-            after_load(self.shell, missing.load, partial(self._remove, channel_id, now_ns))
+            self._repeat_after(missing.load, channel_id, now_ns, most)
         except StoreError as error:
             logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)  # noqa: TRY400  not a bug
             self.check(channel_id, RETRY_NS)
@@ -95,9 +96,17 @@ class AckedRemoval:
                 self.check(channel_id, POLL_NS)
                 return
             # Only one step is decided at a time, because a new subscription may want the remaining messages.
-            live.keep_from(next(removal_steps.first_seq_steps(channel, first_seq)))
+            end = next(removal_steps.first_seq_steps(channel, first_seq))
+            if (load := self.store.measure_for(Expire(channel_id, end))) is not None:
+                self._repeat_after(load, channel_id, now_ns, end)
+                return
+            live.keep_from(end)
             self._busy.add(channel_id)
             self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id))
+
+    def _repeat_after(self, load: Load, channel_id: int, now_ns: int, most: int) -> None:
+        self._busy.add(channel_id)
+        after_load(self.shell, load, partial(self._remove, channel_id, now_ns, most))
 
     def _applied(self, channel_id: int, _result: Result) -> None:
         self._busy.discard(channel_id)

@@ -14,12 +14,12 @@ from itertools import accumulate
 from typing import Final
 
 from server.broker.channels import Channels
-from server.broker.ingest.batches import Batches
+from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches
 from server.broker.ingest.open_batch import ROOM_MARGIN_BYTES, LiveChannel
 from server.broker.removal_steps import STEP_BYTES, STEP_MESSAGES
 from server.broker.retention.work_queues import WorkQueues
 from store.entries.operations import NO_LIMITS, Expire
-from store.errors import StoreError
+from store.errors import NotLoadedError, StoreError
 from store.machine.state import Channel, State
 from store.store import Store
 
@@ -64,10 +64,23 @@ class Room:
         return not live.has_refused
 
     def next_shrink(self, channel: Channel, live: LiveChannel) -> int:
-        """Return the first sequence that brings a channel one step closer to limits that were lowered."""
+        """Return the first sequence that brings a channel one step closer to limits that were lowered.
+
+        Raises NotLoadedError.
+        """
         excess, excess_bytes = self._excess(channel, 0, 0)
+        if (load := self.store.measure(channel, 0, min(excess_bytes, STEP_BYTES))) is not None:
+            raise NotLoadedError(load)
+        self._measure_ahead(channel)
         end = self._end_of(channel, live, excess, min(excess_bytes, STEP_BYTES))
         return min(end, self.work_queues.first_job(channel)) if end > channel.first_seq else end
+
+    def _measure_ahead(self, channel: Channel) -> None:
+        """Have the store read the sizes that the next publishes to a nearly full channel need. `take` cannot wait."""
+        spare = 2 * min(channel.count // SPARE_DIVISOR, SPARE_MAX)
+        excess, excess_bytes = self._excess(channel, spare + 1, BATCH_MAX_BYTES)
+        if max(excess, excess_bytes) > 0:
+            self.store.measure(channel, spare + 1, min(excess_bytes, BATCH_MAX_BYTES))
 
     def _excess(self, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
         # Until a reload is applied, the store enforces the earlier limits, by removing messages.
@@ -92,6 +105,7 @@ class Room:
                 return False
             live.keep_from(min(end + min(channel.count // SPARE_DIVISOR, SPARE_MAX), needed))
             self.batches.add(Expire(channel.channel_id, live.kept_from))
+            self._measure_ahead(channel)
         return True
 
     def _end_of(self, channel: Channel, live: LiveChannel, count: int, size: int) -> int:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from itertools import chain
+from math import inf
 from typing import Final
 
 from server.broker import removal_steps
@@ -16,7 +17,7 @@ from server.broker.channels import Channels
 from server.broker.deadlines import Deadlines
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.loading import after_load
+from server.broker.loading import after_load, loads_for
 from server.broker.retention.acked import RETRY_NS, AckedRemoval
 from server.broker.retention.arrivals import AHEAD_MAX_NS, Arrivals
 from server.broker.retention.limit_warnings import LimitWarnings
@@ -36,9 +37,14 @@ logger = logging.getLogger(__name__)
 ROUND_S: Final = 0.1
 """The interval between checks for expiry. Removal may be late (B328), so messages that expire in it share an entry."""
 
+ROUND_NS: Final = round(ROUND_S * 1e9)
+
 RECOVERY_POLL_S: Final = 0.01
-RECOVERY_WAIT_NS: Final = 5_000_000_000
-"""Maximum time for which a new leader delays serving until it has found the expired messages."""
+DATABASE_WAIT_NS: Final = 5_000_000_000
+"""Maximum time for which a new leader delays serving until an SQL store has found the expired messages."""
+
+REMOVAL_WAIT_NS: Final = 500_000_000
+"""Maximum time for which a new leader delays serving while it reads the sizes of the expired messages."""
 
 SEARCH_MAX_COUNT: Final = 500
 SEARCH_MAX_BYTES: Final = 256 * 1024
@@ -105,7 +111,10 @@ class Sweeper:
     _ages: Deadlines[int] = field(default_factory=Deadlines)
     _expiring: set[int] = field(default_factory=set)
     _loading: set[int] = field(default_factory=set)
-    """The IDs of the channels whose expiry waits for an SQL store to read messages."""
+    """The IDs of the channels whose expiry waits for the store to read messages."""
+    _unsearched: set[int] = field(default_factory=set)
+    """The IDs of the channels in which a new leader has yet to find the expired messages."""
+    _is_recovering: bool = True
     _inactive: Deadlines[int] = field(default_factory=Deadlines)
     _active_ns: dict[int, int] = field(default_factory=dict)
     _search: DeadLetterSearch = field(init=False)
@@ -128,7 +137,7 @@ class Sweeper:
         self._search = DeadLetterSearch(self.store)
 
     def recover(self) -> Iterator[None]:
-        """On a new leader, remove expired messages (B328) and restart the inactivity timers (B338), in steps."""
+        """On a new leader, look for expired messages (B328) and restart the inactivity timers (B338), in steps."""
         for channel in tuple(self.state.channels.values()):
             self.channels.record_settings(self.channels.by_name[channel.name])
             self.channels.note_removed(channel.channel_id)
@@ -136,16 +145,28 @@ class Sweeper:
             yield
         yield from self._sweep_ages()
 
-    async def wait_for_reads(self) -> None:
-        """On a new leader, wait up to RECOVERY_WAIT_NS for an SQL store to find the messages that have expired."""
+    async def wait_for_reads(self, *, is_database: bool) -> None:
+        """On a new leader, wait until the expired messages are found, and start their removal.
 
+        An earlier removal would slow the searches down with its own reads.
+        """
+        self._unsearched = set(self._loading)
+        await self._wait_while(
+            lambda: not self._unsearched.isdisjoint(self._loading), DATABASE_WAIT_NS if is_database else inf
+        )
+        self._is_recovering = False
+        await self.shell.run_in_slices(map(self._remove_expired, list(self.channels.expired)))
+
+    async def wait_for_removal(self) -> None:
+        await self._wait_while(lambda: bool(self.channels.expired), REMOVAL_WAIT_NS)
+
+    async def _wait_while(self, is_unfinished: Callable[[], bool], timeout_ns: float) -> None:
         def pause(done: Callable[[None], None]) -> None:
             self.shell.call_later(RECOVERY_POLL_S, partial(done, None))
 
-        end_ns = self.shell.monotonic_ns() + RECOVERY_WAIT_NS
-        while self._loading and self.shell.monotonic_ns() < end_ns:
+        end_ns = self.shell.monotonic_ns() + timeout_ns
+        while is_unfinished() and self.shell.monotonic_ns() < end_ns:
             await self.shell.wait(pause)
-            await self.shell.run_in_slices(self._sweep_ages())
 
     # ---- notifications from other components
 
@@ -239,7 +260,7 @@ class Sweeper:
             try:
                 oldest_ns = self.arrivals.oldest_ns(channel)
             except NotLoadedError as missing:
-                self._repeat_after(missing.load, channel_id, partial(self._schedule_age, channel_id))
+                self._repeat_after(missing.load, channel_id, partial(self._expire, channel, self.shell.wall_ns()))
             except CorruptionError as error:
                 self._unreadable(channel, error)
             else:
@@ -259,20 +280,40 @@ class Sweeper:
         age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if not age_ns:
             return  # the limit was removed after this check was scheduled
-        oldest_kept_ns = now_ns - age_ns + 1
+        channel_id, expired = channel.channel_id, self.channels.expired
         try:
-            first_seq = self.store.first_message_at_or_after(channel, oldest_kept_ns)
+            first_seq = self.store.first_message_at_or_after(channel, now_ns - age_ns + 1, expired.get(channel_id, 0))
         except NotLoadedError as missing:
-            self._repeat_after(missing.load, channel.channel_id, partial(self._expire, channel, now_ns))
+            self._repeat_after(missing.load, channel_id, partial(self._expire, channel, now_ns))
             return
         except CorruptionError as error:
             self._unreadable(channel, error)
             return
+        self._unsearched.discard(channel_id)
         first_seq = max(first_seq, self.arrivals.first_younger(channel, age_ns))
-        if first_seq > channel.first_seq:
-            self.remove(channel, removal_steps.first_seq_steps(channel, first_seq), lambda _result: None)
-        else:
-            self._schedule_age(channel.channel_id)
+        if first_seq <= channel.first_seq:
+            self._schedule_age(channel_id)
+            return
+        is_removing = channel_id in expired
+        expired[channel_id] = first_seq
+        self._ages.schedule(channel_id, self.shell.wall_ns() + ROUND_NS)  # more can expire during a long removal
+        self._start_timer()
+        if not (is_removing or self._is_recovering):
+            self._remove_expired(channel_id)
+
+    def _remove_expired(self, channel_id: int) -> None:
+        """Remove the messages that `Channels.expired` withholds from subscribers, until none is left."""
+        channel, expired = self.state.channels_by_id.get(channel_id), self.channels.expired
+        if channel is None:
+            return
+
+        def ends() -> Iterator[int]:
+            while channel.first_seq < expired.get(channel_id, 0):
+                yield next(removal_steps.first_seq_steps(channel, expired[channel_id]))
+            expired.pop(channel_id, None)
+            self._ages.forget(channel_id)
+
+        self.remove(channel, ends(), lambda _result: None)
 
     def _repeat_after(self, load: Load, channel_id: int, step: Callable[[], None]) -> None:
         def repeat() -> None:
@@ -291,6 +332,13 @@ class Sweeper:
         """
         channel_id = channel.channel_id
 
+        def steps() -> Iterator[Expire | Load]:
+            for seq in ends:
+                yield from loads_for(self.store, Expire(channel_id, seq))
+                if self.shell.is_stopping:
+                    return
+                yield Expire(channel_id, seq)
+
         def applied(result: Result) -> None:
             self._expiring.discard(channel_id)
             self.channels.note_removed(channel_id)
@@ -298,7 +346,7 @@ class Sweeper:
             done(result)
 
         self._expiring.add(channel_id)
-        self.batches.add_sequentially((Expire(channel_id, seq) for seq in ends if not self.shell.is_stopping), applied)
+        self.batches.add_sequentially(steps(), applied)
 
     def _unreadable(self, channel: Channel, error: CorruptionError) -> None:
         """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
@@ -371,5 +419,6 @@ class Sweeper:
             self._inactive.forget(channel_id)
             self._active_ns.pop(channel_id, None)
             self._search.forget(channel_id)
+            self.channels.expired.pop(channel_id, None)
             self.arrivals.forget(channel_id)
             self.limit_warnings.forget(channel_id)

@@ -361,7 +361,8 @@ class WorkQueues:
 
     def _removed_to(self, live: LiveChannel) -> int:
         channel = self.state.channels_by_id.get(live.channel_id)
-        return max(live.kept_from, 1 if channel is None else channel.first_seq) - 1
+        unexpired = self.channels.expired.get(live.channel_id, 0)
+        return max(live.kept_from, unexpired, 1 if channel is None else channel.first_seq) - 1
 
     def _log_given_up(self, live: LiveChannel, name: str, floor: int, reason: str) -> None:
         count = live.seq - max(floor, self._removed_to(live))

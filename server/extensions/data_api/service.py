@@ -59,7 +59,7 @@ MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
 """Minimum nanoseconds between log lines about one channel move, which `stan-admin` polls several times a second."""
 
 LOAD_WAIT_MAX_NS: Final = 5_000_000_000
-"""Maximum time for which a request may have waited for an SQL database and still be carried out, in nanoseconds."""
+"""Maximum time for which a request may have waited for the store and still be carried out, in nanoseconds."""
 
 _NO_JETSTREAM: Final = "no JetStream mirror or source is configured: see `jetstream` in the configuration"
 
@@ -157,7 +157,7 @@ class DataApi(Extension):
             done(Refusal(error.wire_text))
 
     def _repeat_after(self, load: Load, retry: Callable[[], None], received_ns: int, done: Respond[object]) -> None:
-        """Retry a request once the database read `load` has finished, unless its sender may have timed out by then."""
+        """Retry a request once `load` has finished, unless its sender may have timed out by then."""
 
         def repeat() -> None:
             if self._port.shell.monotonic_ns() < received_ns + LOAD_WAIT_MAX_NS:

@@ -14,6 +14,7 @@ from zlib import crc32
 
 from google.protobuf.message import DecodeError
 
+from server.broker.loading import loads_for, wait_for_load
 from server.broker.removal_steps import first_seq_steps
 from server.broker.requests.partition import ChannelRequest
 from server.broker.requests.transfer import Sender
@@ -199,7 +200,10 @@ class Recipient(Side):
 
     async def _remove_before(self, first: int) -> None:
         for end in first_seq_steps(self.channel, first) if first > self.channel.first_seq else ():
-            await self.commit(Expire(self.channel.channel_id, end))
+            operation = Expire(self.channel.channel_id, end)
+            for load in loads_for(self.port.store, operation):
+                await wait_for_load(self.port.shell, load)
+            await self.commit(operation)
 
     # ---- the adoption
 

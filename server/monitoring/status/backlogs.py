@@ -40,7 +40,7 @@ LIMIT_SHARE: Final = 0.8
 """The share of a channel limit at which the backlog of an offline durable or a work queue is reported."""
 
 LOADS_MAX: Final = 8
-"""The most queries that one survey sends to an SQL database. Later surveys use the results."""
+"""The most background reads that one survey starts. Later surveys use the results."""
 
 STEP_US: Final = 1.0
 FINDING_US: Final = 6.0

@@ -201,6 +201,7 @@ class Components:
         self.pub_acks = PubAcks(self.parser, self.shell)
         self.batches = Batches(self.parser, self.shell, services.feature_level, self.parser.batch, self.pub_acks)
         self.channels = Channels(
+            store=services.store,
             state=state,
             parser=self.parser,
             batches=self.batches,

@@ -105,8 +105,9 @@ class Leadership:
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
         await self.shell.run_in_slices(components.sweeper.recover())
-        await components.sweeper.wait_for_reads()
-        await self._proposer.drain()  # messages that expired during downtime must not be delivered (B328)
+        await components.sweeper.wait_for_reads(is_database=options.store == "SQL")
+        await self._proposer.drain()  # removes the messages that expired during downtime (B328)
+        await components.sweeper.wait_for_removal()
         self.listener.listen(components.requests.subject, components.requests.handle)
         if not (services.is_clustered or options.partitioning or options.ft_group):
             await refuse_second_server(

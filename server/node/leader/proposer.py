@@ -279,6 +279,7 @@ class Proposer:
         creations = [creation for batch in batches for creation in batch.creations]
         waiting = [pending.done for batch in batches for pending in batch.operations if pending.done is not None]
         self._refuse(creations, waiting, [], responses.NOT_LEADER)
+        self.batches.refuse_loading()
         for batch in batches:
             self.applied_entries.refuse(batch.acks, responses.NOT_LEADER)
         if self._in_flight and self.batches.pub_acks.has_waiting_errors:

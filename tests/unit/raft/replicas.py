@@ -56,6 +56,9 @@ class Store:
     def last_applied(self):
         return self.at
 
+    def is_ready_for(self, _entry, _resume):
+        return True
+
     def is_full(self):
         return self.waits_for_disk
 

@@ -112,7 +112,7 @@ class NoReader:
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         raise AssertionError(f"read of channel {channel_id}, sequence {seq}")
 
-    lengths_at = sizes_from = block_at
+    lengths_at = block_at
 
 
 class Machine:

@@ -19,16 +19,21 @@ DEADLINE_S = 60.0
 class Rows:
     """A database whose blocks have two messages, and whose messages below `first_seq` are removed."""
 
+    threads, read_ahead_bytes = 1, 0
+
     def __init__(self):
         self.first_seq, self.error, self.queries = 1, None, 0
         self.posted = SimpleQueue()
         self.loader = Loader(self, self.posted.put)
 
-    def block_from(self, _channel_id, seq):
+    def cached_block(self, _channel_id, _seq):
+        return None
+
+    def blocks_from(self, _channel_id, seq, _max_bytes):
         self.queries += 1
         if self.error:
             raise self.error
-        return max(seq, self.first_seq), block.encode([b"a", b"b"])
+        return [(max(seq, self.first_seq), block.encode([b"a", b"b"]))]
 
     def load(self, seq):
         with pytest.raises(NotLoadedError) as missing:
@@ -80,7 +85,7 @@ def test_newest_and_referenced_blocks_stay_cached_above_the_size_limit(rows, mon
     held = rows.load(10)
     rows.load(20)
     rows.load(30)
-    assert rows.loader.block_at(1, 10) == held.result
+    assert rows.loader.block_at(1, 10) == held.result[0]
     assert rows.loader.block_at(1, 30)[0] == 30
 
 

@@ -82,7 +82,7 @@ class MessageBrowser {
   async load(start) {
     const request = ++this.request
     const page = []
-    let reply = { is_loading: true } // an SQL store reads in the background
+    let reply = { is_loading: true } // the store reads old messages in the background
     for (let tries = 0; reply.is_loading && tries < LOADING_RETRIES; tries++) {
       if (tries) await wait(LOADING_RETRY_MS)
       const from = page.length ? { seq: page.at(-1).seq + 1 } : start
@@ -91,7 +91,7 @@ class MessageBrowser {
       page.push(...(reply.messages ?? []))
     }
     const notes = [
-      reply.error ?? (reply.is_loading ? "The database does not respond." : !page.length && "No messages from here on."),
+      reply.error ?? (reply.is_loading ? "The store does not respond." : !page.length && "No messages from here on."),
       page[0]?.seq > start.seq && `Message ${start.seq} is not stored.`,
       page[0]?.data === null && "Payloads are hidden, because this port has no login. The server's setting " +
         "console_payloads shows them.",

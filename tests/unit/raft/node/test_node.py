@@ -227,6 +227,19 @@ def test_applying_pauses_without_blocking_while_the_store_is_full():
     assert reached == [10, 20, 26]
 
 
+def test_applying_pauses_without_polling_until_the_store_has_read_what_an_entry_needs():
+    """O971."""
+    loop, store, waiters = MovedLoop(), Store(), []
+    store.is_ready_for = lambda entry, resume: entry.index != 10 or len(waiters) == 2 or waiters.append(resume)
+    node = Nodes(loop, "").start("a", [*founded("a"), *entries(3, 25, 1)], store).node
+    for count in (1, 2):
+        loop.move(10)
+        assert (node.last_applied, len(waiters)) == (9, count)
+        waiters[-1]()
+    loop.move(0.001)
+    assert node.is_serving
+
+
 def test_failure_stops_a_replay(loop, new_log):
     entries = [*founded("a"), *((REGULAR + b"x", index, 1) for index in range(3, 5000))]
     harness = Harness(loop, new_log(entries))

@@ -129,16 +129,77 @@ def test_waiting_for_a_read_is_not_a_delivery_attempt(deliveries, group):
 
 
 @pytest.mark.parametrize("read_s", [4, 8])
-def test_new_leader_waits_a_limited_time_to_find_expired_messages(read_s):
+@pytest.mark.parametrize("is_database", [False, True])
+def test_new_leader_waits_to_find_expired_messages(read_s, is_database):
     """B328: expired messages are removed before clients are served, unless the database takes more than 5 s."""
     with leading(limits=StoreLimits(max_age_ns=SECOND_NS)) as leader:
         leader.client().publish("foo")
         leader.lose()
         leader.loop.move(2)
         reads = SlowReads(leader)
+        leader.options = leader.options.model_copy(update={"store": "SQL" if is_database else "FILE"})
         begun = leader.begun()
         leader.loop.move(read_s)
-        assert begun.done() == (read_s > 5)
+        assert begun.done() == (is_database and read_s > 5)
         reads.finish()
         leader.loop.move(2)
         assert (begun.done(), leader.channel("foo").count) == (True, 0)
+
+
+class SlowSizes(SlowReads):
+    """Makes every removal wait for its sizes until `finish`."""
+
+    def __init__(self, leader):
+        self.leader, self.waiters = leader, []
+        leader.store.measure_for = lambda _operation: None if self.waiters is None else self
+
+
+def test_new_leader_serves_during_a_long_expiry_and_delivers_no_expired_message():
+    """B328: that includes the messages that expire during the removal."""
+    with leading(limits=StoreLimits(max_age_ns=20 * SECOND_NS)) as leader:
+        me = leader.client()
+        me.subscribe("foo", "old", ack_wait_s=1, max_in_flight=1)
+        for _ in range(3):
+            me.publish("foo", 2)
+            leader.loop.move(5)
+        leader.lose()
+        leader.loop.move(6)
+        leader.take()
+        sizes = SlowSizes(leader)
+        begun = leader.begun()
+        leader.loop.move(2)
+        assert begun.done()
+        assert {str(one)[0] for one in leader.seqs("old")} == {"3"}
+        leader.loop.move(3)
+        me.subscribe("foo", "new")
+        assert (leader.seqs("new"), leader.channel("foo").count) == ([5, 6], 6)
+        sizes.finish()
+        assert leader.channel("foo").first_seq == 5
+        leader.loop.move(5)
+        assert leader.channel("foo").count == 0
+
+
+@pytest.mark.parametrize(("max_msgs", "count"), [(2, 2), (10, 6)])
+def test_lower_limit_waits_for_its_sizes_and_is_dropped_if_it_is_raised_meanwhile(max_msgs, count):
+    """O971."""
+    with leading() as leader:
+        me = leader.client()
+        me.publish("foo", 5)
+        sizes = SlowSizes(leader)
+        for value in (2, max_msgs):
+            leader.leadership.adopt_limits(StoreLimits(max_msgs=value))
+            leader.loop.move(1)
+        me.publish("foo")
+        assert leader.channel("foo").count == 6
+        sizes.finish()
+        assert (leader.channel("foo").count, leader.channel("foo").limits.max_msgs) == (count, max_msgs)
+
+
+def test_purge_that_waits_for_its_sizes_is_refused_when_the_leadership_ends():
+    with leading() as leader:
+        leader.client().publish("foo", 5)
+        sizes, results = SlowSizes(leader), []
+        leader.leadership.components.sweeper.remove(leader.channel("foo"), iter([3]), results.append)
+        leader.lose()
+        sizes.finish()
+        assert ([one.text for one in results], leader.channel("foo").count) == ([responses.NOT_LEADER], 5)

@@ -5,8 +5,9 @@ import pytest
 from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout
-from store.lmdb.backend import LmdbBackend, LmdbReader
+from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.reader import LmdbReader
 from store.machine.state import State
 from tests.unit.store.builders import messages
 
@@ -95,19 +96,10 @@ def test_read_transaction_is_open_only_on_the_latest_commit(environment):
         assert readers - {"-"} == {str(environment.handle.info()["last_txnid"])}
 
 
-def test_sizes_of_consecutive_blocks_are_read_from_a_block_boundary(environment):
-    reader = LmdbReader(environment)
-    sizes = [(len(run), sum(map(len, run))) for run in (messages(5, 5), messages(10, 3))]
-    assert list(reader.sizes_from(2, 5)) == sizes
-    assert list(reader.sizes_from(2, 10)) == sizes[1:]
-    assert list(reader.sizes_from(2, 6)) == list(reader.sizes_from(3, 1)) == []
-
-
 def test_limits_can_remove_a_block_with_a_damaged_sequence_but_not_one_under_a_wrong_key(environment):
     key, expected = layout.MESSAGE_KEY.pack(2, 5), [len(encoded) for encoded in messages(5, 5)]
     damage(environment, key, lambda data: data.replace(b"\x08\x05\x12", b"\x08\x07\x12"))
     assert LmdbReader(environment).lengths_at(2, 7) == (5, expected)
-    assert next(LmdbReader(environment).sizes_from(2, 5)) == (5, sum(expected))
     with pytest.raises(CorruptionError, match="checksum"):
         LmdbReader(environment).block_at(2, 5)
     damage(environment, key, lambda _: block.encode(messages(7, 5)))

@@ -109,6 +109,7 @@ def test_limits_remove_a_message_with_a_damaged_payload(tmp_path, file):
         assert findings(store) == []
 
 
+@pytest.mark.linux
 def test_limits_remove_whole_encrypted_blocks_without_decrypting_them(tmp_path, monkeypatch):
     key = OperatorKey(b"key", cipher=Cipher.AES)
     with opened(tmp_path, operator_key=key) as (store, _):
@@ -119,7 +120,7 @@ def test_limits_remove_whole_encrypted_blocks_without_decrypting_them(tmp_path, 
         monkeypatch.setattr(stored, "from_stored", decrypt := Mock(wraps=stored.from_stored))
         apply(store, Expire(1, 45))
         assert store.state.channels["foo"].total_bytes == sum(map(len, messages(45, 6, size=SIZE)))
-        assert {layout.MESSAGE_KEY.unpack(call.args[0])[1] for call in decrypt.call_args_list} == {1, 41}
+        assert not decrypt.called
 
 
 def hide_last_client(file: Path) -> None:

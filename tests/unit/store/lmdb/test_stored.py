@@ -9,11 +9,11 @@ from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.errors import CorruptionError, EncryptionKeyError
 from store.lmdb import layout, stored
-from store.lmdb.backend import LmdbReader
 from store.lmdb.batch import collect
 from store.lmdb.check import check_file
 from store.lmdb.conversion import compact, convert, data_key_ids
 from store.lmdb.environment import StoreIdentity, open_environment, open_handle
+from store.lmdb.reader import LmdbReader
 from store.lmdb.snapshot import copy_environment, prepare_copy
 from store.lmdb.store_repair import repair_store
 from store.lmdb.transaction import write

@@ -8,10 +8,10 @@ from store.constants import BLOCK_MAX_BYTES, BLOCK_SMALL_BYTES
 from store.entries import block
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits
 from store.lmdb import layout
-from store.lmdb.backend import LmdbReader
 from store.lmdb.batch import collect
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.load import load
+from store.lmdb.reader import LmdbReader
 from store.lmdb.transaction import write
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages
 

@@ -55,12 +55,6 @@ class DiskReader:
         first_seq, data = self.block_at(channel_id, seq)
         return first_seq, block.lengths(data)
 
-    def sizes_from(self, _channel_id, seq):
-        for first_seq, data in self.blocks:
-            if first_seq == seq:
-                yield block.count(data), block.message_bytes(data)
-                seq += block.count(data)
-
 
 limits = st.builds(Limits, st.integers(0, 12), st.integers(0, 400), st.sampled_from([0, 40]))
 block_sizes = st.lists(st.integers(0, 90), min_size=1, max_size=8)
@@ -204,7 +198,7 @@ def test_removing_messages_one_by_one_reads_each_block_once():
 
 
 @pytest.mark.parametrize("operation", [Expire(1, 996), SetLimits(1, Limits(5, 0, 0)), SetLimits(1, Limits(0, 340, 40))])
-def test_bulk_removal_reads_only_the_first_and_last_block(operation):
+def test_bulk_removal_reads_the_sizes_of_each_block_once(operation):
     state, reader = State(), DiskReader()
     operations, blocks = [CreateChannel(1, "foo", UNLIMITED)], []
     for first in range(1, 1001, 10):
@@ -217,4 +211,4 @@ def test_bulk_removal_reads_only_the_first_and_last_block(operation):
     state.tail.drop_all(channel.tail)
     apply_entry(state, entry.decode(log_entry(2, [operation]).data), 2, reader)
     assert (channel.first_seq, channel.total_bytes) == (996, sum(map(len, messages(996, 5))))
-    assert reader.reads == [1, 991]
+    assert reader.reads == list(range(1, 1001, 10))

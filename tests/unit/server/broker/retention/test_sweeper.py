@@ -223,10 +223,10 @@ def test_an_expiry_that_fails_on_an_unreadable_message_is_logged_and_retried(agi
     me.publish("foo", 2)
     read = aging.store.first_message_at_or_after
 
-    def first_message_at_or_after(channel, time_ns):
+    def first_message_at_or_after(channel, *arguments):
         if channel.name == "bad":
             raise CorruptionError(f"channel {channel.name}, sequence 1", "a block", "none")
-        return read(channel, time_ns)
+        return read(channel, *arguments)
 
     aging.store.first_message_at_or_after = first_message_at_or_after
     aging.loop.move(10.3)

@@ -1,0 +1,89 @@
+"""Predicts which stored message sizes an operation needs, so that they can be read before it is applied. Pure.
+
+A wrong prediction costs only time: `store.machine.limits` reads any size that it lacks.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from store.entries.operations import Append, Expire, Limits, Operation, SetLimits
+from store.machine.state import Channel, State
+
+
+class Need(NamedTuple):
+    """The first of the messages `seqs`: at least `number` of them, and at least `size` bytes."""
+
+    seqs: range
+    number: int
+    size: int
+
+    @property
+    def is_met(self) -> bool:
+        return not self.seqs or (self.number <= 0 and self.size <= 0)
+
+    def after(self, number: int, size: int) -> "Need":
+        """Return what is still needed after the first `number` messages, which have `size` bytes."""
+        return Need(self.seqs[number:], self.number - number, self.size - size)
+
+
+class Removal(NamedTuple):
+    """The number and size of the oldest messages that `channel` will lose, at least. Either can be negative."""
+
+    channel: Channel
+    number: int
+    size: int
+    added: int = 0
+    """The number of new messages that cause the removal. Similar entries are then likely to follow."""
+
+
+def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
+    """Return what applying `operations` removes, including from channels that the same entry again would fill."""
+    channels = state.channels_by_id
+    found: list[Removal] = []
+    channel_id = added_bytes = 0
+    for operation in operations:  # an entry can have a thousand, so the loop avoids function calls
+        if type(operation) is Append:
+            added_bytes = operation.size + (added_bytes if operation.channel_id == channel_id else 0)
+            channel_id = operation.channel_id
+            if (channel := channels.get(channel_id)) is None:
+                continue
+            limits, end = channel.limits, operation.first_seq + operation.count
+            held = end - channel.first_seq + operation.count
+            if (
+                0 < limits.max_msgs < held
+                or 0 < limits.max_bytes < channel.total_bytes + 2 * added_bytes + limits.message_overhead * held
+            ):
+                if found and found[-1].channel is channel and found[-1].added:
+                    found.pop()
+                found.append(_excess(channel, limits, end - 1 - channel.last_seq, added_bytes))
+        elif isinstance(operation, (Expire, SetLimits)) and (channel := channels.get(operation.channel_id)):
+            appended = (
+                [one for one in operations if type(one) is Append and one.channel_id == channel.channel_id]
+                if channel_id
+                else []
+            )
+            added = sum(one.count for one in appended)
+            if isinstance(operation, SetLimits):
+                found.append(_excess(channel, operation.limits, added, sum(one.size for one in appended)))
+            elif operation.first_seq <= channel.last_seq + added:  # emptying a channel needs no sizes
+                found.append(Removal(channel, operation.first_seq - channel.first_seq, 0))
+    return found
+
+
+def _excess(channel: Channel, limits: Limits, added: int, added_bytes: int) -> Removal:
+    count = channel.count + added
+    size = channel.total_bytes + added_bytes + limits.message_overhead * count
+    return Removal(
+        channel, limits.max_msgs and count - limits.max_msgs, limits.max_bytes and size - limits.max_bytes, added
+    )
+
+
+def unmeasured(channel: Channel, number: int, size: int) -> Need:
+    """Return the part of the channel's oldest `number` messages and `size` bytes whose sizes are not in memory."""
+    head, first_seq, end = channel.head, channel.first_seq, channel.stored_end
+    if head is None or not head.first_seq <= first_seq <= head.last_seq:
+        return Need(range(first_seq, end), number, size)
+    seq = head.last_seq + 1
+    return Need(
+        range(seq, end), number - (seq - first_seq), size - head.ends[-1] + head.ends[first_seq - head.first_seq]
+    )

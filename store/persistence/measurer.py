@@ -1,0 +1,99 @@
+"""Reads the sizes of a file store's oldest messages before a removal needs them, without waiting for the disk (O971).
+
+The sizes go into `Channel.head`, where applying an entry finds them. Those in the page cache are read at once, and
+others by a load. Entries have their own threads, so that no publish waits behind a replay or a purge.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Protocol
+
+from store.entries.operations import Operation
+from store.errors import Load
+from store.machine import limits, recounts
+from store.machine.needs import Need, removals, unmeasured
+from store.machine.reading import BlockReader
+from store.machine.state import Channel, State
+from store.persistence.loader import Loader
+
+AHEAD_BYTES: Final = 32 * 1024
+"""A channel at its limit keeps the sizes of at least this much in memory, beyond what the current entry removes."""
+
+ENTRY_THREADS: Final = 4
+
+
+class SizeReader(Protocol):
+    """Reads the sizes of consecutive messages from the start of `need`. `FileReader` implements it."""
+
+    def cached_lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+        """Return some that can be read without waiting for the disk, possibly none."""
+
+    def lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+        """Return all that are needed, or those before a damaged block. Blocks; thread-safe."""
+
+
+class Measurer:
+    """Measures the channels of `state`. A method that returns a load must be called again when that is done."""
+
+    def __init__(self, state: State, reader: SizeReader, backend: BlockReader, loader: Loader) -> None:
+        self._state, self._reader, self._backend, self._loader = state, reader, backend, loader
+        self._entry_threads = loader.new_threads(ENTRY_THREADS)
+        self._step_thread = loader.new_threads(1)
+        self._loads: dict[tuple[int, bool], Load] = {}
+        """The unfinished loads, by channel ID and urgency."""
+        self._unreadable: dict[int, int] = {}
+        """The sequence at which a load found nothing, by channel ID. The removal itself handles that damage."""
+
+    def prepare(self, operations: Sequence[Operation], *, is_urgent: bool) -> Load | None:
+        """Return None if `operations` can be applied without waiting for the disk."""
+        awaited = None
+        for channel, number, size, added in removals(self._state, operations):
+            ahead, ahead_bytes = max(number, 0) + added, 2 * max(size, 0) + AHEAD_BYTES
+            if added:
+                if unmeasured(channel, ahead, ahead_bytes).is_met:
+                    continue
+                self.measure(channel, 2 * ahead, 2 * ahead_bytes, is_urgent=is_urgent)
+            awaited = self.measure(channel, number, size, is_urgent=is_urgent) or awaited
+        return awaited
+
+    def measure(self, channel: Channel, number: int, size: int, *, is_urgent: bool) -> Load | None:
+        """Return None if the sizes of the oldest `number` messages and `size` bytes are in memory, or unreadable."""
+        channel_id = channel.channel_id
+        key = channel_id, is_urgent
+        while not (need := unmeasured(channel, number, size)).is_met:
+            if key in self._loads:
+                return self._loads[key]
+            if lengths := self._reader.cached_lengths(channel_id, need):
+                limits.extend_head(channel, need.seqs.start, lengths)
+            elif self._unreadable.get(channel_id) == need.seqs.start:
+                break
+            else:
+                threads = self._entry_threads if is_urgent else self._step_thread
+                query = partial(self._read, channel, need)
+                self._loads[key] = self._loader.start(threads, query, partial(self._finish, key, channel, need))
+        return None
+
+    def _read(self, channel: Channel, need: Need) -> tuple[int, Sequence[int]]:
+        """Run on a thread. A limit may have removed the first messages while the load was queued."""
+        need = need.after(max(channel.first_seq - need.seqs.start, 0), 0)
+        return need.seqs.start, self._reader.lengths(channel.channel_id, need)
+
+    def _finish(
+        self, key: tuple[int, bool], channel: Channel, need: Need, result: tuple[int, Sequence[int]] | Exception
+    ) -> None:
+        del self._loads[key]
+        if isinstance(result, Exception) or not result[1]:
+            self._unreadable[channel.channel_id] = need.seqs.start
+        else:
+            limits.extend_head(channel, *result)
+
+    def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
+        """Read as a `BlockReader` does, for a recount, but raise NotLoadedError instead of waiting for the disk."""
+        seqs = range(seq, self._state.channels_by_id[channel_id].stored_end)
+        query = partial(self._reader.lengths, channel_id, Need(seqs, 0, recounts.STEP_BYTES))
+        lengths = self._reader.cached_lengths(channel_id, Need(seqs, 1, 0)) or self._loader.result(
+            channel_id, ("sizes", seq), query
+        )
+        return (
+            (seq, lengths) if lengths else self._backend.lengths_at(channel_id, seq)
+        )  # the load has cached the damage

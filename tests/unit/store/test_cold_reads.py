@@ -1,0 +1,190 @@
+"""O970, O971: a file store that is not in the page cache is read in the background, and only as far as needed."""
+
+from random import Random
+from unittest.mock import Mock, patch
+
+import pytest
+
+from store.entries.operations import DeleteChannel, Expire, Limits, SetLimits
+from store.errors import DamagedBlockError, NotLoadedError
+from store.lmdb import deletion, layout
+from store.lmdb.backend import LmdbBackend
+from store.lmdb.check import check_file
+from tests.support.cold_reads import ColdReads
+from tests.unit.store.builders import START_NS, append, log_entry, messages
+from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
+
+pytestmark = pytest.mark.linux
+
+
+class ColdPair(Pair):
+    """Applies entries as Raft does, and counts those that had to wait."""
+
+    def __init__(self, directory, monkeypatch, *, is_encrypted=False):
+        self.cold, self.waits = ColdReads(monkeypatch), 0
+        super().__init__(directory, is_encrypted=is_encrypted)
+
+    def _open(self):
+        store = super()._open()
+        store.read_in_background()
+        return store
+
+    def run(self):
+        count = self.cold.run()
+        self.host.run_ready()
+        return count
+
+    def apply(self, *operations, blocks=()):
+        while not self.store.is_ready_for(log_entry(self.intact.index + 1, operations, blocks), resume := Mock()):
+            self.waits += 1
+            self.run()
+            resume.assert_called_once_with()
+        super().apply(*operations, blocks=blocks)
+
+    def loaded(self, read, *arguments):
+        while True:
+            try:
+                return read(self.channel, *arguments)
+            except NotLoadedError:
+                self.waits += 1
+            assert self.run()
+
+    def stored_blocks(self):
+        view = self.store._backend.view
+        return view.transaction.stat(view.environment.databases[layout.MESSAGES])["entries"]
+
+
+@pytest.fixture(params=["plain", "encrypted", "unknown format"])
+def pair(request, tmp_path, monkeypatch):
+    if request.param == "unknown format":
+        monkeypatch.setattr("store.lmdb.environment._allows_random", lambda _: False)
+    pair = ColdPair(tmp_path, monkeypatch, is_encrypted=request.param == "encrypted")
+    yield pair
+    pair.store.close()
+    assert not pair.host.fatal
+
+
+def test_replay_waits_only_until_it_is_read_ahead_of(pair):
+    """O970."""
+    for _ in range(30):
+        pair.publish(10, 6000)
+    for expected in pair.expected.tail:
+        assert pair.loaded(pair.store.read_block, expected.first_seq, 1000) == expected.data
+        pair.run()
+    assert pair.waits == 2
+    assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
+
+
+def test_read_ahead_beyond_the_stored_messages_is_no_damage(pair):
+    for seq in (101, 111):
+        pair.loaded(pair.store.read_messages, seq, 10, 10**6)
+    assert pair.run() == 1
+    pair.publish(10, 1000)
+    assert pair.loaded(pair.store.read_messages, 121, 1, 1) == (121, messages(121, 1, size=1000))
+    assert not pair.store.unreadable
+
+
+def test_reader_catches_up_with_a_limit_that_overtakes_its_load(pair):
+    for first_seq in (21, 41):
+        with pytest.raises(NotLoadedError):
+            pair.store.read_messages(pair.channel, 1, 1, 1)
+        pair.apply(Expire(1, first_seq))
+    assert pair.store.read_messages(pair.channel, 1, 1, 1)[0] == 41
+
+
+def test_timestamps_are_read_without_reading_ahead(pair):
+    assert [pair.loaded(pair.store.timestamp_of, seq) - START_NS for seq in (1, 11, 21)] == [1, 11, 21]
+    assert (pair.waits, pair.run()) == (3, 0)
+
+
+def test_search_by_time_passes_damage_unless_the_answer_is_in_it(pair):
+    pair.damage(31, PAYLOAD)
+    for seq in (120, 42, 30, 1):
+        assert pair.loaded(pair.store.first_message_at_or_after, START_NS + seq) == seq
+    with pytest.raises(DamagedBlockError):
+        pair.loaded(pair.store.first_message_at_or_after, START_NS + 35)
+    assert 1 in pair.store.unreadable
+    assert pair.loaded(pair.store.next_block, 35) == 41
+
+
+def test_cached_error_keeps_no_read_transaction_open(pair):
+    pair.damage(31, PAYLOAD)
+    with pytest.raises(DamagedBlockError):
+        pair.loaded(pair.store.read_messages, 31, 1, 1)
+    pair.publish(1, 1)
+    handle = pair.store._backend.view.environment.handle
+    assert {line.split()[-1] for line in handle.readers().splitlines()[1:]} - {"-"} == {
+        str(handle.info()["last_txnid"])
+    }
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_entry_that_is_ready_reads_nothing_and_removes_the_same(pair, seed):
+    random = Random(seed)
+    with patch.object(LmdbBackend, "lengths_at", side_effect=AssertionError):
+        for _ in range(25):
+            seq, appends = pair.channel.last_seq + 1, []
+            for count, size in random.choices([(1, 10), (9, 2000), (1200, 1), (1, 70_000)], k=random.randrange(3)):
+                appends.append(append(1, seq, messages(seq, count, size=size)))
+                seq += count
+            limits = Limits(random.choice((0, 100, 3000)), random.choice((0, 90_000, 300_000)), random.choice((0, 40)))
+            others = [SetLimits(1, limits), Expire(1, min(pair.channel.first_seq + random.randrange(40), seq))]
+            pair.apply(
+                *(one for one, _ in appends),
+                *random.sample(others, random.randrange(3)),
+                blocks=[data for _, data in appends],
+            )
+            assert (pair.channel.first_seq, pair.channel.total_bytes) == (
+                pair.expected.first_seq,
+                pair.expected.total_bytes,
+            )
+    assert pair.waits
+
+
+@pytest.mark.parametrize("limits", [Limits(125, 0, 0), Limits(0, 135_000, 40)])
+def test_publishes_at_a_limit_find_the_sizes_in_memory(pair, limits):
+    pair.apply(SetLimits(1, limits))
+    for _ in range(50):
+        pair.publish(3, 1000)
+        pair.run()
+    assert pair.channel.first_seq > 120
+    assert pair.waits == 0
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.parametrize("operation", [Expire(1, 415), SetLimits(1, Limits(0, 30_000, 0)), DeleteChannel(1)])
+def test_removal_reads_only_first_pages(tmp_path, monkeypatch, operation, is_encrypted):
+    pair = ColdPair(tmp_path, monkeypatch, is_encrypted=is_encrypted)
+    for _ in range(30):
+        pair.publish(10, 6000)
+    with patch("store.lmdb.view.LmdbReader") as reader, patch.object(deletion, "delete_below") as cursor:
+        pair.apply(operation)
+    assert pair.stored_blocks() <= 1
+    pair.store.close()
+    assert (reader.call_count, cursor.call_count) == (0, 0)
+    assert 0 < pair.cold.read_bytes < 50 * 4096
+
+
+@pytest.mark.parametrize("offset", [COUNT, SIZES, None])
+def test_recount_after_damage_continues_in_the_background(pair, offset):
+    pair.damage(21, offset)
+    pair.apply(Expire(1, 55))
+    assert pair.store.state.recounts
+    while pair.store.state.recounts:
+        assert pair.run()
+    pair.assert_converges()
+
+
+def test_dead_blocks_are_deleted_in_steps_and_after_a_restart(tmp_path, monkeypatch):
+    """O972."""
+    monkeypatch.setattr(deletion, "STEP_BLOCKS", 1)
+    pair = ColdPair(tmp_path, monkeypatch)
+    pair.apply(Expire(1, 121))
+    assert pair.stored_blocks() == 9
+    pair.store.close()
+    assert check_file(pair.file).state.channels["foo"].count == 0
+    pair.restart()
+    pair.publish(10, 1000)
+    pair.host.run_until(lambda: pair.stored_blocks() == 1)
+    assert pair.loaded(pair.store.read_messages, 1, 10, 10**6) == (121, messages(121, 10, size=1000))
+    pair.store.close()
