@@ -23,7 +23,11 @@ from tests.support.processes import wait_until
 CONTROLLERS: Final = ("memory", "blkio")
 SECTOR_BYTES: Final = 512
 IDLE_S: Final = 1.0
-"""The time without a read after which a volume is idle. It outlasts the store's write interval."""
+IDLE_BYTES: Final = 64 * 1024
+"""A volume is idle if it reads less than this in IDLE_S. Even writes cause a few reads, of ext4's block bitmaps."""
+
+MOUNT: Final = ("mount", "-o", "no_prefetch_block_bitmaps")
+"""Without this option, ext4 reads all its bitmaps at a random time after the mount."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,19 +73,21 @@ class Host:
 
     def wait_idle(self, timeout_s: float = 120) -> float:
         """Wait until reading has stopped. Return the monotonic time of the last read, or of the call if it is later."""
-        first_seen_s: dict[Reads, float] = {}
+        last_s, last = time.monotonic(), self.reads()
 
         def is_idle() -> bool:
-            now_s = time.monotonic()
-            return now_s - first_seen_s.setdefault(self.reads(), now_s) >= IDLE_S
+            nonlocal last_s, last
+            if (self.reads() - last).bytes >= IDLE_BYTES:
+                last_s, last = time.monotonic(), self.reads()
+            return time.monotonic() - last_s >= IDLE_S
 
         wait_until(is_idle, "an idle volume", timeout_s=timeout_s)
-        return max(first_seen_s.values())
+        return last_s
 
     def reboot(self) -> None:
         """Empty the volume's page cache by mounting it again. The caller must have stopped its processes."""
         _run("umount", self.directory)
-        _run("mount", self.device, self.directory)
+        _run(*MOUNT, self.device, self.directory)
 
 
 def missing_prerequisite() -> str:
@@ -115,7 +121,7 @@ def running_host(image: Path, *, memory_bytes: int, read_ahead_kib: int = 128) -
         read_ahead.write_text(str(read_ahead_kib))
         directory = Path(tempfile.mkdtemp(prefix="host-"))
         stack.callback(directory.rmdir)
-        _run("mount", device, directory)
+        _run(*MOUNT, device, directory)
         stack.callback(_run, "umount", directory)
         name = f"test-host-{secrets.token_hex(4)}"
         cgroups = {controller: _own_cgroup(controller) / name for controller in CONTROLLERS}
