@@ -25,6 +25,7 @@ ENVIRONMENT: Final = {"TEST_EFFORT": "4", "NATS_STREAMING_MEMORY_LIMIT": "0"}
 
 CAMPAIGNS: Final = {
     "campaign": "python tools/cluster_campaign.py",
+    "cold": "python benchmarks/cold.py",
     "damage": "python -m tests.support.campaigns.damage",
     "endurance": "python -m tests.support.campaigns.endurance",
     "jetstream": "python -m tests.support.campaigns.jetstream",
@@ -58,10 +59,11 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
         + " --groups" * (n // 17 % 2)
     ),
     "arm64": lambda _: "tools/checks/arm64",
+    "cold": lambda _: CAMPAIGNS["cold"],
 }
 """The command for a round's seed. The first eight kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("arm64",)
+ON_REQUEST: Final = ("arm64", "cold")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"
@@ -79,7 +81,7 @@ def rounds(kinds: Sequence[str], first_seed: int, end_s: float) -> Iterator[Step
             if seed > first_seed and time.monotonic() >= end_s:
                 return
             words = split(KINDS[kind](seed))
-            yield Step(f"{kind} {seed}", words, ENVIRONMENT, is_verbose=kind in ("mutation", "arm64"))
+            yield Step(f"{kind} {seed}", words, ENVIRONMENT, is_verbose=kind in ("mutation", *ON_REQUEST))
         if not (kinds := [kind for kind in kinds if kind not in ON_REQUEST]):
             return
 
