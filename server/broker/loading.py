@@ -22,8 +22,13 @@ def after_load(shell: Shell, load: Load, callback: Callable[[], object]) -> None
 
 
 def loads_for(store: Store, operation: Operation) -> Iterator[Load]:
-    """Yield the loads to wait for, one after the other, until `operation` can be applied without delaying others."""
-    while (load := store.measure_for(operation)) is not None:
+    """Yield the loads to wait for, one after the other, so that applying `operation` does not delay others.
+
+    The first may be another removal's. Waiting for more than two might never end, as publishes add to a limit's excess.
+    """
+    for _ in range(2):
+        if (load := store.measure_for(operation)) is None:
+            return
         yield load
 
 

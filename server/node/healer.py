@@ -190,6 +190,9 @@ class Healer:
     async def _run(self) -> None:
         has_repaired = False
         while True:
+            rechecked = asyncio.Event()
+            self._store.recheck_unreadable(rechecked.set)
+            await rechecked.wait()
             has_repaired |= self._notice_snapshot()
             seen = self._observe(has_repaired=has_repaired)
             self._enter(next_state(self.state, seen))
@@ -207,7 +210,6 @@ class Healer:
         return True
 
     def _observe(self, *, has_repaired: bool) -> Observation:
-        self._store.recheck_unreadable()
         if not (self._store.unreadable or (self.scrubber is not None and self.scrubber.damages)):
             return Observation(has_set_aside=bool(self.set_aside))
         if not self._can_replace:

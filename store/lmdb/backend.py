@@ -16,13 +16,12 @@ from store.errors import StoreError
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
-from store.lmdb.deletion import Deletions
 from store.lmdb.environment import Environment
 from store.lmdb.load import load
 from store.lmdb.reader import LmdbReader
 from store.lmdb.scrub import ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
-from store.lmdb.transaction import Patch, write, write_patch
+from store.lmdb.transaction import Notes, Patch, write, write_patch
 from store.lmdb.view import View
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
@@ -61,7 +60,7 @@ class LmdbBackend:
         self._environment = environment
         self.view = View(environment)
         """The newest commit. The writer thread replaces it, as that would block the event loop on a frozen volume."""
-        self._deletions = Deletions()
+        self._notes = Notes()
         self._store_directory = store_directory
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
@@ -88,7 +87,9 @@ class LmdbBackend:
 
     def _resume_deleting(self, state: State) -> None:
         if self._archiver is None:
-            self._deletions.add((one.channel_id, one.first_seq) for one in state.channels.values() if one.first_seq > 1)
+            self._notes.deletions.add(
+                (one.channel_id, one.first_seq) for one in state.channels.values() if one.first_seq > 1
+            )
 
     @contextmanager
     def reading(self) -> Iterator[View]:
@@ -117,7 +118,7 @@ class LmdbBackend:
     @property
     def has_background_work(self) -> bool:
         """Whether a repair, deletion, compaction or archiving needs a transaction. They advance only with one."""
-        return bool(self._patches or self._compaction or self._deletions.is_behind) or (
+        return bool(self._patches or self._compaction or self._notes.deletions.is_behind) or (
             self._archiver is not None and self._archiver.is_behind
         )
 
@@ -158,13 +159,13 @@ class LmdbBackend:
         """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""
         if not self._has_bad_page:
             try:
-                return write(environment, batch, self._archiver, self._deletions)
+                return write(environment, batch, self._archiver, self._notes)
             except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
                 logger.warning("the store has a damaged page, and is written around it: %s", error)
             self._has_bad_page = True
             if self._archiver is not None:
                 self._archiver.begin()  # it finds the files that it has written, as after a crash
-        return write(environment, batch, self._archiver, self._deletions, has_bad_page=True)
+        return write(environment, batch, self._archiver, self._notes, has_bad_page=True)
 
     def scrub(self, position: ScrubPosition) -> Step | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""

@@ -48,7 +48,7 @@ class Deletions:
         deleted: list[bytes] = []
         finished: list[int] = []
         for end in self.first_seqs.items():
-            keys = _delete_unread(tree, cursor, end, budget)
+            keys = [] if _is_in_oldest_block(cursor, end) else _delete_unread(tree, cursor, end, budget)
             deleted += keys
             if len(keys) < budget:
                 finished.append(end[0])
@@ -61,6 +61,13 @@ class Deletions:
         for channel_id in channel_ids:
             self.first_seqs.pop(channel_id, None)
         self.is_behind = bool(self.first_seqs)
+
+
+def _is_in_oldest_block(cursor: "lmdb.Cursor[memoryview]", end: Place) -> bool:
+    """Return whether the channel's second block begins after `end`. That is the usual case, and cheap to find."""
+    pack = layout.MESSAGE_KEY.pack
+    has_second = cursor.set_range(pack(end[0], 0)) and cursor.next()
+    return has_second and pack(*end) < bytes(cursor.key()) <= pack(end[0], SEQ_MAX)
 
 
 def delete_channels(tree: Tree, cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[bytes]:

@@ -44,8 +44,9 @@ class FileReader:
     def next_block(self, channel_id: int, seq: int) -> int:
         return self._backend.next_block(channel_id, seq)
 
-    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> int:
+    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> tuple[int, bool]:
         first_seq, messages = 0, list[bytes]()
+        unreadable: set[int] = set()
 
         def timestamp_from(seq: int) -> int:
             """Return the timestamp of the first readable message from `seq` on, or `time_ns` if there is none."""
@@ -54,10 +55,12 @@ class FileReader:
                 try:
                     first_seq, data = view.block_at(channel_id, seq)
                 except DamagedBlockError as error:
+                    unreadable.add(seq)
                     seq = error.next_seq if error.next_seq > seq else seqs.stop
                 else:
                     messages = block.split(data)
             return timestamp_ns(messages[seq - first_seq]) if seq in seqs else time_ns
 
         with self._backend.reading() as view:
-            return search(seqs, time_ns, timestamp_from)
+            found = search(seqs, time_ns, timestamp_from)
+        return found, found in unreadable

@@ -8,7 +8,8 @@ import errno
 import logging
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import lmdb
@@ -20,7 +21,7 @@ from store.errors import CorruptionError
 from store.lmdb import deletion, layout, placement, stored
 from store.lmdb.batch import REMOVED, Batch, Stored
 from store.lmdb.environment import Environment, translate_errors
-from store.lmdb.tree import Tree
+from store.lmdb.tree import IRREGULAR, Tree
 
 if TYPE_CHECKING:
     from store.lmdb.archiver import Archiver
@@ -34,11 +35,20 @@ The threshold is above 0 because ext4 cuts writes short while it still reports s
 """
 
 
+@dataclass(slots=True)
+class Notes:
+    """What the writer remembers between transactions. A restart may forget it."""
+
+    deletions: deletion.Deletions = field(default_factory=deletion.Deletions)
+    small_ends: set[int] = field(default_factory=set)
+    """The IDs of the channels whose last block is known to be small, so that reading it costs little."""
+
+
 def write(
     environment: Environment,
     batch: Batch,
     archiver: "Archiver | None" = None,
-    deletions: deletion.Deletions | None = None,
+    notes: Notes | None = None,
     *,
     has_bad_page: bool = False,
 ) -> list[bytes]:
@@ -48,7 +58,7 @@ def write(
     have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
     try:
-        return _write(environment, batch, archiver, deletions or deletion.Deletions(), has_bad_page=has_bad_page)
+        return _write(environment, batch, archiver, notes or Notes(), has_bad_page=has_bad_page)
     except SystemError as error:  # the binding reports some errors of a cursor this way
         if isinstance(error.__cause__, lmdb.Error):
             raise error.__cause__ from None
@@ -65,11 +75,11 @@ def _write(
     environment: Environment,
     batch: Batch,
     archiver: "Archiver | None",
-    deletions: deletion.Deletions,
+    notes: Notes,
     *,
     has_bad_page: bool,
 ) -> list[bytes]:
-    databases = environment.databases
+    databases, deletions = environment.databases, notes.deletions
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
     environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
@@ -92,7 +102,7 @@ def _write(
                 deleted += deletion.delete_channels(tree, messages, whole)
         _rewrite_keys(environment, transaction)
         _write_records(environment, transaction, batch)
-        values = _block_values(messages, batch, environment.keyring, may_merge=not has_bad_page)
+        values = _block_values(messages, tree, batch, notes.small_ends, environment.keyring, may_merge=not has_bad_page)
         messages.putmulti(values)
         if archiver is not None:
             meta = databases[layout.META]
@@ -117,20 +127,40 @@ def _write_records(environment: Environment, transaction: "lmdb.Transaction[memo
 
 
 def _block_values(
-    messages: "lmdb.Cursor[memoryview]", batch: Batch, keyring: Keyring | None, *, may_merge: bool
+    messages: "lmdb.Cursor[memoryview]",
+    tree: Tree,
+    batch: Batch,
+    small_ends: set[int],
+    keyring: Keyring | None,
+    *,
+    may_merge: bool,
 ) -> list[tuple[bytes, bytes | memoryview]]:
     """Return the keys and values of the new blocks. With `may_merge`, one can replace its small stored predecessor."""
     values = []
     small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1))
     for channel_id, new in batch.blocks.items():
         blocks = new
-        if sum([len(data) for _, data in new]) < small_bytes and may_merge:
+        if (
+            sum([len(data) for _, data in new]) < small_bytes
+            and may_merge
+            and (channel_id in small_ends or not _is_large(tree, channel_id, new[0][0] - 1))
+        ):
             blocks = _small_predecessor(messages, channel_id, new[0], small_bytes, keyring) + new
         for start, run in block.runs([data for _, data in blocks]):
             key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
             data = run[0] if len(run) == 1 else block.merge(run)
             values.append((key, stored.to_stored(key, data, keyring)))
+        (small_ends.add if len(values[-1][1]) < BLOCK_SMALL_BYTES else small_ends.discard)(channel_id)
+    small_ends.difference_update(batch.deleted_channels)
     return values
+
+
+def _is_large(tree: Tree, channel_id: int, seq: int) -> bool:
+    """Return whether the block with `seq` is too large for a merge. A cursor would read all of it to find that out."""
+    with suppress(*IRREGULAR):
+        for node in tree.blocks(channel_id, seq):
+            return node.size >= BLOCK_SMALL_BYTES
+    return False
 
 
 def _rewrite_keys(environment: Environment, transaction: "lmdb.Transaction[memoryview]") -> None:

@@ -7,6 +7,7 @@ that `store.lmdb.tree` cannot read, is left to `LmdbReader`.
 from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from store.entries import block
@@ -20,6 +21,9 @@ from store.machine.needs import Need
 
 FIRST_READ_BYTES: Final = 4096 - HEADER_BYTES
 """The part of a block that is in its first page. It holds the sizes of about 900 messages."""
+
+CACHED_BLOCKS_MAX: Final = 256
+"""The most blocks that are measured at a time for a caller that may not wait. They take about 5 ms."""
 
 
 class View:
@@ -73,7 +77,7 @@ class View:
         lengths = array(block.LENGTH_CODE)
         nodes = _needed(tree.blocks(channel_id, need.seqs.start, may_wait=may_wait), need)
         with suppress(*IRREGULAR):
-            for node in tree.with_first_pages(nodes) if may_wait else nodes:
+            for node in tree.with_first_pages(nodes) if may_wait else islice(nodes, CACHED_BLOCKS_MAX):
                 start = tree.value(node, FIRST_READ_BYTES, may_wait=may_wait)
                 size = stored.start_bytes(start)
                 if size > FIRST_READ_BYTES:

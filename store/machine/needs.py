@@ -4,10 +4,13 @@ A wrong prediction costs only time: `store.machine.limits` reads any size that i
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from store.entries.operations import Append, Expire, Limits, Operation, SetLimits
 from store.machine.state import Channel, State
+
+AHEAD_BYTES: Final = 32 * 1024
+"""A channel at its limit keeps the sizes of at least this much in memory, beyond what the current entry removes."""
 
 
 class Need(NamedTuple):
@@ -37,7 +40,10 @@ class Removal(NamedTuple):
 
 
 def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
-    """Return what applying `operations` removes, including from channels that the same entry again would fill."""
+    """Return what applying `operations` removes, including from channels that the same entry again would fill.
+
+    A channel with new messages is omitted if the sizes in memory are enough for that next entry too.
+    """
     channels = state.channels_by_id
     found: list[Removal] = []
     channel_id = added_bytes = 0
@@ -47,11 +53,15 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
             channel_id = operation.channel_id
             if (channel := channels.get(channel_id)) is None:
                 continue
-            limits, end = channel.limits, operation.first_seq + operation.count
-            held = end - channel.first_seq + operation.count
-            if (
-                0 < limits.max_msgs < held
-                or 0 < limits.max_bytes < channel.total_bytes + 2 * added_bytes + limits.message_overhead * held
+            limits, first, end = channel.limits, channel.first_seq, operation.first_seq + operation.count
+            held = 2 * end - first - channel.last_seq - 1
+            size = channel.total_bytes + 2 * added_bytes + limits.message_overhead * held
+            number = held - limits.max_msgs if 0 < limits.max_msgs < held else 0
+            size = size - limits.max_bytes if 0 < limits.max_bytes < size else 0
+            if (number or size) and not (
+                (head := channel.head)
+                and head.first_seq <= first <= head.last_seq - number
+                and head.ends[-1] - head.ends[first - head.first_seq] >= size + AHEAD_BYTES
             ):
                 if found and found[-1].channel is channel and found[-1].added:
                     found.pop()

@@ -7,6 +7,7 @@ messages. The cache is limited in bytes and evicts the least recently used block
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from typing import Final, Protocol
@@ -19,6 +20,7 @@ from store.errors import (
     DamagedBlockError,
     GapError,
     InvariantError,
+    Load,
     NotLoadedError,
     StoreError,
     UnreadableError,
@@ -229,23 +231,26 @@ class ChannelReader:
         self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
         self.on_damage()
 
-    def recheck_unreadable(self, channels: Mapping[int, Channel]) -> None:
+    def recheck_unreadable(self, channels: Mapping[int, Channel]) -> Load | None:
         """Forget the unreadable messages that have been removed or can be read again. `channels` is keyed by ID.
 
-        A call ends at the first read that fails, and the next call continues with another channel.
+        A call ends at the first read that fails, and the next call continues with another channel. If it returns a
+        load, it must be repeated when that is done.
         """
         for channel_id, seq in list(self.unreadable.items()):
             if channel_id not in channels or seq < channels[channel_id].first_seq:
                 del self.unreadable[channel_id]
         for channel_id in list(self.unreadable):
-            seq = self.unreadable.pop(channel_id)
             try:
-                self._reader.block_at(channel_id, seq)
-            except GapError:
-                continue
+                with suppress(GapError):
+                    self._reader.block_at(channel_id, self.unreadable[channel_id])
+            except NotLoadedError as missing:
+                return missing.load
             except StoreError:
-                self.unreadable[channel_id] = seq
-                return
+                self.unreadable[channel_id] = self.unreadable.pop(channel_id)
+                break
+            del self.unreadable[channel_id]
+        return None
 
     def _add_to_cache(self, channel_id: int, split: Split) -> None:
         replaced = self._cache.pop(channel_id, None)

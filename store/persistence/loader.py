@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 
 from stan_common.memory_budget import scaled
 from store.entries import block
-from store.errors import CorruptionError, GapError, Load, NotLoadedError, UnreadableError
+from store.errors import CorruptionError, DamagedBlockError, GapError, Load, NotLoadedError, UnreadableError
 from store.machine.reading import ChannelReader, search
 from store.machine.state import Channel
 from store.persistence.threads import Threads
@@ -59,8 +59,8 @@ class SlowReader(Protocol):
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first stored sequence after `seq`, or 0 if there is none."""
 
-    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> int:
-        """Return the first of `seqs` with a timestamp >= `time_ns`, or the end of `seqs` if there is none."""
+    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> tuple[int, bool]:
+        """Return the first of `seqs` with a timestamp >= `time_ns` (or their end), and whether it is unreadable."""
 
 
 @dataclass(eq=False)
@@ -156,14 +156,19 @@ class Loader:
             if (channel.channel_id, "time", time_ns) not in self._loads:
                 return reading.first_at_or_after(channel, time_ns, start)
         query = partial(self._reader.first_at_or_after, channel.channel_id, stored, time_ns)
-        found = self.result(channel.channel_id, ("time", time_ns), query)
-        if found in stored:
-            timestamp_of(found)  # raises if the answer lies among unreadable messages
+        found, is_unreadable = self.result(channel.channel_id, ("time", time_ns), query)
+        if is_unreadable and found in stored:  # otherwise a limit has removed it
+            timestamp_of(found)  # reports the damage
         return max(found, start)
 
     def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
         """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
         return cast("T", _result_of(self._find(channel_id, key) or self._load(channel_id, key, query)))
+
+    def forget_errors(self) -> None:
+        for load in self._kept:
+            if isinstance(load.result, DamagedBlockError):
+                load.valid_until_s = -inf
 
     def new_threads(self, count: int) -> Threads:
         self._all_threads.append(Threads(count))

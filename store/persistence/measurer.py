@@ -11,15 +11,15 @@ from typing import Final, Protocol
 from store.entries.operations import Operation
 from store.errors import Load
 from store.machine import limits, recounts
-from store.machine.needs import Need, removals, unmeasured
+from store.machine.needs import AHEAD_BYTES, Need, removals, unmeasured
 from store.machine.reading import BlockReader
 from store.machine.state import Channel, State
 from store.persistence.loader import Loader
 
-AHEAD_BYTES: Final = 32 * 1024
-"""A channel at its limit keeps the sizes of at least this much in memory, beyond what the current entry removes."""
-
 ENTRY_THREADS: Final = 4
+
+CACHED_READS_MAX: Final = 2
+"""After this many reads from the page cache, a thread continues, because the event loop has other work."""
 
 
 class SizeReader(Protocol):
@@ -48,11 +48,10 @@ class Measurer:
         """Return None if `operations` can be applied without waiting for the disk."""
         awaited = None
         for channel, number, size, added in removals(self._state, operations):
-            ahead, ahead_bytes = max(number, 0) + added, 2 * max(size, 0) + AHEAD_BYTES
             if added:
-                if unmeasured(channel, ahead, ahead_bytes).is_met:
+                ahead, ahead_bytes = max(number, 0) + 3 * added, 4 * max(size, 0) + 2 * AHEAD_BYTES
+                if self.measure(channel, ahead, ahead_bytes, is_urgent=is_urgent) is None:
                     continue
-                self.measure(channel, 2 * ahead, 2 * ahead_bytes, is_urgent=is_urgent)
             awaited = self.measure(channel, number, size, is_urgent=is_urgent) or awaited
         return awaited
 
@@ -60,11 +59,13 @@ class Measurer:
         """Return None if the sizes of the oldest `number` messages and `size` bytes are in memory, or unreadable."""
         channel_id = channel.channel_id
         key = channel_id, is_urgent
+        reads = 0
         while not (need := unmeasured(channel, number, size)).is_met:
             if key in self._loads:
                 return self._loads[key]
-            if lengths := self._reader.cached_lengths(channel_id, need):
+            if reads < CACHED_READS_MAX and (lengths := self._reader.cached_lengths(channel_id, need)):
                 limits.extend_head(channel, need.seqs.start, lengths)
+                reads += 1
             elif self._unreadable.get(channel_id) == need.seqs.start:
                 break
             else:

@@ -56,9 +56,19 @@ class Reads:
         """A sequence that could not be read, keyed by channel ID. Only `recheck_unreadable` removes entries."""
         return self._reading.unreadable
 
-    def recheck_unreadable(self) -> None:
-        """Forget the unreadable messages that have been removed or can be read again."""
-        self._reading.recheck_unreadable(self.state.channels_by_id)
+    def recheck_unreadable(self, done: Callable[[], object] = lambda: None) -> None:
+        """Forget the unreadable messages that have been removed or can be read again, and then call `done`."""
+
+        def attempt() -> None:
+            load = self._reading.recheck_unreadable(self.state.channels_by_id)
+            if load is None:
+                done()
+            else:
+                load.when_done(attempt)
+
+        if self._loader is not None:
+            self._loader.forget_errors()
+        attempt()
 
     def next_block(self, channel: Channel, seq: int) -> int:
         """Return the first sequence of the next block after the unreadable message `seq`, so that it can be skipped.

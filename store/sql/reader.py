@@ -98,14 +98,11 @@ class TableReader:
         with self._reading(channel_id, seq) as connection:
             return _next_seq(connection, channel_id, seq)
 
-    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> int:
-        """Return the first of `seqs` with a timestamp >= `time_ns`, or the end of `seqs` if there is none.
-
-        The result can be a sequence that a limit has removed meanwhile.
-        """
+    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> tuple[int, bool]:
+        """Search by time. The result can be a sequence that a limit has removed meanwhile."""
         _, last_ns = self.newest.get(channel_id, (0, 0))
         with self._reading(channel_id, seqs.start) as connection:
-            return search(seqs, time_ns, lambda seq: self._timestamp_from(connection, channel_id, last_ns, seq))
+            return search(seqs, time_ns, lambda seq: self._timestamp_from(connection, channel_id, last_ns, seq)), False
 
     def _timestamp_from(self, connection: Connection, channel_id: int, last_ns: int, seq: int) -> int:
         """Return the timestamp of the first row at or after `seq`, or `last_ns` if there is none."""

@@ -5,6 +5,7 @@ Its timer also runs the removal of acknowledged messages.
 
 import logging
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
@@ -305,6 +306,7 @@ class Sweeper:
         """Remove the messages that `Channels.expired` withholds from subscribers, until none is left."""
         channel, expired = self.state.channels_by_id.get(channel_id), self.channels.expired
         if channel is None:
+            del expired[channel_id]
             return
 
         def ends() -> Iterator[int]:
@@ -313,7 +315,11 @@ class Sweeper:
             expired.pop(channel_id, None)
             self._ages.forget(channel_id)
 
-        self.remove(channel, ends(), lambda _result: None)
+        def done(_result: Result) -> None:
+            if channel_id not in self.state.channels_by_id:
+                expired.pop(channel_id, None)
+
+        self.remove(channel, ends(), done)
 
     def _repeat_after(self, load: Load, channel_id: int, step: Callable[[], None]) -> None:
         def repeat() -> None:
@@ -352,6 +358,7 @@ class Sweeper:
         """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
         logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)
         self._ages.schedule(channel.channel_id, self.shell.wall_ns() + RETRY_NS)
+        self._start_timer()
 
     # ---- inactivity
 
@@ -376,8 +383,8 @@ class Sweeper:
             return
         try:
             finding = self._search.step(channel)
-        except NotLoadedError:
-            self._inactive.schedule(channel.channel_id, now_ns + 1)  # in the next sweep
+        except NotLoadedError as missing:
+            after_load(self.shell, missing.load, partial(self._continue_search, channel))
             return
         except CorruptionError as error:
             logger.error(  # noqa: TRY400  the error identifies the corrupt data, so no traceback is needed
@@ -390,6 +397,21 @@ class Sweeper:
             self.channels.copier.drain(channel, channel.last_seq, delete)
         else:  # an unfinished search is due again at once, so that every step repeats the checks above
             self._inactive.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
+
+    def _continue_search(self, channel: Channel) -> None:
+        """Continue the search as fast as its messages are loaded. A sweep then decides, and reports any error."""
+        resume = partial(self._continue_search, channel)
+        try:
+            with suppress(CorruptionError):
+                if channel.channel_id in self.state.channels_by_id and self._search.step(channel) is Finding.UNFINISHED:
+                    self.shell.call_soon(resume)
+                    return
+        except NotLoadedError as missing:
+            after_load(self.shell, missing.load, resume)
+            return
+        if channel.channel_id in self._active_ns:
+            self._inactive.schedule(channel.channel_id, self.shell.monotonic_ns())
+            self._start_timer()
 
     def has_consumers(self, channel: Channel) -> bool:
         """Return whether the channel has a subscription that is online or being created, or a lagging mirror."""
@@ -419,6 +441,5 @@ class Sweeper:
             self._inactive.forget(channel_id)
             self._active_ns.pop(channel_id, None)
             self._search.forget(channel_id)
-            self.channels.expired.pop(channel_id, None)
             self.arrivals.forget(channel_id)
             self.limit_warnings.forget(channel_id)

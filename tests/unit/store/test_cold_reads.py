@@ -10,6 +10,7 @@ from store.errors import DamagedBlockError, NotLoadedError
 from store.lmdb import deletion, layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
+from store.lmdb.transaction import Patch
 from tests.support.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
 from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
@@ -22,6 +23,7 @@ class ColdPair(Pair):
 
     def __init__(self, directory, monkeypatch, *, is_encrypted=False):
         self.cold, self.waits = ColdReads(monkeypatch), 0
+        monkeypatch.setattr("store.persistence.loader.monotonic", lambda: 0)
         super().__init__(directory, is_encrypted=is_encrypted)
 
     def _open(self):
@@ -107,6 +109,28 @@ def test_search_by_time_passes_damage_unless_the_answer_is_in_it(pair):
     assert pair.loaded(pair.store.next_block, 35) == 41
 
 
+def test_search_by_time_needs_no_other_result_to_stay_cached(pair, monkeypatch):
+    monkeypatch.setattr("store.persistence.loader.KEPT_MAX_BYTES", 0)
+    with pytest.raises(NotLoadedError):
+        pair.store.first_message_at_or_after(pair.channel, START_NS + 77)
+    pair.run()
+    assert pair.store.first_message_at_or_after(pair.channel, START_NS + 77) == 77
+
+
+def test_one_recheck_notices_a_repair(pair):
+    """Otherwise the healer would replace the whole store."""
+    repair = pair.loaded(pair.store.read_block, 31, 40)
+    pair.damage(31, PAYLOAD)
+    with pytest.raises(DamagedBlockError):
+        pair.loaded(pair.store.read_messages, 31, 1, 1)
+    pair.store.patch(Patch(1, range(31, 41), [(31, repair)], patched := Mock()))
+    pair.host.run_until(lambda: patched.called)
+    found = []
+    pair.store.recheck_unreadable(lambda: found.append(dict(pair.store.unreadable)))
+    pair.run()
+    assert found == [{}]
+
+
 def test_cached_error_keeps_no_read_transaction_open(pair):
     pair.damage(31, PAYLOAD)
     with pytest.raises(DamagedBlockError):
@@ -173,6 +197,17 @@ def test_recount_after_damage_continues_in_the_background(pair, offset):
     while pair.store.state.recounts:
         assert pair.run()
     pair.assert_converges()
+
+
+def test_small_publish_does_not_read_a_large_last_block(tmp_path, monkeypatch):
+    pair = ColdPair(tmp_path, monkeypatch)
+    pair.restart()
+    with patch("store.lmdb.transaction._small_predecessor", side_effect=AssertionError):
+        pair.publish(1, 10)
+    pair.restart()
+    pair.publish(1, 10)
+    assert pair.stored_blocks() == 13
+    pair.store.close()
 
 
 def test_dead_blocks_are_deleted_in_steps_and_after_a_restart(tmp_path, monkeypatch):

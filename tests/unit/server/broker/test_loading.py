@@ -195,6 +195,29 @@ def test_lower_limit_waits_for_its_sizes_and_is_dropped_if_it_is_raised_meanwhil
         assert (leader.channel("foo").count, leader.channel("foo").limits.max_msgs) == (count, max_msgs)
 
 
+def test_lower_limit_is_applied_although_publishes_outrun_every_load():
+    with leading() as leader:
+        leader.client().publish("foo", 5)
+        sizes = SlowSizes(leader)
+        leader.leadership.adopt_limits(StoreLimits(max_msgs=2))
+        for _ in range(2):
+            leader.loop.move(1)
+            sizes.waiters.pop()()
+        leader.loop.move(1)
+        assert leader.channel("foo").count == 2
+
+
+def test_inactive_channel_is_deleted_once_it_has_been_searched_for_dead_letters():
+    with leading(limits=StoreLimits(max_inactivity_ns=SECOND_NS)) as leader:
+        leader.client().publish("foo", 1200)
+        reads = SlowReads(leader)
+        leader.loop.move(5)
+        assert (leader.channel("foo").count, reads.attempts) == (1200, 1)
+        reads.finish()
+        leader.loop.move(0.2)
+        assert "foo" not in leader.store.state.channels
+
+
 def test_purge_that_waits_for_its_sizes_is_refused_when_the_leadership_ends():
     with leading() as leader:
         leader.client().publish("foo", 5)

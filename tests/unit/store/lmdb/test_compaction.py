@@ -103,7 +103,7 @@ def test_compacted_memory_store_stays_on_its_file_system(tmp_path, monkeypatch):
         store.compact(0)
         finish(store, host)
         assert store.space().file_bytes < 2.3 * MB
-        assert Path(os.fsdecode(store._backend._environment.handle.path())).parent == parent
+        assert Path(os.fsdecode(store._backend._environment.handle.path())).parents[1] == parent
 
 
 def test_compaction_finishes_despite_heavy_writes(tmp_path):
