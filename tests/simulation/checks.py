@@ -36,7 +36,7 @@ from tests.support.store_digest import digest, digest_state
 
 from .disk import first_known_index
 from .host import Process
-from .stores import offline_store
+from .stores import DirectReads, offline_store
 from .violation import ViolationError
 
 if TYPE_CHECKING:
@@ -286,7 +286,7 @@ class Checks:
 
     def _check_store(self, process: Process, index: int) -> None:
         """Record a digest of the store, which `finish` compares with a replay of the log."""
-        self._loaded.append((index, digest(process.store), process.host.node_id))
+        self._loaded.append((index, digest(DirectReads(process.store)), process.host.node_id))
 
     def _check_salvage(self, process: Process) -> None:
         """Check that a salvage of the disk has the entries that the node has kept at its start, and reports any gap."""

@@ -10,6 +10,7 @@ from tests.support.history import Kind, Received, Recording
 
 from .client import SUBJECTS, Client, Subscription, unique_id
 from .scenarios import Scenario, scenario
+from .stores import DirectReads
 from .violation import ViolationError
 
 
@@ -258,7 +259,7 @@ class _Copies:
         outbox = _state(world, 1).channels[f"_STAN.outbox.us.{self._target}"]
         world.until(lambda: not outbox.count, "the outbox was not emptied", 20.0)
         channel = store.state.channels.get(self._target)
-        messages = [] if channel is None else store.read_messages(channel, 1, 100, 10**6)[1]
+        messages = [] if channel is None else DirectReads(store).read_messages(channel, 1, 100, 10**6)[1]
         if (found := [self._sent.index(unique_id(MsgProto.FromString(one).data)) + 1 for one in messages]) != [*seqs]:
             raise ViolationError("O796", f"{self._target} has the messages {found}, expected {seqs}")
 

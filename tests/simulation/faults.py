@@ -5,6 +5,7 @@ as damaged until it has recovered the data that it lost.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -48,6 +49,7 @@ class Faults:
         self._is_over = True
         for host in self._group.hosts.values():
             host.speed.slow_s = 0.0
+            host.reads = replace(host.reads, stall=0.0)
             if host.process is not None:
                 host.process.trip = None
         self._restore()

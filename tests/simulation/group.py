@@ -55,7 +55,7 @@ class Group:
         for node_id in ids:
             peers = ids[:1] * (node_id == ids[0]) if world.profile.is_grown else ids
             speed = DiskSpeed(world.random.choice(world.profile.disk_s))
-            self.hosts[node_id] = host = Host(node_id, peers, "", world.new_directory(), speed)
+            self.hosts[node_id] = host = Host(node_id, peers, "", world.new_directory(), speed, world.profile.reads)
             self.new_identity(host)
             world.network.places[node_id] = world.random.choice(world.profile.places)
         self.checks = Checks(self)

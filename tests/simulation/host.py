@@ -8,6 +8,7 @@ import asyncio
 import functools
 import logging
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -38,10 +39,12 @@ from store.machine.owners import mark_restored
 from store.store import Callbacks
 from tests.support import speeds
 
+from . import reads
 from .clock import ProcessLoop
 from .disk import DiskSpeed, JournalImage, SimulatedWriter
 from .network import Dialled, Socket
 from .profile import CLUSTER_ID
+from .reads import ReadSpeed
 from .stores import SnapshotThread, StoreWriter, WatchedStore
 from .violation import ViolationError
 
@@ -68,6 +71,7 @@ class Host:
     incarnation: str
     directory: Path
     speed: DiskSpeed
+    reads: ReadSpeed
     journal: JournalImage = field(default_factory=JournalImage)
     stored_index: int = 0
     """The last entry in the store's file."""
@@ -124,6 +128,8 @@ class Process(Server):
         self.sockets: list[Socket] = []
         self.data: Data | None = None
         self.is_stopping = self.is_starved = False
+        self.stalled_until = 0.0
+        """The time at which the last stall of a load ends."""
         self.trip: str | None = None
         """The name of the moment at which the process will be killed (see `faults.MOMENTS`), or None."""
         options = group.options_of(host)
@@ -196,6 +202,7 @@ class Process(Server):
     async def _open_data(self, options: Options, _lock: object) -> Data:
         data = self.open_disk(Callbacks(self.loop.call_soon, self._durable, self._fail_all))
         self._stops.callback(lambda: self.loop.is_dead or data.close())
+        data.store.read_in_background()
         return data
 
     def open_disk(self, callbacks: Callbacks) -> Data:
@@ -285,6 +292,8 @@ class Process(Server):
                 with self.loop.running():
                     self.node.fail(ProcessLookupError())  # closes the snapshot files
             self.store._backend.close()
+            for file in self.world.open_files.pop(left, ()):  # a compaction or a snapshot may have had another open
+                file.close()
             shutil.rmtree(left)
 
     def moment(self, name: str) -> None:
@@ -332,6 +341,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "store.store.Writer": StoreWriter,
         "shutil.disk_usage": lambda _path: (2**40, 2**39, 2**39),
         "random._urandom": Random(random.random()).randbytes,
+        **reads.replacements(world),
     }
     if not world.profile.rot:  # without damage, these would only cost time
         replacements |= {
@@ -349,6 +359,9 @@ def simulated(world: "Simulation") -> Iterator[None]:
     with speeds.forced(world.profile.speeds), ExitStack() as stack:
         for target, value in replacements.items():
             stack.enter_context(patch(target, value))
+        # The garbage collector would run the cleanup of a killed process's generator in a task of another process.
+        stack.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
+        sys.set_asyncgen_hooks(finalizer=lambda _generator: None)
         for logger in map(logging.getLogger, ("server", "raft", "store")):
             stack.enter_context(patch.object(logger, "handlers", [_Log(world)]))
             stack.enter_context(patch.object(logger, "propagate", new=False))

@@ -13,6 +13,7 @@ from tests.support import speeds
 from tests.support.history import Kind
 
 from .network import NetworkFaults
+from .reads import ReadSpeed
 
 CLUSTER_ID: Final = "simulated"
 
@@ -77,6 +78,11 @@ class Profile:
     """The possible durations of a host's journal write."""
     write_s: float = 0.02
     """The typical duration of a store transaction."""
+    reads: ReadSpeed = field(default_factory=ReadSpeed)
+    has_tiny_deletions: bool = False
+    """Whether a transaction deletes so few dead blocks that crashes, snapshots and compactions meet the others."""
+    has_tiny_load_cache: bool = False
+    """Whether each result of a load evicts the previous one."""
     clock_cost_s: float = 0.0
     """The maximum time that reading the clock takes. If it is not zero, long tasks use up their time slices."""
     speeds: tuple[str, ...] = ()
@@ -210,6 +216,22 @@ def _with_work_queues(profile: Profile, random: Random) -> Profile:
     return profile
 
 
+def with_reads(profile: Profile, seed: int) -> Profile:
+    """Draw how the stores are read. Loads stall only in the runs in which clients may have to wait."""
+    random = Random(f"reads {seed}")
+    choice = random.choice
+    reads = ReadSpeed(miss=choice((0.0, 0.3, 1.0)), delay_s=choice((0.0002, 0.002, 0.005)))
+    if not profile.is_flawless:  # these exceed the loader's `VALID_S`, and an election timeout
+        reads = replace(reads, stall=choice((0.0, 0.03, 0.2)), stall_s=choice((0.2, 1.0, 4.0)))
+    return replace(
+        profile,
+        reads=reads,
+        tail_max_bytes=choice((0, 1000, profile.tail_max_bytes)) if reads.miss else profile.tail_max_bytes,
+        has_tiny_deletions=random.random() < 0.3,
+        has_tiny_load_cache=random.random() < 0.3,
+    )
+
+
 def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Profile:
     """Return the profile of a seed. `node_counts` and `weather` are drawn too, unless they are given."""
     random = Random(f"profile {seed}")
@@ -260,6 +282,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         if random.random() < 0.15:  # the global settings that let `jobs` move suit no other channel
             profile = replace(profile, channels=("jobs",), has_global_dead_letters=True)
     profile = _with_work_queues(profile, Random(f"work queues {seed}"))
+    profile = with_reads(profile, seed)
     if weather == "calm":
         return profile
     if weather == "planned":

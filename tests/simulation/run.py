@@ -12,7 +12,14 @@ from collections.abc import Sequence
 
 from tests.support import pinned_budget
 
-from . import distance_scenarios, handover_scenarios, revert_scenarios, reverts, work_queue_defects  # noqa: F401  they register defects
+from . import (  # noqa: F401  they register defects
+    distance_scenarios,
+    handover_scenarios,
+    read_scenarios,
+    revert_scenarios,
+    reverts,
+    work_queue_defects,
+)
 from .bridge import defects  # noqa: F401  it registers its defects
 from .bridge import seeds as bridge
 from .defects import DEFECTS, planted

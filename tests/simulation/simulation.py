@@ -19,6 +19,7 @@ from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.files.directory import private_directory
+from store.files.random_reads import RandomReads
 from store.machine.state import Channel
 from store.store import Store
 from tests.support.history import Acked, Calm, Conditions, History, Kind, Outcome, Recording, check
@@ -32,7 +33,7 @@ from .network import Connection, Network
 from .ordering import Ordering, Sent, recorded_trials
 from .profile import JUDGED, LISTS, Profile
 from .retention import MESSAGE_OVERHEAD, Retention
-from .stores import Pace
+from .stores import DirectReads, Pace
 from .users import Users
 from .violation import ViolationError
 from .worker import check_terminated, dropped
@@ -60,6 +61,8 @@ class Simulation:
         self.profile = profile
         self.trace: list[str] | None = [str(profile)] if is_traced else None
         self.random = Random(seed)
+        self.read_random = Random(f"loads {seed}")
+        """A separate generator, so that the number of pages that a node reads does not change the faults."""
         self.time = VirtualTime()
         self.numbers = count(1)
         self.counts: Counter[str] = Counter()
@@ -70,6 +73,8 @@ class Simulation:
         if profile.shares_nats:
             self.network.shared = {f"us{one}": f"eu{min(one, profile.node_counts[0])}" for one in (1, 2, 3)}
         self.pace = Pace(profile.write_s, profile.snapshot_failure)
+        self.open_files: dict[Path, list[RandomReads]] = defaultdict(list)
+        """The data files that were opened in each directory from `new_directory`, so that a kill can close them."""
         self.loop = ProcessLoop(self.time, 0)
         """The event loop of all clients and operators."""
         self.links: list[Link] = []
@@ -118,6 +123,11 @@ class Simulation:
         """Return the path of a directory that does not exist yet."""
         return self._directory / str(next(self.numbers))
 
+    def open_file(self, path: Path) -> RandomReads:
+        file = RandomReads(path)
+        self.open_files[self._directory / path.relative_to(self._directory).parts[0]].append(file)
+        return file
+
     def note(self, text: str) -> None:
         if self.trace is not None:
             self.trace.append(f"{self.time.now:11.6f} {text}")
@@ -144,9 +154,13 @@ class Simulation:
         self.link_faults.append((self.time.now_ns, self.time.now_ns + round(seconds * 1e9)))
 
     def _watch_calm(self, group: Group, before: Process | None, last_index: int) -> None:
-        """Record a disturbance unless the same leader still serves, and has applied all it had at the last sample."""
+        """Record a disturbance unless the same leader still serves, and has applied all it had at the last sample.
+
+        A stalled load on the leader is a disturbance too.
+        """
         leader = group.leader()
-        if leader is None or leader is not before or not leader.serves_clients or leader.node.last_applied < last_index:
+        is_serving = leader is not None and leader is before and leader.serves_clients
+        if not is_serving or leader.node.last_applied < last_index or leader.stalled_until > self.time.now:
             if self.profile.weather != "planned":
                 self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
         elif (channel := leader.store.state.channels.get("limited")) and "limited" not in leader.store.state.arriving:
@@ -276,7 +290,7 @@ class Simulation:
             if name in store.state.arriving:  # an incomplete copy, which may have placeholders
                 continue
             while (seq := channel.first_seq + len(messages)) <= channel.last_seq:
-                if not (found := store.read_messages(channel, seq, 10_000, 10**9)[1]):
+                if not (found := DirectReads(store).read_messages(channel, seq, 10_000, 10**9)[1]):
                     raise ViolationError("R1", f"message {seq} of {name} cannot be read")
                 messages += map(MsgProto.FromString, found)
         return messages

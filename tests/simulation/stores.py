@@ -1,7 +1,7 @@
 """The real store on a real LMDB file, with its threads replaced by callbacks in virtual time."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -15,8 +15,12 @@ from store.encryption.operator_key import OperatorKey
 from store.errors import StoreError
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.machine.state import Result
+from store.lmdb.reader import LmdbReader
+from store.machine.state import Channel, Result
 from store.persistence.backend import Transaction
+from store.persistence.loader import SlowReader
+from store.persistence.measurer import SizeReader
+from store.persistence.reads import Reads
 from store.store import Callbacks, Store
 
 from .violation import ViolationError
@@ -40,7 +44,8 @@ class Pace:
 
 def _backend(directory: Path, identity: StoreIdentity, key: OperatorKey | None = None) -> LmdbBackend:
     directory.mkdir(parents=True, exist_ok=True)
-    return LmdbBackend(open_environment(directory, identity, is_synced=False, operator_key=key), directory)
+    environment = open_environment(directory, identity, is_synced=False, operator_key=key, is_random=True)
+    return LmdbBackend(environment, directory)
 
 
 def offline_store(directory: Path, identity: StoreIdentity) -> Store:
@@ -55,6 +60,16 @@ def offline_store(directory: Path, identity: StoreIdentity) -> Store:
     )
 
 
+class DirectReads(Reads):
+    """Reads a node's messages for a check, through LMDB. It neither uses nor changes the node's loader and caches."""
+
+    def __init__(self, store: Store) -> None:
+        self.state = store.state
+        self.on_damage = lambda: None
+        self._backend = LmdbReader(store._backend.view.environment)
+        self._read_through(None, None, lambda _call: None)
+
+
 class WatchedStore(Store):
     """A store that reports every applied entry to the checks."""
 
@@ -62,6 +77,12 @@ class WatchedStore(Store):
         self.process = process
         self.copied_index: int | None = None
         """The last entry of the newest snapshot made for other nodes. The log keeps the later entries for a while."""
+        self.awaited_index = 0
+        """The last entry that had to wait for a load."""
+        self.may_block = False
+        """Whether the running method is allowed to wait for the disk."""
+        self.unposted: list[Callable[[], None]] = []
+        """The result of the query that has just run, which `LoaderThreads` posts after a delay."""
         host, profile = process.host, process.world.profile
         key = OperatorKey(host.node_id.encode(), cipher=Cipher.AES) if profile.is_encrypted else None
         backend = _backend(host.directory / "store", host.identity, key)
@@ -75,6 +96,25 @@ class WatchedStore(Store):
                 pending_max_bytes=profile.pending_max_bytes,
             )
             on_failure.pop_all()
+
+    def _read_through(self, reader: SlowReader | None, sizes: SizeReader | None, _post: object) -> None:
+        super()._read_through(reader, sizes, self.unposted.append)
+
+    def lengths_from(self, channel: Channel, seq: int) -> Sequence[int]:
+        """Allow a blocking read, which a full work queue may need to decide on a publish."""
+        self.may_block = True
+        try:
+            return super().lengths_from(channel, seq)
+        finally:
+            self.may_block = False
+
+    def is_ready_for(self, entry: CommittedEntry, resume: Callable[[], object]) -> bool:
+        is_ready = super().is_ready_for(entry, resume)
+        if not is_ready:
+            self.awaited_index = entry.index
+            self.process.note(f"entry {entry.index} waits for a load")
+            self.process.world.counts["paused applies"] += 1
+        return is_ready
 
     def apply(self, entries: Iterable[CommittedEntry]) -> list[list[Result]]:
         """Apply entries, and check each before the next is applied."""

@@ -12,6 +12,7 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     handover_scenarios,
     late_copy_scenarios,
     partition_scenarios,
+    read_scenarios,
     readiness_scenarios,
     revert_scenarios,
     subscription_scenarios,

@@ -40,6 +40,7 @@ def test_cluster_keeps_every_guarantee_under_random_faults() -> None:
     counts = totals(range(8), "3")
     assert all(counts[name] for name in ("crashes", "snapshots", "compactions", "dead letters")), counts
     assert all(counts[f"{action} ok"] for action in ("in_progress", "nak", "term")), counts
+    assert all(counts[name] for name in ("loads", "stalled loads", "paused applies")), counts
 
 
 @pytest.mark.parametrize(("nodes", "seed"), [("1", 0), ("1", 1), ("3", 8), ("5", 1), ("1,1", 6)])

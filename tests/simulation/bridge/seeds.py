@@ -7,7 +7,7 @@ from random import Random
 from typing import Final
 
 from tests.simulation.client import SUBJECTS, Client, Subscription
-from tests.simulation.profile import Profile
+from tests.simulation.profile import Profile, with_reads
 from tests.support import speeds
 from tests.support.history import Kind
 
@@ -23,7 +23,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
     """Return the profile of a seed. Faults are injected only if `weather` is "rough"."""
     random = Random(f"bridge {seed}")
     drawn_counts = random.choices(((1,), (3,), (1, 1), (3, 1)), (9, 4, 6, 1))[0]
-    return Profile(
+    profile = Profile(
         node_counts=node_counts or drawn_counts,
         weather=weather or "rough",
         places=(0.0, random.choice((0.0005, 0.005, 0.05))),
@@ -35,6 +35,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         command_interval_s=random.choice((0.3, 1.0)),
         remove_acked=random.random() < 0.25,
     )
+    return with_reads(profile, seed)
 
 
 class Seed(World):

@@ -14,7 +14,7 @@ from tests.simulation.checks import DIGEST_EVERY, Checks
 from tests.simulation.group import Group
 from tests.simulation.host import EPOCH_NS, Process
 from tests.simulation.profile import JUDGED
-from tests.simulation.stores import offline_store
+from tests.simulation.stores import DirectReads, offline_store
 from tests.simulation.violation import ViolationError
 from tests.support.store_digest import digest_state
 
@@ -131,9 +131,10 @@ class RotChecks(Checks):
         self._states[len(self.log)] = _digest_without_sizes(self.reference.state)
         for process in self._group.running():
             self.loaded(process)
+            reads = DirectReads(process.store)
             for channel in process.store.state.channels.values():
                 for seq, message in enumerate(self._messages_of(channel), channel.first_seq):
-                    if process.store.read_messages(channel, seq, 1, 1) != (seq, [message]):
+                    if reads.read_messages(channel, seq, 1, 1) != (seq, [message]):
                         raise ViolationError("wrong message", f"{seq} of {channel.name} on {process.host.node_id}")
                 self._world.counts["longer channels"] += (
                     channel.first_seq < self._expected[-1][channel.channel_id].first_seq

@@ -7,7 +7,7 @@ from raft.node import RaftNode
 from server.cluster.repair_link import RepairLink
 from server.storage import crashes
 from store.errors import CorruptionError
-from store.lmdb import backend, layout, scrub, stored
+from store.lmdb import layout, reader, scrub, stored
 from store.lmdb.check import check_file
 from store.machine import recounts
 from tests.simulation.client import Client
@@ -120,7 +120,7 @@ DEFECTS["unverified_blocks"] = Defect(
 )
 DEFECTS["exit_at_damaged_sizes"] = Defect(
     "a removal fails at unreadable sizes",
-    lambda: [(backend, "DamagedBlockError", lambda where, *_: CorruptionError(where, "sizes", "none"))],
+    lambda: [(reader, "DamagedBlockError", lambda where, *_: CorruptionError(where, "sizes", "none"))],
     "limit_reaches_damaged_sizes",
     ("node failed",),
 )

@@ -250,7 +250,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), _weather: str = "") -> pr
     events = ("rot_block",) * 4 + tuple(one for one in EVENTS if random.random() < 0.5)
     if drawn.node_counts == (1,):
         events = ("rot_everywhere", "abort", "change_limits", "replay")
-    return profile.Profile(
+    rotting = profile.Profile(
         node_counts=drawn.node_counts,
         has_secret=drawn.has_secret,
         trailing_entries=random.choice((3, 30, 100_000, 100_000)),
@@ -276,3 +276,4 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), _weather: str = "") -> pr
         stay_s=drawn.stay_s,
         command_interval_s=random.choice((1.0, 5.0)),
     )
+    return profile.with_reads(rotting, seed)
