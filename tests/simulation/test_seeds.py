@@ -125,6 +125,11 @@ def test_the_bridge_copies_or_reports_every_message(seeds: str) -> None:
     assert run.main(["--bridge", "--seeds", seeds]) == 0
 
 
+@pytest.mark.slow
+def test_reversal_repeats_nothing_after_restoring_a_backup_from_before_the_first_mirrored_message() -> None:
+    assert run.main(["--bridge", "--seeds", "2024:2025"]) == 0
+
+
 @pytest.mark.parametrize("seeds", ["0:1", pytest.param("1:16", marks=pytest.mark.slow)])
 def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:
     """O656."""

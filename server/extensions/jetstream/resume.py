@@ -125,18 +125,32 @@ def _is_foreign(binding: Binding, channel: ChannelView, seq: int, stamp: Stamp) 
     return 0 < channel.sole_writer_ns < stamp.timestamp_ns - CLOCK_SLACK_NS
 
 
-async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: Stamp | None) -> int:
-    """Return the last channel sequence that a diverged stream also has. `last` is the stamp of its last message."""
-    offset, newest = binding.offset, [(stream.last_seq, last)]
+async def restored_offset(stream: StreamView, channel: ChannelView) -> int | None:
+    """Return the offset with which the stream has a restored channel's messages, or None if it shows none of them."""
+    if channel.restored_ns:
+        seq, stamp = await _last_in_backup(stream, channel)
+        if stamp and stamp.sequence and 0 < channel.timestamp_of(stamp.sequence) == stamp.timestamp_ns:
+            return seq - stamp.sequence
+    return None
+
+
+async def _last_in_backup(stream: StreamView, channel: ChannelView) -> tuple[int, Stamp | None]:
+    """Return the sequence and the stamp of the last stream message that is not newer than the restored backup."""
 
     async def is_in_backup(seq: int) -> bool:
         if (stamp := await stream.stamp_of(seq)) and stamp.sequence is not None and not stamp.timestamp_ns:
             return stamp.sequence <= channel.last_seq
         return stamp is None or (stamp.timestamp_ns or stamp.stored_ns) <= channel.restored_ns
 
+    seq = await _bisect(stream.first_seq, stream.last_seq, is_in_backup)
+    return seq, await stream.stamp_of(seq)
+
+
+async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: Stamp | None) -> int:
+    """Return the last channel sequence that a diverged stream also has. `last` is the stamp of its last message."""
+    offset, newest = binding.offset, [(stream.last_seq, last)]
     if channel.restored_ns:
-        seq = await _bisect(stream.first_seq, stream.last_seq, is_in_backup)
-        newest.append((seq, await stream.stamp_of(seq)))
+        newest.append(await _last_in_backup(stream, channel))
     for seq, stamp in newest:  # the binding may have been restored from before a change of the offset
         own = stamp.sequence if stamp and stamp.sequence and stamp.sequence <= channel.last_seq else 0
         if stamp and binding.start <= own != seq - offset and 0 < channel.timestamp_of(own) == stamp.timestamp_ns:

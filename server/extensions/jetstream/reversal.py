@@ -20,7 +20,7 @@ from server.extensions.jetstream.frames import stamp_of
 from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.position import SourcePosition, position_in
 from server.extensions.jetstream.reading import StreamMessage, probe
-from server.extensions.jetstream.resume import ChannelView, resume
+from server.extensions.jetstream.resume import ChannelView, restored_offset, resume
 from server.extensions.jetstream.runner import Shared
 from server.extensions.jetstream.status import BINDING_KEY
 from server.extensions.jetstream.stream_view import find_boundary, state_of, stored_message, view_of
@@ -94,10 +94,23 @@ class Reversal:
             if not await self._is_own(info, was_mirrored=binding is not None):
                 return None
             binding = replace(binding or Binding(origin=channel.first_seq), stream=stream)
-        if binding.is_new:  # so a deleted channel's mirror wrote all mirrored messages
-            offset = await _kept_to(self.shared.jetstream, info, state_of(info).last, 0)
-            binding = replace(binding, offset=offset, is_new=False)
+        if binding.is_new:
+            binding = replace(binding, offset=await self._first_offset(info), is_new=False)
         return await past_copies(self.shared.jetstream, info, channel, binding)
+
+    async def _first_offset(self, info: Info) -> int:
+        """Return the offset of a channel whose binding says that it has mirrored nothing.
+
+        A deleted channel's mirror then wrote all mirrored messages, unless the binding is from an earlier backup.
+        """
+        port = self.shared.port
+        channel = ChannelView(self.channel.last_seq, self._timestamp_of, 0, restored_ns=port.state.restored_ns)
+        stream = view_of(self.shared, info, self.channel, 0)
+        offset = await until_loaded(port.shell, partial(restored_offset, stream, channel))
+        return await _kept_to(self.shared.jetstream, info, state_of(info).last, 0) if offset is None else offset
+
+    def _timestamp_of(self, seq: int) -> int:
+        return timestamp_ns(stored_message(self.shared.port.store, self.channel, seq))
 
     async def _is_own(self, info: Info, *, was_mirrored: bool) -> bool:
         """Return whether the stream is the channel's mirror stream, although no binding names it."""
@@ -113,13 +126,12 @@ class Reversal:
 
     async def _mirrored_end(self, info: Info, binding: Binding) -> tuple[int, bool]:
         """Return the first channel sequence after the mirrored ones, and whether the stream has nothing after those."""
-        message = partial(stored_message, self.shared.port.store, self.channel)
         stream = view_of(self.shared, info, self.channel, binding.offset)
         saved = Checkpoint.FromString(self.channel.extension_state.get(CHECKPOINT_KEY, b""))
         last, backup_ns = self.channel.last_seq, self.shared.port.state.restored_ns
         is_known = saved.HasField("confirmed") or (binding_of(self.channel) or binding).is_new
         written = saved.confirmed if is_known else last  # a removed message may be an application's
-        channel = ChannelView(last, lambda seq: timestamp_ns(message(seq)), written, 0, saved.floors.items(), backup_ns)
+        channel = ChannelView(last, self._timestamp_of, written, 0, saved.floors.items(), backup_ns)
         found = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
         end = found.blocked_at or stream.last_seq + 1 - found.offset
         is_writable = not found.blocked_at and found.offset == binding.offset
