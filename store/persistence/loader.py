@@ -244,5 +244,12 @@ def _result_of(load: _Load) -> Any:
     if load.result is None:
         raise NotLoadedError(load)
     if isinstance(load.result, Exception):
-        raise load.result.with_traceback(None)
+        raise _copy_of(load.result)
     return load.result
+
+
+def _copy_of(error: Exception) -> Exception:
+    """Return an error to raise. The traceback of the cached one would keep its callers' frames in a reference cycle."""
+    copy = type(error).__new__(type(error), *error.args)  # `copy.copy` would call the constructor with the text
+    vars(copy).update(vars(error))
+    return copy
