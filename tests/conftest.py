@@ -17,8 +17,8 @@ from hypothesis.internal.conjecture import providers
 
 from tests.support import log_allowances, pinned_budget  # noqa: F401  it sets the memory budget
 
-EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not set")
-"""The only reasons for a skip that CI allows, because no package provides the original's binary and data."""
+EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not set", "controller of cgroup v1")
+"""The only reasons for a skip that CI allows: no package provides the original's binary and data, or cgroup v1."""
 
 SLOW_DIRECTORIES = (
     "tests/integration/",

@@ -19,7 +19,7 @@ BASIC_PROGRAMS: Final = "sh basename cat dirname false grep head ls mkdir mv rm 
 """The only system programs on the PATH of the quick tests, so that a test that needs another fails on every machine."""
 
 ORIGINAL_INPUTS: Final = {ORIGINAL_VARIABLE: "the original's binary", "TEST_ORIGINAL_DATA": "the original's data"}
-"""The only prerequisites that may be missing in CI. `EXPECTED_SKIPS` in tests/conftest.py allows the same ones."""
+"""The inputs that may be missing in CI. `EXPECTED_SKIPS` in tests/conftest.py allows them too."""
 
 STATIC: Final = (
     Step("format", (*PYTHON, "ruff", "format", "--check", ".")),
