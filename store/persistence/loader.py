@@ -91,6 +91,8 @@ class Loader:
     """Runs the queries of `reader` on threads and caches the results. `post` runs a function on the store's thread."""
 
     def __init__(self, reader: SlowReader, post: Callable[[Callable[[], None]], None]) -> None:
+        self.on_unreadable: Callable[[int, int], None] = lambda _channel_id, _seq: None
+        """Called for a block that is damaged or removed, even if its reader does not return for the error."""
         self._reader, self._post = reader, post
         self._loads: WeakValueDictionary[tuple[object, ...], _Load] = WeakValueDictionary()
         self._kept: OrderedDict[_Load, None] = OrderedDict()
@@ -119,7 +121,12 @@ class Loader:
         if found is None:
             found = self._load_blocks(channel_id, seq, max_bytes)
             found.is_unused = may_read_ahead
+            found.when_done(partial(self._report, found, seq))
         return self._take(found, seq)
+
+    def _report(self, load: _Load, seq: int) -> None:
+        if isinstance(load.result, DamagedBlockError):
+            self.on_unreadable(load.channel_id, seq)
 
     def _take(self, load: _Load, seq: int) -> tuple[int, bytes]:
         blocks: list[tuple[int, bytes]] = _result_of(load)

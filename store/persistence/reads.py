@@ -40,8 +40,14 @@ class Reads:
         self._reading = ChannelReader(loader or self._backend)
         self._reading.on_damage = lambda: self.on_damage()  # noqa: PLW0108  the owner sets it later
         if loader is not None:
+            loader.on_unreadable = partial(self._note_unreadable, self.state)
             self._reading.sequential_block_at = partial(loader.block_at, may_read_ahead=True)
             self._measurer = None if sizes is None else Measurer(self.state, sizes, self._backend, loader)
+
+    def _note_unreadable(self, state: State, channel_id: int, seq: int) -> None:
+        channel = state.channels_by_id.get(channel_id) if state is self.state else None
+        if channel is not None and seq >= channel.first_seq and self.unreadable.get(channel_id) != seq:
+            self._reading.note_unreadable(channel_id, seq)
 
     def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         """Return the first existing sequence at or after `seq`, and consecutive messages starting there.

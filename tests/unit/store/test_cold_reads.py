@@ -117,6 +117,16 @@ def test_search_by_time_needs_no_other_result_to_stay_cached(pair, monkeypatch):
     assert pair.store.first_message_at_or_after(pair.channel, START_NS + 77) == 77
 
 
+@pytest.mark.parametrize(("first_seq", "unreadable"), [(1, {1: 31}), (121, {})])
+def test_load_reports_damage_without_its_reader_unless_the_messages_were_removed(pair, first_seq, unreadable):
+    pair.damage(31, PAYLOAD)
+    with pytest.raises(NotLoadedError):
+        pair.store.read_messages(pair.channel, 31, 1, 1)
+    pair.apply(Expire(1, first_seq))
+    pair.run()
+    assert pair.store.unreadable == unreadable
+
+
 def test_one_recheck_notices_a_repair(pair):
     """Otherwise the healer would replace the whole store."""
     repair = pair.loaded(pair.store.read_block, 31, 40)
