@@ -25,7 +25,7 @@ from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint
 from store.entries.operations import Operation
-from store.machine.state import Refusal, Result, State
+from store.machine.state import Channel, Refusal, Result, State
 from store.store import Store
 
 T = TypeVar("T")
@@ -120,6 +120,10 @@ class BrokerPort:
         """Return the number of messages in a channel, including those that are not applied yet."""
         live, stored = self._channels.by_name.get(name), self.state.channels.get(name)
         return 0 if live is None else live.seq + 1 - (1 if stored is None else stored.first_seq)
+
+    def first_unexpired(self, channel: Channel) -> int:
+        """Return the first sequence that may be passed on. A long removal of expired messages can lag behind it."""
+        return max(channel.first_seq, self._channels.expired.get(channel.channel_id, 0))
 
     def limits_of(self, name: str) -> EffectiveLimits:
         return self._channels.limits_of(name)

@@ -10,6 +10,7 @@ from benchmarks.cold_stores import PAYLOAD, Contents, fill
 from server.protocol import stan_pb2 as pb
 from tests.support.encryption import admin
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.jetstream import configure, stream_of
 from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
 
@@ -98,6 +99,21 @@ async def test_a_start_after_expiry_reads_little_and_delivers_no_expired_message
         read = await read_bytes(host) - before
     assert {message.sequence for message in messages} == {expired + 1}
     assert read / (contents.channels * expired * len(PAYLOAD)) < READ_SHARE
+
+
+async def test_expired_messages_are_neither_mirrored_nor_copied_during_their_removal(host, tmp_path):
+    """B328."""
+    contents, expired = Contents(channels=1, count=8000), 7997
+    (channel,), kept = contents.names, list(range(expired + 1, contents.count + 1))
+    age_ns = fill(host.directory / "data", contents).age_ns(expired / contents.count)
+    options = configure(tmp_path / "stan.conf", [], jetstream=f'mirror: ["{channel}"]')
+    with host.throttled(0, 100, reads_only=True), rebooted(host, contents, *options, "-ma", f"{age_ns}ns") as server:
+        await admin("messages", "copy", channel, "copy", "--from", expired - 5, "--yes", "--server", server.url)
+        mirrored = await stream_of(server.url, channel.replace(".", "-"), contents.count)
+        async with await RawClient.connect(server.url, "reader") as client:
+            last_copy = await (await client.subscribe("copy", start=pb.LastReceived)).next(timeout_s=DEADLINE_S)
+    assert [seq for seq, _ in mirrored] == kept
+    assert last_copy.sequence == len(kept)
 
 
 async def test_pings_are_answered_while_a_replay_waits_for_the_disk(host):

@@ -65,4 +65,4 @@ def _start(port: BrokerPort, channel: Channel, request: ReadMessages) -> int:
             raise RequestError(f"cannot search the channel by time: {error}", field="since", value=0) from error
     else:
         first = last + 1 - request.last
-    return max(first, channel.first_seq)
+    return max(first, port.first_unexpired(channel))

@@ -65,7 +65,7 @@ def handlers(port: BrokerPort) -> Handlers:
         channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
-        first, last = max(request.first, channel.first_seq), _last(channel, request.last)
+        first, last = max(request.first, port.first_unexpired(channel)), _last(channel, request.last)
         Republisher(port, running, channel, first, last, request.target, done).start()
 
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
@@ -74,7 +74,7 @@ def handlers(port: BrokerPort) -> Handlers:
         if any(other.source is channel and other.is_replay for other in running):  # it would republish messages twice
             text = f"dead letters of {format_value(channel.name)} are already being replayed"
             raise RequestError(text, field="channel", value=channel.name)
-        Republisher(port, running, channel, channel.first_seq, last, None, done).start()
+        Republisher(port, running, channel, port.first_unexpired(channel), last, None, done).start()
 
     def settings(request: ReadDeadLetterSettings, done: Respond[DeadLetterSettings]) -> None:
         limits = port.configured_limits(request.name)

@@ -274,7 +274,7 @@ class Mirror(Runner):
             raise destination.replicas.explained(self.name, error) from error.__cause__
         stream = view_of(self._shared, info, self.channel, self.offset)
         if before.stream not in ("", stream.name):
-            origin = min(self.channel.first_seq, self.first_uncopied)
+            origin = min(self._port.first_unexpired(self.channel), self.first_uncopied)
             before, self._window = Binding(origin=origin, is_first=before.is_first), Window(0, 0)
         before = await past_copies(jetstream, info, self.channel, before)
         released_to = self._binding.copied_to if streams.CLUSTER_KEY in streams.metadata_of(info["config"]) else 0
@@ -359,7 +359,7 @@ class Mirror(Runner):
     async def _skip_removed(self) -> None:
         """Advance an empty stream's sequence to the channel's first message, instead of writing filler messages."""
         position, origin = self._window.acked, self._binding.origin
-        last = max(self.channel.first_seq, self.start) + self.offset - 1
+        last = max(self._port.first_unexpired(self.channel), self.start) + self.offset - 1
         if last > position:
             if last >= origin:
                 await self._record_losses([(max(position + 1, origin), last)], _REMOVED)
@@ -454,7 +454,8 @@ class Mirror(Runner):
         channel, offset = self.channel, self.offset
         seq, end = self._window.sent + 1 - offset, channel.deliverable_seq
         count = min(end - seq + 1, IN_FLIGHT_MAX)
-        first, messages = self._port.store.read_messages(channel, max(seq, self.start), count, READ_MAX_BYTES)
+        start = max(seq, self.start, self._port.first_unexpired(channel))
+        first, messages = self._port.store.read_messages(channel, start, count, READ_MAX_BYTES)
         if first > seq:
             last = min(first - 1, end)
             await self._record_losses([(seq + offset, last + offset)], _REMOVED)

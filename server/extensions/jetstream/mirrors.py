@@ -213,7 +213,7 @@ class Mirrors(Extension, FormerMirrors):
     def _new_mirror(self, channel: Channel, stream: str = "") -> Mirror:
         name, subject = channel.name, self._options.prefix + channel.name
         is_new = channel.channel_id >= self._first_new_id and name not in self.port.state.homes
-        initial = self._initial_binding(name, channel.first_seq, is_new=is_new)
+        initial = self._initial_binding(name, self.port.first_unexpired(channel), is_new=is_new)
         cluster, stream = self.port.options.cluster_id, stream or self._stream_names.get(name, "")
         destination = Destination(cluster, name, subject, self._replicas, stream, self._chosen_names)
         return Mirror(self._shared, channel, destination, initial)

@@ -63,7 +63,7 @@ class Verification:
         return ComparisonStart(
             id=channel.channel_id,
             mirror=status,
-            first=request.first or min(channel.first_seq, max(stream.start, mirror.start), last + 1),
+            first=request.first or min(self.port.first_unexpired(channel), max(stream.start, mirror.start), last + 1),
             last=last,
             extra=(channel.last_seq + 1, stream.stop - 1) if stream.stop > channel.last_seq + 1 else None,
         )
@@ -91,11 +91,13 @@ class Verification:
             found, last = await self._read(channel, name, request.offset, begin, min(last, stream.stop - 1))
             stream, info = await self._span(name, request.offset)
         is_limited = False
-        if channel.first_seq < stream.start <= channel.last_seq + 1:
+        if self.port.first_unexpired(channel) < stream.start <= channel.last_seq + 1:
             _, stored = await read_loaded(self.port.shell, partial(self._stored, channel, stream.start - 1))
             is_limited = bool(stored) and limits_exclude(info, stored[0], self.port.shell.wall_ns())
         self._check_unchanged(request, mirror)
-        ranges = complete(found, first, last, channel_first=channel.first_seq, stream=stream, is_limited=is_limited)
+        ranges = complete(
+            found, first, last, channel_first=self.port.first_unexpired(channel), stream=stream, is_limited=is_limited
+        )
         return ranges[:RANGES_MAX]
 
     def _find(self, name: str) -> tuple[Channel, Mirror]:
@@ -158,7 +160,7 @@ class Verification:
             last = first - 1 if seq < first else first + len(stored) - 1
             count = min(bisect_right(copies, last, key=itemgetter(0)), READ_MAX)
             part, copies[:count] = copies[:count], []
-            is_damaged = channel.first_seq <= seq < first
+            is_damaged = self.port.first_unexpired(channel) <= seq < first
             found += [("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
             yield
 
@@ -166,8 +168,8 @@ class Verification:
         """Return the first sequence from `seq` on that is not removed or corrupt, and any messages read from there."""
         if channel.channel_id not in self.port.state.channels_by_id:
             raise ServerError(_CHANGED)
-        if seq < channel.first_seq:
-            return channel.first_seq, []
+        if seq < (oldest := self.port.first_unexpired(channel)):
+            return oldest, []
         try:
             return self.port.store.read_messages(channel, seq, READ_MAX, READ_MAX_BYTES)
         except UnreadableError:
