@@ -42,7 +42,7 @@ from store.files.fence import NO_FENCE, Fence
 from store.files.system import next_data, open_file, read_at, start_writeback, sync_data, sync_directory, write_at
 from store.files.volume import read_volume
 
-from .appender import Appender, write_all
+from .appender import PAGE_BYTES, Appender, write_all
 from .extent import Extent
 from .frame import encode_frame, frame_size, read_frame, reencode_frame
 from .identity import (
@@ -403,11 +403,13 @@ class JournalFiles:
 
     def _fill(self, file: Path, offset: int) -> int:
         """Write one chunk of zeros at `offset`, and return the offset after it."""
+        # The chunk ends at a page boundary, or the next one would have to read that page from a busy disk.
+        size = min(len(_ZEROS) - offset % PAGE_BYTES, self._segment_bytes - offset)
         with self._durably(file):
             descriptor = open_file(file, os.O_WRONLY, is_synced=self._is_synced)
             try:
                 self._fence.hold(descriptor)
-                offset += write_at(descriptor, [_ZEROS[: self._segment_bytes - offset]], offset)
+                offset += write_at(descriptor, [_ZEROS[:size]], offset)
                 if self._appender.is_direct:  # writes through the page cache are faster if the zeros stay there
                     start_writeback(descriptor, 0, 0)  # the file is clean, so this only evicts it from the cache
             finally:

@@ -90,3 +90,14 @@ def test_reader_of_an_open_journal_sees_every_write(tmp_path, is_synced):
     assert journal.log[:] == [(command(index, 1, index * 90), index, 1) for index in range(1, 61)]
     assert journal.torn_bytes == 0
     journal.files.close()
+
+
+def test_preallocation_continues_at_a_page_boundary(tmp_path):
+    """Otherwise each step would read a page, and publishes would wait behind the reads of old messages."""
+    journal = open_small(tmp_path, segment_bytes=1024 * PAGE_BYTES)
+    append(journal, 1, 1, size=PAGE_BYTES)
+    journal.files.prepare()
+    active = journal.files._active
+    journal.files.close()
+    assert active.allocated > active.end
+    assert active.end % PAGE_BYTES > active.allocated % PAGE_BYTES == 0
