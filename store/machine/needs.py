@@ -10,7 +10,7 @@ from store.entries.operations import Append, Expire, Limits, Operation, SetLimit
 from store.machine.state import Channel, State
 
 AHEAD_BYTES: Final = 32 * 1024
-"""A channel at its limit keeps the sizes of at least this much in memory, beyond what the current entry removes."""
+"""A full channel keeps the sizes of this much in memory, or of a sixteenth of it, beyond what an entry removes."""
 
 
 class Need(NamedTuple):
@@ -58,11 +58,14 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
             size = channel.total_bytes + 2 * added_bytes + limits.message_overhead * held
             number = held - limits.max_msgs if 0 < limits.max_msgs < held else 0
             size = size - limits.max_bytes if 0 < limits.max_bytes < size else 0
-            if (number or size) and not (
+            if not (number or size) or (
                 (head := channel.head)
                 and head.first_seq <= first <= head.last_seq - number
-                and head.ends[-1] - head.ends[first - head.first_seq] >= size + AHEAD_BYTES
+                and head.ends[-1] - head.ends[first - head.first_seq]
+                >= size + min(AHEAD_BYTES, channel.total_bytes // 16)
             ):
+                continue
+            if first < channel.stored_end:
                 if found and found[-1].channel is channel and found[-1].added:
                     found.pop()
                 found.append(_excess(channel, limits, end - 1 - channel.last_seq, added_bytes))
