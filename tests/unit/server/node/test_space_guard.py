@@ -37,6 +37,7 @@ async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch,
         last_applied=lambda: (0, 0),
         configuration=bytes,
         is_full=bool,
+        is_ready_for=lambda _entry, _resume: True,
         apply=lambda entries: [None for _ in entries],
     )
     events = node_events(leading=lambda _term: leading.set(), lost=lambda: None, fatal=pytest.fail)
