@@ -92,9 +92,7 @@ class Measurer:
         """Read as a `BlockReader` does, for a recount, but raise NotLoadedError instead of waiting for the disk."""
         seqs = range(seq, self._state.channels_by_id[channel_id].stored_end)
         query = partial(self._reader.lengths, channel_id, Need(seqs, 0, recounts.STEP_BYTES))
-        lengths = self._reader.cached_lengths(channel_id, Need(seqs, 1, 0)) or self._loader.result(
-            channel_id, ("sizes", seq), query
-        )
-        return (
-            (seq, lengths) if lengths else self._backend.lengths_at(channel_id, seq)
-        )  # the load has cached the damage
+        cached = self._reader.cached_lengths(channel_id, Need(seqs, 1, 0))
+        if lengths := cached or self._loader.result(channel_id, ("sizes", seq), query):
+            return seq, lengths
+        return self._backend.lengths_at(channel_id, seq)  # the load has brought the damaged block into the page cache
