@@ -99,6 +99,7 @@ store:
     # persistentVolumeClaim: {claimName: shared}
     enabled: true
     mount: /data/stan
+    # The default limits allow 100 GB. `helm upgrade` alone cannot change the size: see docs/operate/kubernetes.md.
     storageSize: 10Gi
     accessModes: ReadWriteOnce
     storageClass: ""

@@ -8,6 +8,7 @@ spec:
   serviceName: stan
   replicas: 1
   # Start all pods at once, because a new cluster forms only when all its nodes are running.
+  # A rolling update can then stop a pod while another is not ready, so apply changes through deploy/k8s/upgrade.sh.
   podManagementPolicy: Parallel
   # During a rolling restart, this gives clients time to reconnect before the next pod stops.
   minReadySeconds: 10
@@ -118,4 +119,5 @@ spec:
         accessModes: ["ReadWriteOnce"]
         resources:
           requests:
+            # The limits in stan.conf allow 100 GB. To choose or change the size, see docs/operate/kubernetes.md.
             storage: 10Gi
