@@ -176,7 +176,33 @@ class SnapshotGone:
     reason: str
 
 
-SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone
+@dataclass(frozen=True, slots=True)
+class CopyRequest:
+    """Call `number` of a member that copies messages. Without `body`, it requests the reply from `offset`.
+
+    The member knows that entry (`index`, `term`) is committed, and cannot use an older store. With `holds_log`, it will
+    need the entries that follow the leader's store.
+    """
+
+    number: int
+    offset: int = 0
+    body: bytes = b""
+    index: int = 0
+    term: int = 0
+    holds_log: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CopyReply:
+    """The bytes from `offset` of the reply to call `number`. `size` is the reply's total, or 0 for an unknown call."""
+
+    number: int
+    offset: int = 0
+    size: int = 0
+    data: bytes = field(default=b"", repr=False)
+
+
+SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone | CopyRequest | CopyReply
 
 Message: TypeAlias = (
     AppendEntries

@@ -9,6 +9,9 @@ ENTRY_FORMAT_VERSION: Final = 1
 
 STORE_FORMAT_VERSION: Final = 1
 
+INCOMPLETE_FORMAT_VERSION: Final = 1001
+"""The version of a store of format 1 while it copies messages from the leader. Releases up to 0.9.0 refuse it."""
+
 NEW_STORE_INDEX: Final = 2
 """The lowest Raft log index that a store created with initial data, as by an import, may record as applied.
 

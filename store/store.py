@@ -38,14 +38,16 @@ from store.entries.operations import Operation
 from store.errors import InvariantError, NotLoadedError, StoreError
 from store.files.directory import DataDirectory, private_directory
 from store.files.fence import NO_FENCE, Fence
-from store.lmdb.backend import LmdbBackend, Space
+from store.lmdb.backend import LmdbBackend
 from store.lmdb.compaction import STEP_BYTES
-from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.completion import open_beside
+from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.file_reader import FileReader
 from store.lmdb.scrub import ScrubPosition, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
+from store.lmdb.supply import Supply
 from store.lmdb.transaction import Patch
-from store.machine import cluster, owners, recounts
+from store.machine import cluster, recounts
 from store.machine.apply import apply_entry
 from store.machine.limits import remove_before
 from store.machine.state import Channel, Result, State, free_gradually
@@ -54,6 +56,7 @@ from store.persistence.backend import Backend, Prepared
 from store.persistence.loader import SlowReader
 from store.persistence.reads import Reads
 from store.persistence.writer import Writer
+from store.sizes import Sizes
 
 if TYPE_CHECKING:
     from store.lmdb.archiver import Archiver
@@ -77,7 +80,7 @@ class Callbacks:
         self.post(lambda: self.on_fatal(error))
 
 
-class Store(Reads):
+class Store(Reads, Sizes):
     """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
 
     `install` replaces `state` with a new object, so callers must not keep references into the state across that call.
@@ -96,6 +99,10 @@ class Store(Reads):
         self.is_commit_point = is_commit_point
         self.on_damage: Callable[[], None] = lambda: None
         """Called when a read or a removal meets damaged messages. It must not use the store."""
+        self.on_written: Callable[[], None] = lambda: None
+        """Called after each transaction of an incomplete store."""
+        self.replacements = 0
+        """How often a snapshot has replaced the backend, and thereby any damage in it."""
         self._tail_max_bytes = tail_max_bytes
         self._pending_max_bytes = pending_max_bytes
         self._due_bytes = min(WRITE_DUE_BYTES, pending_max_bytes // 2)
@@ -121,6 +128,7 @@ class Store(Reads):
         self._index, self._term = index, term
         self._durable_index = self._written_index = self._reported_index = index
         self._writing_bytes = 0
+        self._is_writing_copy = False
         self._is_collecting = False
         """True if a callback is already scheduled to encode more changes for the next transaction."""
         self._backend = backend
@@ -233,38 +241,7 @@ class Store(Reads):
             if channel is not None:
                 channel.hidden -= created.count
 
-    # ---- status and sizes
-
-    @property
-    def message_max_bytes(self) -> int:
-        """The size of the largest encoded message that can be stored. Larger messages must not be proposed."""
-        return self._backend.message_max_bytes
-
-    def owners_refusal(self, name: str) -> str:
-        """Return why the store has no room to record which cluster group owns the channel `name`, or "" if it has."""
-        return owners.size_refusal(self.state, name, self._backend.cluster_record_max_bytes)
-
-    @property
-    def write_error(self) -> str:
-        """The error that is currently blocking writes while the backend retries. Empty if writes succeed."""
-        return self._backend.write_error
-
-    def sizes(self) -> tuple[int, int]:
-        """Return the bytes that the backend uses and the size to which it can currently grow. 0 means unknown."""
-        return self._backend.sizes()
-
-    def free_bytes(self) -> int:
-        """Return how many more bytes can be stored, allowing for the messages that are still waiting to be written."""
-        return self._backend.free_bytes() - self.pending_bytes
-
-    def reusable_bytes(self) -> int:
-        return self._backend.reusable_bytes()
-
     # ---- compaction
-
-    def space(self) -> Space | None:
-        """Return the space usage of the LMDB data file, or None for an SQL database, which manages its own space."""
-        return self._backend.space() if isinstance(self._backend, LmdbBackend) else None
 
     def compact(self, reserve_bytes: int, step_bytes: int = STEP_BYTES) -> None:
         """Start rewriting the data file without its free pages, in the background.
@@ -294,10 +271,6 @@ class Store(Reads):
         if self._reads_in_background and isinstance(self._backend, LmdbBackend):
             reader = sizes = FileReader(self._backend)
         self._read_through(reader, sizes, self._callbacks.post)
-
-    @property
-    def pending_bytes(self) -> int:
-        return self._writing_bytes + self.state.changes.block_bytes
 
     # ---- scrubbing and repair
 
@@ -349,15 +322,22 @@ class Store(Reads):
 
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot of the durable state into `directory`. Return its index and term. Blocks; thread-safe."""
+        if self.state.is_incomplete:
+            raise StoreError("its own store is incomplete")
         # Release 0.8.0 would take the channel's size as exact, and remove too much. It rejects a snapshot with gaps.
         if any(not recount.gaps for recount in list(self.state.recounts.values())):
             raise StoreError("a channel with damaged messages is being measured again")
         return self._backend.copy(directory)
 
-    def copy_bytes(self) -> int:
-        """Estimate the size of a snapshot in bytes. An SQL database reports no size, so its messages are added up."""
-        space = self.space()
-        return sum(one.total_bytes for one in self.state.channels.values()) if space is None else space.live_bytes
+    def supply(self) -> Supply:
+        """Return a reader of one commit of a file store, for a cluster member that copies its messages."""
+        assert isinstance(self._backend, LmdbBackend)
+        return self._backend.supply()
+
+    def open_beside(self, directory: Path) -> Environment:
+        """Open or create the file in `directory` that is to replace this damaged file store. Blocks."""
+        assert isinstance(self._backend, LmdbBackend)
+        return open_beside(self._backend.view.environment, directory)
 
     def copy_key(self) -> bytes:
         """Return the data keys that another node needs to read this store's snapshots, if any. Thread-safe."""
@@ -376,10 +356,10 @@ class Store(Reads):
         return self._backend.prepare(directory, key, may_mend=may_mend and self._durable_index == self._index)
 
     def install(self, prepared: object) -> None:
-        """Durably replace the state with a snapshot returned by `prepare`. Unwritten changes are discarded.
+        """Durably replace the state with the result of `prepare`, or with `PreparedRecords` once `is_written`.
 
-        Waits for a transaction in progress. Afterwards `on_durable` is called with the snapshot's index, and no longer
-        for the old state.
+        Waits for a transaction in progress, and discards unwritten changes. Afterwards `on_durable` is called with the
+        snapshot's index, and no longer for the old state.
 
         Raises:
             InvariantError: the snapshot is older than the current state. The store is unchanged.
@@ -398,6 +378,7 @@ class Store(Reads):
             self._broken = error
             raise
         threading.Thread(target=free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
+        self.replacements += backend is not self._backend
         self._start_from(backend, prepared.state, prepared.index, prepared.term)
         self._reported_index = prepared.index - 1
         self._wake()
@@ -413,10 +394,15 @@ class Store(Reads):
         """
         self._writer.hurry()
 
+    @property
+    def is_written(self) -> bool:
+        """Whether all applied entries and all copied messages are durable."""
+        return self._durable_index >= self._index and not (self.state.changes.is_copy_changed or self._is_writing_copy)
+
     def flush(self) -> None:
         """Block until all applied entries are durable. Raises WriteError."""
         self._check_usable()
-        while self._durable_index < self._index:
+        while not self.is_written:
             self._wait()
 
     def close(self) -> None:
@@ -458,8 +444,10 @@ class Store(Reads):
             self._index > self._written_index
             or changes.trimmed
             or changes.recounts
+            or changes.is_copy_changed
             or self._backend.has_background_work
         ):
+            self._is_writing_copy = changes.is_copy_changed
             transaction = self._backend.collect(self.state, self._index, self._term)
             self._written_index = self._index
             self._writing_bytes = transaction.block_bytes
@@ -500,13 +488,16 @@ class Store(Reads):
             self._is_failure_reported = True
             self._callbacks.on_fatal(self._writer.failure)
         if self._broken is None:
-            if self.state.recounts:
+            if self.state.is_incomplete:
+                self.on_written()
+            elif self.state.recounts:
                 self._recount()
             self._submit_changes()
 
     def _take_events(self) -> None:
         for transaction in self._writer.take_events():
             self._writing_bytes = 0
+            self._is_writing_copy = False
             self._durable_index = transaction.index
             if self._reading.has_missed:
                 self._tail.max_bytes = self._tail_max_bytes

@@ -76,10 +76,9 @@ class Replica:
         """`applied` is the cluster membership that `store` holds, or None if it has none or an outdated one."""
         self.me = me
         self.claim_space: Callable[[int], bool] = lambda _size: True
-        """Returns whether there is disk space for log entries of this many bytes.
-
-        If there is not, this follower does not accept the entries, but still responds to the leader and votes.
-        """
+        """Returns whether there is disk space for entries of this many bytes. If not, this follower declines them."""
+        self.declines_entries = False
+        """Whether this follower accepts no entries at all. It still responds to the leader, and votes."""
         self._log = log
         self._ports = ports
         self._clock = clock
@@ -433,6 +432,7 @@ class Replica:
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and self.consensus.is_paused()
+        is_stuck |= self.declines_entries
         if message.entries and (is_stuck or not self.claim_space(sum(map(len, map(_COMMAND, message.entries))))):
             self.consensus.heartbeat(member, message.term)
             # Applying the entries that the log already has may free disk space.

@@ -90,6 +90,12 @@ class LeaderRole:
         if self._admission.is_busy:
             self.advance_admission()
 
+    def commit_reported(self, index: int, term: int) -> None:
+        """Apply the entries that a member knows to be committed. This leader may be unable to commit without it."""
+        if self._consensus.is_leader and index > self._consensus.commit_index and self._replica.log_has(index, term):
+            self._consensus.raise_commit(index)
+            self._driver.tick_soon()
+
     def advance_admission_if_busy(self) -> None:
         if self._admission.is_busy:
             self.advance_admission()

@@ -29,10 +29,10 @@ from raft.journal.log import Log, LogEntry
 from raft.journal.trailing import TrailingBounds, TrailingEntries
 from raft.journal.writer import JournalWriter
 from raft.membership import Configuration, Member, decode_optional_configuration
-from raft.messages import AppendResponse, Message, SnapshotMessage
+from raft.messages import AppendResponse, CopyRequest, Message, SnapshotMessage
 from raft.peers.frame import NodeInfo
 from raft.peers.peers import Network, Peers
-from raft.snapshot.exchange import SnapshotExchange, SnapshotPorts
+from raft.snapshot.exchange import Copier, SnapshotExchange, SnapshotPorts
 from raft.space import SpaceLevel
 from raft.state_machine import PreparedSnapshot, StateMachine
 
@@ -75,6 +75,7 @@ class RaftNode:
         events: NodeEvents,
         network: Network | None = None,
         snapshots: SnapshotPorts | None = None,
+        copier: Copier | None = None,
         trailing: TrailingBounds | None = None,
         loop: Scheduler | None = None,
         random: RandomSource | None = None,
@@ -95,6 +96,8 @@ class RaftNode:
         # the last applied index, the store lacks nothing but is damaged.
         self._missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
         self._fetch_after_s = float("-inf")
+        self._copier = copier
+        self._is_incomplete = False
         if not self._missing_up_to:
             align_history(log, state_machine)
         self._trailing = TrailingEntries(log, self.last_applied)
@@ -113,6 +116,7 @@ class RaftNode:
             timing=self._timing,
             records_history=network is not None,
         )
+        self._read_flag()
         self._history_check = self._replica.history_check
         self._history_check.is_diverged = is_diverged
         if self._replica.is_alone:
@@ -122,7 +126,7 @@ class RaftNode:
         self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events)
         self.check_lease = self._lease.is_confirmed
         """Returns whether the leader's lease is valid. It is bound directly to save a function call on the hot path."""
-        self._exchange = None if snapshots is None else SnapshotExchange(snapshots, self, self._loop.time)
+        self._exchange = None if snapshots is None else SnapshotExchange(snapshots, self, self._loop.time, copier)
         self._admission = Admission(self._replica, self, self._loop.time)
         self._driver = Driver(
             node=self,
@@ -192,8 +196,8 @@ class RaftNode:
 
     @property
     def is_new(self) -> bool:
-        """Whether this node's journal has never been part of a cluster."""
-        return self.configuration is None and self._consensus.last_index <= 1
+        """Whether this node's journal and store have never been part of a cluster."""
+        return self.configuration is None and self._consensus.last_index <= 1 and not self._is_incomplete
 
     def peer_infos(self) -> dict[Member, NodeInfo]:
         """Return the status, such as free disk space, that each reachable node last announced."""
@@ -211,6 +215,11 @@ class RaftNode:
     def is_up(self, member: Member) -> bool:
         return self._peers is not None and self._peers.is_up(member)
 
+    def match_index(self, member: Member) -> int | None:
+        """Return the last entry that `member` has acknowledged, or None unless it is a connected follower."""
+        progress = None if self._replica.sender is None else self._replica.sender.find(member)
+        return progress.match_index if progress is not None and self.is_up(member) else None
+
     def is_alive(self, member: Member) -> bool:
         return self._peers is not None and self._peers.is_alive(member)
 
@@ -223,7 +232,7 @@ class RaftNode:
             term=self._consensus.term,
             leader_id=None if (leader := self._replica.live_leader) is None else leader.node_id,
             is_member=self._replica.is_member,
-            is_in_sync=self._replica.is_in_sync,
+            is_in_sync=self._replica.is_in_sync and not self._is_incomplete,
             is_diverged=self._history_check.is_diverged,
             snapshot_status="" if self._exchange is None else self._exchange.status,
             is_serving=self._leader_role.is_serving,
@@ -283,9 +292,8 @@ class RaftNode:
         applying had paused because the store had too much unwritten data, it resumes.
         """
         index = self._trailing.trim_index(durable_index, self._trailing_bounds)
-        pinned = None if self._exchange is None else self._exchange.server.lowest_index()
-        if pinned is not None and self._log.bytes_in_memory < self._trailing_bounds.hold_bytes_max:
-            index = min(index, pinned)
+        if self._exchange is not None and self._log.bytes_in_memory < self._trailing_bounds.hold_bytes_max:
+            index = self._exchange.trim_limit(index, self._log.first_index)
         if index and not self._missing_up_to:
             self._log.trim(index)
             if self._exchange is not None:
@@ -382,7 +390,8 @@ class RaftNode:
     # ---- calls from `Consensus`, `Replica` and `Driver`
 
     def may_apply(self) -> bool:
-        return not (self._missing_up_to or self._state_machine.is_full() or self._driver.is_closed)
+        needs_snapshot = self._missing_up_to or self._is_incomplete
+        return not (needs_snapshot or self._state_machine.is_full() or self._driver.is_closed)
 
     def on_store_ready(self) -> None:
         self._driver.step_soon()
@@ -419,6 +428,7 @@ class RaftNode:
     def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
         if self._exchange is not None:
             self._exchange.fetch_snapshot(leader, max(base_index, self._missing_up_to))
+            self._read_flag()
 
     def on_diverged(self) -> None:
         if self._peers is not None:
@@ -441,13 +451,31 @@ class RaftNode:
     def is_replacing_store(self) -> bool:
         return 0 < self._missing_up_to == self.last_applied
 
+    @property
+    def required_entry(self) -> tuple[int, int]:
+        """The index and term of a committed entry that a snapshot must contain, or this node would forget entries."""
+        index, applied = max(self._missing_up_to, 1), self._state_machine.last_applied()
+        return applied if applied[0] >= index else (index, self._log[index - self._log.first_index].term)
+
+    def _read_flag(self) -> None:
+        """Follow the store's flag. A node that cannot be elected must not get a longer log than those that can.
+
+        A node that has lost only its store still has a current log, and the quorum may need it.
+        """
+        self._is_incomplete = self._copier is not None and self._copier.is_incomplete
+        self._replica.declines_entries = self._is_incomplete and not self._missing_up_to
+
     def replace_store(self) -> None:
         """Make this follower replace its damaged store with a snapshot from the leader (O912).
 
         Until then it applies nothing and does not stand for election. It still votes and acknowledges entries, because
         those promises rest on its journal.
         """
-        if self.role is Role.FOLLOWER and self._exchange is not None and not self._missing_up_to:
+        if (
+            self.role is Role.FOLLOWER
+            and self._exchange is not None
+            and not (self._missing_up_to or self._is_incomplete)
+        ):
             self._missing_up_to = self.last_applied
             self._fetch_after_s = self._loop.time() + LEADER_WRITE_S
 
@@ -466,7 +494,7 @@ class RaftNode:
     def install_snapshot(self, prepared: PreparedSnapshot) -> None:
         """Replace the store's state with a fetched snapshot, unless it contains nothing new or has another history."""
         check = self._history_check
-        oldest = self.last_applied if self.is_replacing_store else self.last_applied + 1
+        oldest = self.last_applied if self.is_replacing_store or self._is_incomplete else self.last_applied + 1
         if self._driver.is_closed or prepared.index < oldest or check.is_abandoned(prepared):
             prepared.discard()
             return
@@ -479,7 +507,9 @@ class RaftNode:
         try:
             assert self._exchange is not None
             self._exchange.ports.install(prepared)
+            self._exchange.stop_fetching()
             self._missing_up_to = 0
+            self._read_flag()
             self._replica.installed(index, term, decode_optional_configuration(self._state_machine.configuration()))
             self._trailing = TrailingEntries(self._log, index)
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
@@ -552,6 +582,10 @@ class RaftNode:
         try:
             if isinstance(message, SnapshotMessage):
                 if self._exchange is not None:
+                    if isinstance(message, CopyRequest):
+                        self._leader_role.commit_reported(message.index, message.term)
+                        if message.holds_log:
+                            self._exchange.holds.add(member, self._state_machine.durable_index())
                     self._exchange.handle(member, message)
                 return
             self._replica.receive(member, message)
@@ -560,6 +594,6 @@ class RaftNode:
             return
         if isinstance(message, AppendResponse):
             self._leader_role.response_received()
-        if self._missing_up_to and self.leader == member and self._loop.time() >= self._fetch_after_s:
-            assert self._exchange is not None
-            self._exchange.fetch_snapshot(member, self._missing_up_to)
+        needs_snapshot = self._missing_up_to or self._is_incomplete
+        if needs_snapshot and self.leader == member and self._loop.time() >= self._fetch_after_s:
+            self.on_snapshot_needed(member, self.last_applied)

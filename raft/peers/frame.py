@@ -126,6 +126,8 @@ class NodeInfo:
     """The highest feature level that the node can apply, or 0 if it reports none. The server defines the numbers."""
     is_diverged: bool = False
     """Whether the node's history differs from the quorum's, so that it takes no part in Raft."""
+    copies_messages: bool = False
+    """Whether the node can catch up by copying messages, and supply them. SQL stores and release 0.9.0 cannot."""
 
 
 _INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))

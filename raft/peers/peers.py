@@ -41,6 +41,7 @@ class Network:
     yields_settings: Callable[[], bool] = lambda: False
     """Returns `NodeInfo.yields_settings`, which must change only together with the digest."""
     feature_level: int = 0
+    copies_messages: bool = False
     accepts_level: Callable[[int], bool] = lambda _level: True
     """Returns whether a node that announces the given feature level may take part in the cluster.
 
@@ -88,7 +89,9 @@ class Peers:
         self._settings_digest = network.settings_digest
         self._yields_settings = network.yields_settings
         self._accepts_level = network.accepts_level
-        self._info = NodeInfo(release=RELEASE, feature_level=network.feature_level)
+        self._info = NodeInfo(
+            release=RELEASE, feature_level=network.feature_level, copies_messages=network.copies_messages
+        )
         self._ignored: set[Member] = set()
         self._down_since: dict[Member, float] = {}  # infinity once the warning has been logged
         self._links = Links(

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MessageHead(_message.Message):
-    __slots__ = ("version", "append", "append_response", "vote_request", "vote_response", "pre_vote_request", "pre_vote_response", "term_notice", "timeout_now", "snapshot_offer", "snapshot_request", "snapshot_chunk", "snapshot_gone", "dispute", "overruled")
+    __slots__ = ("version", "append", "append_response", "vote_request", "vote_response", "pre_vote_request", "pre_vote_response", "term_notice", "timeout_now", "snapshot_offer", "snapshot_request", "snapshot_chunk", "snapshot_gone", "dispute", "overruled", "copy_request", "copy_reply")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     APPEND_FIELD_NUMBER: _ClassVar[int]
     APPEND_RESPONSE_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,8 @@ class MessageHead(_message.Message):
     SNAPSHOT_GONE_FIELD_NUMBER: _ClassVar[int]
     DISPUTE_FIELD_NUMBER: _ClassVar[int]
     OVERRULED_FIELD_NUMBER: _ClassVar[int]
+    COPY_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    COPY_REPLY_FIELD_NUMBER: _ClassVar[int]
     version: int
     append: AppendEntries
     append_response: AppendResponse
@@ -39,7 +41,9 @@ class MessageHead(_message.Message):
     snapshot_gone: SnapshotGone
     dispute: Dispute
     overruled: Overruled
-    def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., overruled: _Optional[_Union[Overruled, _Mapping]] = ...) -> None: ...
+    copy_request: CopyRequest
+    copy_reply: CopyReply
+    def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., overruled: _Optional[_Union[Overruled, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., copy_reply: _Optional[_Union[CopyReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("term", "commit_index", "previous_index", "previous_term", "round", "terms", "sizes", "leadership", "history", "is_patient")
@@ -195,6 +199,34 @@ class SnapshotGone(_message.Message):
     reason: str
     def __init__(self, snapshot_id: _Optional[bytes] = ..., reason: _Optional[str] = ...) -> None: ...
 
+class CopyRequest(_message.Message):
+    __slots__ = ("number", "offset", "body", "index", "term", "holds_log")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_LOG_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    offset: int
+    body: bytes
+    index: int
+    term: int
+    holds_log: bool
+    def __init__(self, number: _Optional[int] = ..., offset: _Optional[int] = ..., body: _Optional[bytes] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., holds_log: _Optional[bool] = ...) -> None: ...
+
+class CopyReply(_message.Message):
+    __slots__ = ("number", "offset", "size", "data")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    offset: int
+    size: int
+    data: bytes
+    def __init__(self, number: _Optional[int] = ..., offset: _Optional[int] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
 class FrameHeader(_message.Message):
     __slots__ = ("version", "kind", "source_node_id", "source_incarnation", "source_session", "destination_node_id", "destination_session", "sequence", "fragment_number", "fragment_count", "body_size", "checksum")
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -224,7 +256,7 @@ class FrameHeader(_message.Message):
     def __init__(self, version: _Optional[int] = ..., kind: _Optional[int] = ..., source_node_id: _Optional[str] = ..., source_incarnation: _Optional[str] = ..., source_session: _Optional[int] = ..., destination_node_id: _Optional[str] = ..., destination_session: _Optional[int] = ..., sequence: _Optional[int] = ..., fragment_number: _Optional[int] = ..., fragment_count: _Optional[int] = ..., body_size: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level", "is_diverged", "yields_settings")
+    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level", "is_diverged", "yields_settings", "copies_messages")
     GENESIS_FIELD_NUMBER: _ClassVar[int]
     IS_FRESH_FIELD_NUMBER: _ClassVar[int]
     PEERS_DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -236,6 +268,7 @@ class NodeInfo(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     IS_DIVERGED_FIELD_NUMBER: _ClassVar[int]
     YIELDS_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    COPIES_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     genesis: bytes
     is_fresh: bool
     peers_digest: int
@@ -247,4 +280,5 @@ class NodeInfo(_message.Message):
     feature_level: int
     is_diverged: bool
     yields_settings: bool
-    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ..., is_diverged: _Optional[bool] = ..., yields_settings: _Optional[bool] = ...) -> None: ...
+    copies_messages: bool
+    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ..., is_diverged: _Optional[bool] = ..., yields_settings: _Optional[bool] = ..., copies_messages: _Optional[bool] = ...) -> None: ...

@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from raft.membership import Member
-from raft.messages import Message, SnapshotGone, SnapshotMessage, SnapshotRequest
+from raft.messages import CopyReply, CopyRequest, Message, SnapshotChunk, SnapshotGone, SnapshotMessage, SnapshotRequest
 from raft.state_machine import PreparedSnapshot
 
+from .holds import LogHolds
 from .puller import Sink, SnapshotPuller
 from .server import OpenSnapshot, SnapshotServer
 
@@ -45,26 +46,45 @@ class SnapshotPorts(Protocol):
         """Return whether a snapshot created now might be small enough for a member whose disk is nearly full."""
 
 
+class Copier(Protocol):
+    """Catches up by copying only the missing messages, and supplies them. `server.cluster.copying` implements it."""
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the store is flagged. It can then apply no entry until a snapshot is installed."""
+
+    def fetch(self, leader: Member) -> bool:
+        """Start or continue copying from `leader`, which ends in `install_snapshot`. False if it cannot supply that."""
+
+    def stop_fetching(self) -> None: ...
+    def handle(self, member: Member, message: CopyRequest | CopyReply) -> None: ...
+
+
 class ExchangeOwner(Protocol):
     """What `SnapshotExchange` needs from its node. `raft.node.node.RaftNode` implements it."""
 
     def send_now(self, member: Member, message: Message) -> None: ...
     def is_full(self, member: Member) -> bool: ...
+    def match_index(self, member: Member) -> int | None: ...
     def install_snapshot(self, prepared: PreparedSnapshot) -> None: ...
 
 
 class SnapshotExchange:
     """Combines a node's two roles in snapshot transfer: serving snapshots, and fetching and installing them."""
 
-    def __init__(self, ports: SnapshotPorts, node: ExchangeOwner, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, ports: SnapshotPorts, node: ExchangeOwner, clock: Callable[[], float], copier: Copier | None
+    ) -> None:
         self.ports = ports
+        self.holds = LogHolds(node.match_index, clock)
+        self._copier = copier
         self._node = node
         self._clock = clock
         self._is_preparing = False
         self._not_before = 0.0
         self._pause_s = UNUSABLE_RETRY_S
         self._is_closed = False
-        self.server = SnapshotServer(create=ports.create, send=node.send_now, clock=clock)
+        self.server = SnapshotServer(create=ports.create, send=self._send_chunk, clock=clock)
         self._puller = SnapshotPuller(
             open_sink=ports.open_sink, send=node.send_now, clock=clock, complete=self._complete
         )
@@ -81,14 +101,33 @@ class SnapshotExchange:
 
         The call is ignored while a fetched snapshot is being loaded, and during the delay after an unusable one.
         """
-        if not self._is_preparing and self._clock() >= self._not_before:
+        if self._is_preparing:
+            return
+        if self._copier is not None and self._copier.fetch(leader):
+            self._puller.close()
+        elif self._clock() >= self._not_before:
             self._puller.start(leader, at_least=at_least)
 
     def stop_fetching(self) -> None:
         self._puller.close()
+        if self._copier is not None:
+            self._copier.stop_fetching()
+
+    def trim_limit(self, index: int, log_start: int) -> int:
+        """Return the index up to which the log may be trimmed: `index`, unless a snapshot needs earlier entries."""
+        pinned = self.server.lowest_index()
+        return min(self.holds.limit(index, log_start), index if pinned is None else pinned)
+
+    def _send_chunk(self, member: Member, message: Message) -> None:
+        if isinstance(message, SnapshotChunk):
+            self.holds.add(member, message.index)
+        self._node.send_now(member, message)
 
     def handle(self, member: Member, message: SnapshotMessage) -> None:
-        if not isinstance(message, SnapshotRequest):
+        if isinstance(message, CopyRequest | CopyReply):
+            if self._copier is not None:
+                self._copier.handle(member, message)
+        elif not isinstance(message, SnapshotRequest):
             self._puller.handle(member, message)
         elif not message.snapshot_id and self._node.is_full(member) and not self.ports.is_small():
             # A small snapshot is still served: after a delete, it is the only way to replace the member's large
@@ -108,7 +147,7 @@ class SnapshotExchange:
 
     def close(self) -> None:
         self._is_closed = True
-        self._puller.close()
+        self.stop_fetching()
         self.server.close()
 
     def _complete(self, directory: Path, index: int, term: int, key: bytes) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raft.messages import SNAPSHOT_ID_BYTES
+from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.system import open_file, read_at, start_writeback, sync_directory, sync_file, write_at
 from store.files.volume import check_free_space, read_volume
 
@@ -47,6 +48,15 @@ def room_to_receive(directory: Path) -> int:
     except OSError:
         return 0
     return volume.free_bytes - int(volume.reserve_bytes * RECEIVER_RESERVE_SHARE)
+
+
+def bytes_in_transit(directory: Path) -> int:
+    """Return the size of the snapshots that the node with this data directory is sending or receiving."""
+    size = 0
+    with suppress(FileNotFoundError):  # a transfer has just ended
+        for path in (directory / SNAPSHOT_DIRECTORY).glob(f"*/*/{COPY_FILE}"):
+            size += path.stat().st_size
+    return size
 
 
 class FileSnapshot:
@@ -173,7 +183,11 @@ class SnapshotFiles:
         """
         # A small reserve is enough, because little else is written until the snapshot is installed.
         check_free_space(self._incoming, size, reserve_share=RECEIVER_RESERVE_SHARE)
-        return FileSink(self._incoming / str(next(self._numbers)))
+        return FileSink(self.incoming_path())
+
+    def incoming_path(self) -> Path:
+        """Return an unused path for the directory of an incoming store."""
+        return self._incoming / str(next(self._numbers))
 
 
 def _remove_soon(descriptor: int, directory: Path) -> None:

@@ -15,6 +15,7 @@ from raft.peers.peers import Network
 from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap, announce_bootstrap
 from server.cluster.connection import RaftConnection
+from server.cluster.copying.copier import MessageCopier
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.introductions import Introductions
 from server.cluster.limits import are_confirmed, are_disputed, digest_of, limits_mismatch_warning
@@ -39,7 +40,7 @@ BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 class ClusterNode:
     """The cluster components around a Raft node.
 
-    Create this first, pass its `network` and `snapshots` to the Raft node, and then call `start`.
+    Create this first, pass its `network`, `snapshots` and `copier` to the Raft node, and then call `start`.
     See `Introductions` for `ping_subject`.
     """
 
@@ -70,6 +71,8 @@ class ClusterNode:
         self._limits_digest = 0
         self._has_work_queues = True
         self.snapshots = Snapshots(data.store, data.directory, loop)
+        has_file_store = data.store.space() is not None
+        self.copier = MessageCopier(data.store, data.directory, self.snapshots) if has_file_store else None
         self.link = RaftConnection(
             subjects=RaftSubjects(cluster_id, options.group),
             node_id=data.node_id,
@@ -100,6 +103,7 @@ class ClusterNode:
             settings_digest=lambda: self._limits_digest,
             yields_settings=lambda: not self._has_work_queues,
             feature_level=FEATURE_LEVEL,
+            copies_messages=has_file_store,
             accepts_level=self.level.accepts,
         )
 
@@ -132,6 +136,8 @@ class ClusterNode:
 
     def start(self, node: RaftNode, step_down: StepDown) -> None:
         self._node = node
+        if self.copier is not None:
+            self.copier.start(node)
         self._members = MemberRequests(
             self.link, node, self.level, step_down, allows_changes=self._options.allow_add_remove_node
         )
@@ -185,6 +191,8 @@ class ClusterNode:
         if self._introductions is not None:
             self._introductions.end_leadership()
         await self.link.close()
+        if self.copier is not None:
+            self.copier.close()
         self.snapshots.close()
 
     async def _run_bootstrap(self, bootstrap: Bootstrap) -> None:

@@ -20,17 +20,17 @@ class Snapshots:
 
     def __init__(self, store: SnapshotStore, data_directory: Path, loop: asyncio.AbstractEventLoop) -> None:
         self.on_create: Callable[[], None] = lambda: None
-        """Called whenever another node has requested a new snapshot."""
+        """Called whenever another node has requested a whole snapshot, or a record that is damaged."""
         self.may_mend: Callable[[], bool] = lambda: False
         """Returns whether this node should accept a snapshot with damaged messages."""
         self._store = store
         self._directory = data_directory
-        self._files = SnapshotFiles(data_directory / SNAPSHOT_DIRECTORY)
+        self.files = SnapshotFiles(data_directory / SNAPSHOT_DIRECTORY)
         self._loop = loop
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
 
     def open_sink(self, size: int) -> FileSink:
-        return self._files.open_sink(size)
+        return self.files.open_sink(size)
 
     def prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:
         may_mend = self.may_mend()
@@ -61,7 +61,7 @@ class Snapshots:
             check_free_space(directory, size, reserve_share=1)  # using the reserve would block publishes (O608)
             return self._store.copy(directory)
 
-        self._files.create(copy, self._run, done, self._store.copy_key)
+        self.files.create(copy, self._run, done, self._store.copy_key)
 
     def _run(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def ended(future: Future[T]) -> None:

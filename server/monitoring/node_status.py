@@ -20,6 +20,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from server.cluster.copying.progress import CopyProgress
+
 NO_LEADER: Final = "no leader is known"
 """The reason why a node that is not in contact with a leader is not ready."""
 
@@ -107,6 +109,8 @@ class NodeStatus:
     """True if this cluster node has committed entries that the quorum lacks, and waits for an operator (O656)."""
     snapshot_status: str = ""
     """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
+    copy: CopyProgress | None = None
+    """None unless the node is copying messages from the leader."""
     store_error: str = ""
     """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
     unreadable: Mapping[str, int] = field(default_factory=dict)
@@ -133,11 +137,12 @@ class SnapshotSpace:
 
 def damage(node: NodeStatus) -> str:
     """Describe the node's unreadable messages and other damage, or return an empty string if it has found none."""
+    found = "; ".join(filter(None, (node.damage, node.damage and node.snapshot_status)))
     if not node.unreadable:
-        return node.damage and f"{UNREADABLE}: {node.damage}"
+        return found and f"{UNREADABLE}: {found}"
     name, others = min(node.unreadable), len(node.unreadable) - 1
     more = f", nor can messages of {others} more {'channel' if others == 1 else 'channels'}" if others else ""
-    more += node.damage and f"; {node.damage}"
+    more += found and f"; {found}"
     return f'{UNREADABLE}: message {node.unreadable[name]} of channel "{name}" cannot be read{more}'
 
 
@@ -191,7 +196,7 @@ def _replication_error(node: NodeStatus) -> str:
         return DIVERGED
     if not node.is_member:
         reason = NOT_A_MEMBER
-    elif node.lag_entries > LAG_MAX_ENTRIES:
+    elif node.lag_entries > LAG_MAX_ENTRIES and not node.snapshot_status:
         return f"{node.lag_entries} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})"
     elif node.is_in_sync:
         return ""

@@ -185,6 +185,7 @@ class Server:
         )
         self._source.raft, self._source.level = role.raft, role.level
         self._source.healer = role.healer
+        self._source.copier = None if cluster is None else cluster.copier
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:
             from server.cluster.forwarding import Forwarding  # noqa: PLC0415  only clusters need it

@@ -67,6 +67,7 @@ class Healer:
         self._store = data.store
         self._examined = data.store.state
         """The store's state in the last round. Installing a snapshot replaces that object."""
+        self._replacements = data.store.replacements
         self._raft = raft
         self._step_down = step_down
         self._on_fatal = on_fatal
@@ -193,6 +194,9 @@ class Healer:
             rechecked = asyncio.Event()
             self._store.recheck_unreadable(rechecked.set)
             await rechecked.wait()
+            if self._store.state.is_incomplete:  # only the copy may change the store
+                await asyncio.sleep(IN_SYNC_POLL_S)
+                continue
             has_repaired |= self._notice_snapshot()
             seen = self._observe(has_repaired=has_repaired)
             self._enter(next_state(self.state, seen))
@@ -200,8 +204,8 @@ class Healer:
 
     def _notice_snapshot(self) -> bool:
         """Return whether a snapshot has replaced a damaged store since the last round."""
-        is_replaced = self._examined is not self._store.state
-        self._examined = self._store.state
+        is_replaced = self._replacements != self._store.replacements
+        self._examined, self._replacements = self._store.state, self._store.replacements
         if not is_replaced or self.scrubber is None or self.state.stage in (Stage.INTACT, Stage.REBUILDING):
             return False
         self.scrubber.damages.clear()
@@ -303,7 +307,7 @@ class Healer:
         blocks = [] if channel is None else await self._fetch(channel, damage.seqs)
         if channel is not None and blocks is None:
             blocks = await self._fetch_end(channel, damage.seqs)
-        if blocks is None or self._examined is not self._store.state:
+        if blocks is None or self._examined is not self._store.state or self._examined.is_incomplete:
             return False
         if damage.is_bad_page:
             self._rewrite_file()
@@ -340,7 +344,8 @@ class Healer:
             if seq > last:
                 break
             found = b"" if self._link is None else await self._link.fetch(channel.channel_id, seq, last)
-            if not found or channel is not self._store.state.channels_by_id.get(channel.channel_id):
+            state = self._store.state
+            if not found or state.is_incomplete or channel is not state.channels_by_id.get(channel.channel_id):
                 return blocks or None
             if isinstance(found, int):  # `max_bytes` can end among the damaged messages, whose sizes this node lacks
                 self._store.remove_before(channel, min(found, last + 1))

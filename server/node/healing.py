@@ -97,12 +97,12 @@ def obstacle(own: str, cluster: Cluster, room_bytes: int | None) -> str:
     if cluster.needs_snapshot and (leader is None or leader.damage):
         return f'the leader "{cluster.leader}" is not known to be intact'
     source = None if leader is None else leader.snapshot_space
-    if source is not None and room_bytes is not None:
+    if leader is not None and source is not None and room_bytes is not None:
         if room_bytes < source.size_bytes:
             return (
                 "it has no disk space for a copy of the store beside its damaged files: enlarge its volume, or replace"
                 " it with an empty one"
             )
-        if cluster.needs_snapshot and source.room_bytes < source.size_bytes:
+        if cluster.needs_snapshot and not leader.copies_messages and source.room_bytes < source.size_bytes:
             return f'the leader "{cluster.leader}" has no disk space for a snapshot'
     return ""

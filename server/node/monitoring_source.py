@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
 from raft.node import RaftNode
+from raft.snapshot.files import bytes_in_transit
 from server.broker.channels import Channels, applicable_limits
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
@@ -45,6 +46,7 @@ from store.machine.state import State
 from store.store import Store
 
 if TYPE_CHECKING:
+    from server.cluster.copying.copier import MessageCopier
     from server.cluster.ft.group import FtGroup
     from server.extensions.moves.service import RunningMove
     from server.node.rebuild import Rebuild
@@ -77,6 +79,7 @@ class NodeMonitoringSource:
     data: Data | None = None
     raft: RaftNode | None = None
     healer: Healer | None = None
+    copier: "MessageCopier | None" = None
     level: FeatureLevel | None = None
     started_ns: int = 0
     _is_caught_up: bool = False
@@ -157,6 +160,8 @@ class NodeMonitoringSource:
         waiting_role = "" if self.takeover is None else ROLES[Role.FOLLOWER]  # the former chart's probe needs a role
         healing = self.healer or self.rebuild
         damaged_id = "" if self.rebuild is None else self.rebuild.node_id
+        copy = None if self.copier is None else self.copier.progress()
+        snapshot_status = "" if raft is None else raft.snapshot_status
         return NodeStatus(
             server_id=self.server_id,
             state=self._state(is_clustered=is_clustered),
@@ -178,7 +183,8 @@ class NodeMonitoringSource:
             is_member=not needs_raft or (raft is not None and raft.is_member),
             is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),
             is_diverged=raft is not None and raft.is_diverged,
-            snapshot_status="" if raft is None else raft.snapshot_status,
+            snapshot_status=snapshot_status if copy is None else copy.describe(),
+            copy=copy,
             store_error="" if self.data is None else self.data.store.write_error,
             unreadable=self._unreadable(),
             damage="" if healing is None else healing.damage,
@@ -211,7 +217,7 @@ class NodeMonitoringSource:
             with suppress(OSError):
                 volume = read_volume(data.directory)
                 if volume.total_bytes:
-                    room_bytes = max(volume.free_bytes - volume.reserve_bytes, 0)
+                    room_bytes = max(volume.free_bytes + bytes_in_transit(data.directory) - volume.reserve_bytes, 0)
                     self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
         return self._measured
 

@@ -96,6 +96,7 @@ class RaftRole:
             events=self,
             network=None if cluster is None else cluster.network,
             snapshots=None if cluster is None else cluster.snapshots,
+            copier=None if cluster is None else cluster.copier,
             trailing=trailing,
             timing=None if clustering is None else clustering.timing(),
             is_diverged=data.is_diverged,

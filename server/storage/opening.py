@@ -322,7 +322,7 @@ def _open_files(
     )
     try:
         stop_original(directory.path)
-        _finish(data, location)
+        _finish(data, location, is_clustered=options.cluster is not None)
     except BaseException:
         data.close()
         raise
@@ -436,12 +436,12 @@ def auto_sync(loop: asyncio.AbstractEventLoop, interval_s: float, log: Log, writ
     return RepeatingTimer(loop, interval_s, sync)
 
 
-def _finish(data: Data, location: DataLocation) -> None:
+def _finish(data: Data, location: DataLocation, *, is_clustered: bool) -> None:
     """Run the last steps of opening a node's data: validate it, and fsync the directory if the store is new.
 
     Raises DataError if a standalone server is starting on the data of a cluster that has other members.
     """
-    if location.was_clustered and not _is_only_member(data):
+    if (location.was_clustered and not _is_only_member(data)) or (data.store.state.is_incomplete and not is_clustered):
         raise DataError(NOT_STANDALONE_TEXT)
     if not location.has_store and data.directory is not None:
         sync_directory(data.directory)  # the store's subdirectory was just created in it

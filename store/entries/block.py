@@ -85,6 +85,11 @@ def split(block: bytes | memoryview) -> list[bytes]:
     return unpack(view[HEADER.size : begin], view[begin:])
 
 
+def cut(block: bytes, block_seq: int, seqs: range) -> bytes:
+    """Return a block of the messages `seqs`, which the verified `block` must contain. It begins with `block_seq`."""
+    return block if len(seqs) == count(block) else encode(split(block)[seqs.start - block_seq : seqs.stop - block_seq])
+
+
 def count(block: bytes | memoryview) -> int:
     return int.from_bytes(block[:LENGTH_BYTES], "little")
 

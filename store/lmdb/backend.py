@@ -12,15 +12,17 @@ import lmdb
 
 from store.constants import READ_AHEAD_BYTES
 from store.encryption.keyring import received_keyring
-from store.errors import StoreError
+from store.errors import StoreError, WriteError
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
+from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import Environment
 from store.lmdb.load import load
 from store.lmdb.reader import LmdbReader
 from store.lmdb.scrub import ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
+from store.lmdb.supply import Supply
 from store.lmdb.transaction import Notes, Patch, write, write_patch
 from store.lmdb.view import View
 from store.machine.state import State
@@ -127,6 +129,8 @@ class LmdbBackend:
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
         archiver = self._archiver
+        if archiver is not None and not all(splice.data for splice in state.changes.splices):
+            archiver.begin()  # messages that it has counted as removed may be retained again
         batch = self._collector.collect(state, index, term, None if archiver is None else archiver.wanted(state))
 
         replace_file = self._end_compaction()
@@ -284,6 +288,9 @@ class LmdbBackend:
         with self.reading() as view:
             return copy_environment(view.environment, directory)
 
+    def supply(self) -> Supply:
+        return Supply(self._shared)
+
     def copy_key(self) -> bytes:
         keyring = self._environment.keyring
         return b"" if keyring is None else keyring.exported()
@@ -301,11 +308,14 @@ class LmdbBackend:
         )
 
     def install(self, prepared: Prepared) -> "LmdbBackend":
+        while self._patches:
+            self._patches.pop().done(False)
+        self._cancel_compaction()
+        if isinstance(prepared, PreparedRecords):
+            self._complete(prepared)
+            return self
         assert isinstance(prepared, PreparedCopy)
         self._at_path = None
-        for patch in self._patches:
-            patch.done(False)
-        self._cancel_compaction()
         if not MOVES_OPEN_FILES:
             self._shared.close(must_wait=True)
         environment = prepared.install(self._store_directory)
@@ -315,6 +325,15 @@ class LmdbBackend:
         backend = LmdbBackend(environment, self._store_directory, self._archiver)
         backend._resume_deleting(prepared.state)
         return backend
+
+    def _complete(self, prepared: PreparedRecords) -> None:
+        try:
+            prepared.write(self._environment)
+        except StoreError as error:
+            raise WriteError(self.place, error) from error
+        self.view = View(self._environment)
+        self._notes = Notes()
+        self._resume_deleting(prepared.state)
 
     def begin_shutdown(self) -> None:
         """Do nothing: this backend has no retries or waits to cut short at shutdown."""

@@ -5,10 +5,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from store.constants import STORE_FORMAT_VERSION
 from store.lmdb import layout, records
 from store.machine import extension_state, subscribers
-from store.machine.state import Changes, Channel, State
+from store.machine.state import Changes, Channel, Splice, State
 
 Item = tuple[bytes, bytes]
 Stored = tuple[int, bytes | memoryview]
@@ -52,6 +51,7 @@ class Batch:
     """The new blocks by channel ID, in order. Those that limits have removed are included only for archiving."""
     ends: list[ChannelEnd] = field(default_factory=list)
     """The retained sequence ranges of the channels to check for removed messages that need archiving."""
+    splices: list[Splice] = field(default_factory=list)
 
 
 class Collector:
@@ -84,9 +84,8 @@ class Collector:
         meta[layout.APPLIED_KEY] = records.seal(layout.APPLIED_KEY, records.encode_applied(index, term))
         if changes.is_cluster_changed or changes.is_client_number_changed:
             meta[layout.CLUSTER_KEY] = records.seal(layout.CLUSTER_KEY, records.encode_cluster(state))
-            if state.used_level:
-                version = records.encode_version(STORE_FORMAT_VERSION, state.used_level)
-                meta[layout.FORMAT_KEY] = records.seal(layout.FORMAT_KEY, version)
+            if state.used_level or changes.is_copy_changed:
+                meta[layout.FORMAT_KEY] = records.seal(layout.FORMAT_KEY, records.encode_format(state))
         channels = state.channels_by_id
         changed_channels = [number for (number,) in map(layout.ID_KEY.unpack, encoded[layout.CHANNELS])]
         ends = {} if archived is None else _ends(state, {*changed_channels, *archived}, changes.deleted)
@@ -105,6 +104,7 @@ class Collector:
             first_seqs=[(number, channels[number].first_seq) for number in changes.trimmed if number in channels],
             blocks=blocks,
             ends=list(ends.values()),
+            splices=[splice for splice in changes.splices if splice.channel_id in channels],
         )
 
     def _encode(self, changed: Iterable[tuple[bytes, bytes, bytes]]) -> None:
@@ -118,7 +118,7 @@ def collect(state: State, index: int, term: int) -> Batch:
 
 
 def _empty_records() -> dict[bytes, dict[bytes, bytes]]:
-    return {name: {} for name in layout.DATABASES if name != layout.MESSAGES}
+    return {name: {} for name in layout.RECORD_DATABASES}
 
 
 def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, bytes, bytes]]:

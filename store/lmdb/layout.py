@@ -27,7 +27,8 @@ GROUPS: Final = b"groups"
 GROUP_PROGRESS: Final = b"group_progress"
 MESSAGES: Final = b"messages"
 
-DATABASES: Final = (META, CHANNELS, CLIENTS, SUBSCRIPTIONS, PROGRESS, GROUPS, GROUP_PROGRESS, MESSAGES)
+RECORD_DATABASES: Final = (META, CHANNELS, CLIENTS, SUBSCRIPTIONS, PROGRESS, GROUPS, GROUP_PROGRESS)
+DATABASES: Final = (*RECORD_DATABASES, MESSAGES)
 
 FORMAT_KEY: Final = b"format"
 IDENTITY_KEY: Final = b"identity"
@@ -50,6 +51,8 @@ RECOUNT_KEY: Final = b"recount"
 
 SINGLE_KEYS: Final = (FORMAT_KEY, IDENTITY_KEY, APPLIED_KEY, CLUSTER_KEY, KEYS_KEY)
 KEY_PREFIXES: Final = (ARCHIVED_KEY, LIMITS_KEY, EXTENSION_KEY, CLOSED_KEY, RECOUNT_KEY)
+LOCAL_KEYS: Final = (IDENTITY_KEY, KEYS_KEY, ARCHIVED_KEY)
+"""The keys and prefixes of the meta records that a node keeps when it takes the leader's records."""
 
 ID_KEY: Final = struct.Struct(">Q")
 MESSAGE_KEY: Final = struct.Struct(">QQ")

@@ -43,6 +43,11 @@ def read_applied(directory: Path) -> tuple[StoreIdentity, int]:
     return _read(directory, lambda environment: (environment.identity, _applied_index(environment)))
 
 
+def is_incomplete(directory: Path) -> bool:
+    """Return whether the store in `directory` is flagged, because its node is copying messages. Raises StoreError."""
+    return _read(directory, lambda environment: records.is_incomplete(_meta(environment, layout.FORMAT_KEY)))
+
+
 def copy_live(directory: Path, target: Path) -> tuple[int, int]:
     """Copy the store in `directory` consistently into `target`, and return the index and term of its last entry.
 
@@ -101,9 +106,12 @@ def _open_shared(directory: Path) -> lmdb.Environment:
 
 
 def _applied_index(environment: Environment) -> int:
-    meta = environment.databases[layout.META]
+    return records.decode_applied(_meta(environment, layout.APPLIED_KEY))[0]
+
+
+def _meta(environment: Environment, key: bytes) -> bytes:
     with environment.handle.begin() as transaction:
-        return records.decode_applied(meta_content(transaction, meta, layout.APPLIED_KEY, environment.data_path))[0]
+        return meta_content(transaction, environment.databases[layout.META], key, environment.data_path)
 
 
 def _files(directory: Path) -> tuple[int | None, ...]:

@@ -12,6 +12,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from store.codec import codec_of
+from store.constants import INCOMPLETE_FORMAT_VERSION, STORE_FORMAT_VERSION
 from store.entries.operations import LeaderLimits, Limits
 from store.errors import CorruptionError
 from store.lmdb import records_pb2 as pb
@@ -55,6 +56,14 @@ def decode_version(content: bytes) -> tuple[int, int]:
     """Decode the store's format version and the feature level that its data requires."""
     (version,) = VERSION.unpack_from(content)
     return version, int.from_bytes(content[VERSION.size : 2 * VERSION.size], "little")
+
+
+def encode_format(state: State) -> bytes:
+    return encode_version(INCOMPLETE_FORMAT_VERSION if state.is_incomplete else STORE_FORMAT_VERSION, state.used_level)
+
+
+def is_incomplete(format_content: bytes) -> bool:
+    return decode_version(format_content)[0] == INCOMPLETE_FORMAT_VERSION
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:

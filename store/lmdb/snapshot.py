@@ -237,9 +237,8 @@ def _reading_ahead(environment: Environment, output: int) -> Iterator[None]:
 
     def prefetch() -> None:
         with suppress(lmdb.Error, OSError), environment.view() as transaction:  # the copy reports any error
-            for name in layout.DATABASES:
-                if name != layout.MESSAGES:
-                    Tree(environment, transaction, name).prefetch_pages()
+            for name in layout.RECORD_DATABASES:
+                Tree(environment, transaction, name).prefetch_pages()
             tree = Tree(environment, transaction)
             nodes, size = tree.nodes(b""), 0
             while not is_done.is_set() and (added := tree.prefetch(nodes, COPY_AHEAD_BYTES // 4)):
@@ -327,6 +326,8 @@ def prepare_copy(
 
 
 def _check_or_mend(environment: Environment, state: State, own: BlockAt | None) -> None:
+    if state.is_incomplete:
+        raise StoreError(f"{environment.data_path} is the copy of an incomplete store")
     try:
         check_blocks(environment, state)
     except CorruptionError:

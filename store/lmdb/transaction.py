@@ -21,6 +21,7 @@ from store.errors import CorruptionError
 from store.lmdb import deletion, layout, placement, stored
 from store.lmdb.batch import REMOVED, Batch, Stored
 from store.lmdb.environment import Environment, translate_errors
+from store.lmdb.splicing import write_splices
 from store.lmdb.tree import IRREGULAR, Tree
 
 if TYPE_CHECKING:
@@ -104,6 +105,7 @@ def _write(
         _write_records(environment, transaction, batch)
         values = _block_values(messages, tree, batch, notes.small_ends, environment.keyring, may_merge=not has_bad_page)
         messages.putmulti(values)
+        spliced = write_splices(messages, batch.splices, environment.keyring)
         if archiver is not None:
             meta = databases[layout.META]
             first_seqs = archiver.archive(transaction, meta, messages, tree, batch.ends, environment.keyring)
@@ -113,7 +115,7 @@ def _write(
             else:  # the tree lacks this transaction's blocks, and the archiver has just read those below `first_seqs`
                 deleted = deletion.delete_channels(tree, messages, whole) + deletion.delete_below(messages, ends)
     deletions.forget(finished)
-    return deleted + [key for key, _ in values]
+    return deleted + spliced + [key for key, _ in values]
 
 
 def _write_records(environment: Environment, transaction: "lmdb.Transaction[memoryview]", batch: Batch) -> None:

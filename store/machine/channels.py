@@ -17,14 +17,17 @@ def create(state: State, operation: CreateChannel | ReceiveChannel) -> Result:
         return Refusal(f'channel "{operation.name}" exists already')
     if operation.channel_id < state.next_channel_id:
         return Refusal(f"channel id {operation.channel_id} is not above all earlier ones")
-    channel = Channel(operation.channel_id, operation.name, operation.limits)
+    add(state, Channel(operation.channel_id, operation.name, operation.limits))
+    return None
+
+
+def add(state: State, channel: Channel) -> None:
     state.channels[channel.name] = state.channels_by_id[channel.channel_id] = channel
-    state.next_channel_id = channel.channel_id + 1
+    state.next_channel_id = max(state.next_channel_id, channel.channel_id + 1)
     extension_state.inherit(state, channel)
     for part in PARTS:
         part.note_changed(state, channel)
     state.changes.is_cluster_changed = True
-    return None
 
 
 @applies(DeleteChannel)

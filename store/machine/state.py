@@ -8,6 +8,7 @@ from array import array
 from bisect import bisect_right
 from dataclasses import dataclass, field, fields
 from operator import itemgetter
+from typing import NamedTuple
 
 from store.entries.holders import Holders
 from store.entries.operations import Limits, Subscribe
@@ -275,6 +276,14 @@ class ClientSubjects:
     close: str
 
 
+class Splice(NamedTuple):
+    """The block `data` that an incomplete store has copied, or without `data`, the deletion of the messages `seqs`."""
+
+    channel_id: int
+    seqs: range
+    data: bytes = b""
+
+
 @dataclass(slots=True)
 class Changes:
     """The records that have changed since the last backend transaction was built. Only these need to be written.
@@ -321,6 +330,9 @@ class Changes:
     """The appended blocks by channel ID, oldest first, each as its first sequence and its encoded data."""
     block_count: int = 0
     block_bytes: int = 0
+    splices: list[Splice] = field(default_factory=list)
+    is_copy_changed: bool = False
+    """True if an incomplete store has changed. That needs a transaction, although no entry was applied."""
 
     def retained_blocks(self, channel: Channel) -> list[tuple[int, bytes | memoryview]]:
         """Return the channel's unwritten blocks as (first sequence, data), except those that limits have removed."""
@@ -359,6 +371,8 @@ class State:
     next_client_number: int = 1
     progress_is_exact: bool = False
     """Whether the state has every delivery and ack, because the last entry recorded a leader's clean shutdown."""
+    is_incomplete: bool = False
+    """Whether the channels are being copied from the leader, and match no entry. Persisted, but not replicated."""
     used_level: int = 0
     """The highest feature level of any operation in the log so far, or 0 if none was above level 2."""
     configuration: bytes = b""

@@ -40,11 +40,12 @@ class Reads:
         self._reading = ChannelReader(loader or self._backend)
         self._reading.on_damage = lambda: self.on_damage()  # noqa: PLW0108  the owner sets it later
         if loader is not None:
-            loader.on_unreadable = partial(self._note_unreadable, self.state)
+            loader.on_unreadable = partial(self.note_unreadable, self.state)
             self._reading.sequential_block_at = partial(loader.block_at, may_read_ahead=True)
             self._measurer = None if sizes is None else Measurer(self.state, sizes, self._backend, loader)
 
-    def _note_unreadable(self, state: State, channel_id: int, seq: int) -> None:
+    def note_unreadable(self, state: State, channel_id: int, seq: int) -> None:
+        """Record the damage that a background read of `state` has found."""
         channel = state.channels_by_id.get(channel_id) if state is self.state else None
         if channel is not None and seq >= channel.first_seq and self.unreadable.get(channel_id) != seq:
             self._reading.note_unreadable(channel_id, seq)
@@ -59,8 +60,11 @@ class Reads:
 
     @property
     def unreadable(self) -> Mapping[int, int]:
-        """A sequence that could not be read, keyed by channel ID. Only `recheck_unreadable` removes entries."""
-        return self._reading.unreadable
+        """A sequence that could not be read, keyed by channel ID. Only `recheck_unreadable` removes entries.
+
+        An incomplete store reports none, because a copied message cannot be read until it is written.
+        """
+        return {} if self.state.is_incomplete else self._reading.unreadable
 
     def recheck_unreadable(self, done: Callable[[], object] = lambda: None) -> None:
         """Forget the unreadable messages that have been removed or can be read again, and then call `done`."""

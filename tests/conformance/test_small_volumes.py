@@ -299,7 +299,7 @@ async def test_follower_without_space_for_a_snapshot_does_not_count_towards_the_
             for _ in range(80):
                 assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
             nodes["b"].spawn()
-            nodes["b"].wait_for_log("failed to write a snapshot")
+            nodes["b"].wait_for_log("cannot copy the missing messages yet, because its volume has no room for them")
             await publish_until(client)
             nodes["a"].wait_for_log('no quorum has free space, publishes are refused: disk space is low on "c"')
             await change(nodes["a"], "delete")

@@ -9,6 +9,7 @@ from server.broker.channels import Channels, applicable_limits
 from server.broker.delivery.ages import Ages
 from server.broker.delivery.promises import Promise, Reason
 from server.broker.recent_counts import GivenUpCounts
+from server.cluster.copying.progress import CopyProgress
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
@@ -37,6 +38,7 @@ STANDALONE = NodeStatus(
     lag_entries=0,
     is_nats_connected=True,
     scrub=ScrubStatus(finished_ns=1_500_000_000, found=3, is_running=True, repairs=2),
+    copy=CopyProgress(remaining_bytes=900, bytes_per_s=30, is_outrun=True),
 )
 
 CLUSTERED = replace(STANDALONE, state=ServerState.CLUSTERED, role="Leader", node_id="b")

@@ -47,6 +47,7 @@ GROUPS: Final = (
     ),
     Group("Delivery", ("stan_delivery_",), "Only the leader or a standalone server reports these metrics."),
     Group("Replication", ("stan_raft_",), "A standalone server also reports these metrics, as a cluster of one node."),
+    Group("Catching up", ("stan_catch_up_",), "A node reports these metrics only while it copies missing messages."),
     Group("Journal, store and disk", ("stan_journal_", "stan_store_", "stan_disk_"), ""),
     Group(
         "Connection to NATS",

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from raft.node.statistics import NodeStatistics
+from server.cluster.copying.progress import CopyProgress
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
 from server.monitoring.node_status import NodeStatus, ScrubStatus, ready
@@ -133,6 +134,29 @@ HEALTH: Final[tuple[MetricReader[NodeStatus], ...]] = (
         "stan_leader_known",
         "1 if this node is in contact with a leader, or is a leader confirmed by a quorum.",
         lambda node: node.is_leader_known,
+    ),
+)
+COPY: Final[tuple[MetricReader[CopyProgress], ...]] = (
+    _gauge(
+        "stan_catch_up_remaining_bytes",
+        "Estimated size of the messages that this node has yet to copy from the leader.",
+        lambda copy: copy.remaining_bytes or 0,
+        "bytes",
+    ),
+    _gauge(
+        "stan_catch_up_bytes_per_second",
+        "Speed of that copy over the last 30 seconds.",
+        lambda copy: copy.bytes_per_s,
+        "bytes per second",
+    ),
+    _gauge(
+        "stan_catch_up_remaining_seconds",
+        "Estimated time until that copy ends, allowing for new messages, or -1 if it is not gaining.",
+        lambda copy: -1 if copy.remaining_s is None else copy.remaining_s,
+        "seconds",
+    ),
+    _gauge(
+        "stan_catch_up_outrun", "1 if new messages arrive faster than they are copied.", lambda copy: copy.is_outrun
     ),
 )
 SCRUB: Final[tuple[MetricReader[ScrubStatus], ...]] = (
@@ -473,7 +497,7 @@ def node_metrics() -> Iterator[Metric]:
     yield from (BUILD_INFO, GROUP_INFO, *_metrics(HEALTH), *_metrics(STORED), *_metrics(TRAFFIC), *_metrics(DELIVERY))
     yield from (REFUSED, RECENTLY_FULL, UNOWNED, STALE)
     yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
-    yield from (*_metrics(STORAGE), *_metrics(SCRUB), JOURNAL_SYNCS, DISK_FREE, DISK_STREAMS)
+    yield from (*_metrics(COPY), *_metrics(STORAGE), *_metrics(SCRUB), JOURNAL_SYNCS, DISK_FREE, DISK_STREAMS)
     yield from (*_metrics(WATCHDOG), NATS_CONNECTED, *_metrics(NODE), *_metrics(CHILD))
     yield from (PROCESS_START, *_metrics(PROCESS))
 

@@ -108,6 +108,8 @@ def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, pr
     ]
     if options.cluster_group:
         texts.append(_single(definitions.GROUP_INFO, 1, cluster_id, options.cluster_group, server.node_id))
+    if server.copy is not None and server.copy.remaining_bytes is not None:
+        texts.append(format_metrics(definitions.COPY, server.copy))
     if server.scrub is not None:
         texts.append(format_metrics(definitions.SCRUB, server.scrub))
     if internals.delivery is not None:

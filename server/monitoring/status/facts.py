@@ -12,6 +12,7 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator
 
+from server.cluster.copying.progress import CopyProgress
 from server.monitoring.node_status import SnapshotSpace
 from server.protocol import local_socket
 from server.protocol.copy_status import CopyStatus
@@ -61,6 +62,9 @@ class NodeFacts:
     """The time in which a quorum responds to the node, if it is the leader and that is too long for its lease."""
     snapshot_space: SnapshotSpace | None = None
     """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
+    copies_messages: bool = False
+    """Whether the node needs no whole snapshots. SQL stores and releases up to 0.9.0 do."""
+    copy: CopyProgress | None = None
     limits_digest: int = 0
     """A checksum of the node's configured limits, or 0 if it is unknown."""
     monitoring_url: str = ""

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC
 from typing import Final
 
+from server.cluster.copying.progress import NO_SPACE
 from server.config.units import SECOND_NS, format_duration, quote
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.commands import command, skip_command
@@ -128,7 +129,8 @@ class Problem:
 
 def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     """Return a limited list of the most severe problems, and the number of problems omitted from it."""
-    found = list(_of_node(facts.own, facts.connection))
+    needs_snapshots = not all(node.copies_messages for node in (facts.own, *facts.peers.values()))
+    found = list(_of_node(facts.own, facts.connection, needs_snapshots=needs_snapshots))
     omitted = 0
     if not facts.has_leader:
         if not facts.own.is_diverged:  # such a node ignores the leader
@@ -141,7 +143,7 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     down = set() if facts.leader is None else {member.id for member in facts.leader.members if member.is_up is False}
     for peer in facts.peers.values():
         if peer.id not in down or not peer.is_member or peer.is_diverged:  # a member's replacement has the same ID
-            found += _of_node(peer, facts.connection)
+            found += _of_node(peer, facts.connection, needs_snapshots=needs_snapshots)
     if facts.leader is not None:
         of_channels = [*_of_backlogs(facts.leader.backlogs, facts.connection), *_of_channels(facts.leader)]
         found += (*_of_members(facts, facts.leader), *of_channels)
@@ -264,8 +266,20 @@ def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
         advice = "Save its data, then start it with empty directories: `stan-admin manual repair a-diverged-node`"
         yield _at_node(node.id, "diverged", ERROR, text, advice)
     elif node.unready not in ("", node.damage):
-        advice = _rebuild_advice(node) if node.set_aside else "If this persists, see its log"
-        yield _at_node(node.id, "not_ready", ERROR, node.unready, advice)
+        yield _at_node(node.id, "not_ready", ERROR, node.unready, _readiness_advice(node))
+
+
+def _readiness_advice(node: NodeFacts) -> str:
+    copy, manual = node.copy, "`stan-admin manual cluster catching-up`"
+    if copy is not None and copy.is_outrun:
+        return f"Reduce the publish rate, or give the node a faster disk or network: {manual}"
+    if node.set_aside:
+        return _rebuild_advice(node)
+    if copy is not None and copy.obstacle.startswith(NO_SPACE):
+        return f"Enlarge its volume, or remove other files from it: {manual}"
+    if copy is not None and not copy.obstacle:
+        return "Keep the other nodes running until it is ready"
+    return "If this persists, see its log"
 
 
 def _rebuild_advice(node: NodeFacts) -> str:
@@ -276,9 +290,9 @@ def _rebuild_advice(node: NodeFacts) -> str:
     )
 
 
-def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
+def _of_node(node: NodeFacts, connection: Sequence[str], *, needs_snapshots: bool) -> Iterator[Problem]:
     yield from _of_readiness(node)
-    space = node.snapshot_space
+    space = node.snapshot_space if needs_snapshots else None
     if (
         space is not None
         and not (node.shortage or node.damage)
@@ -287,7 +301,8 @@ def _of_node(node: NodeFacts, connection: Sequence[str]) -> Iterator[Problem]:
         verdict = "does not fit" if space.size_bytes > space.room_bytes else "will soon not fit"
         text = (
             f"a snapshot {verdict} on its disk: it needs {space.size_bytes >> 20} MiB, and {space.room_bytes >> 20} MiB"
-            " are available. Without one, a new or lagging member cannot catch up"
+            " are available. A new or lagging member needs one while any node has an SQL store or runs release 0.9.0"
+            " or earlier"
         )
         text = f"{text}. {node.stream_advice}" if node.stream_advice else text
         yield _at_node(node.id, "snapshot_space", WARNING, text, _space_advice(node, text, connection))

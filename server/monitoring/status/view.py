@@ -120,6 +120,8 @@ class StatusView:
             is_diverged=status.is_diverged,
             excessive_round_trip_s=0.0 if internals.raft is None else round(internals.raft.excessive_round_trip_s, 3),
             snapshot_space=self._source.snapshot_space() if has_peers else None,
+            copies_messages=self._source.options().store == "FILE",
+            copy=status.copy,
             limits_digest=digest_of(self._source.options().limits) if has_peers else 0,
             monitoring_url=self.monitoring_url,
         )

@@ -29,6 +29,7 @@ from server.config.units import SECOND_NS
 from server.errors import DataError, UnavailableError
 from server.runtime.background import start_in_thread
 from server.storage.backup.file import Manifest, seal
+from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.verify import Report, report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.release import read_newer_release
@@ -41,12 +42,14 @@ from store.files.system import sync_directory
 from store.files.temporary import TemporaryDirectory
 from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE
-from store.lmdb.live import copy_live, read_applied
+from store.lmdb.live import copy_live, is_incomplete, read_applied
 from store.lmdb.structure import check_structure
 
 DIRECTORY_PREFIX: Final = ".stan-backup-"
 
 POLL_S: Final = 0.05
+
+INCOMPLETE_TEXT: Final = f"{INCOMPLETE}: wait until it is ready, back up another node, or stop it and use --survivor"
 
 JOURNAL_INTERVAL_S: Final = 1.0
 """Seconds between checks for a truncated journal while waiting for the store. Each reads up to two segments."""
@@ -108,6 +111,8 @@ def write_backup(store: Path, source: DataPaths, file: Path, created: str, store
         except StoreCorruptionError as error:
             where = error.where.replace(str(copy), str(source.store / DATA_FILE))
             raise StoreCorruptionError(where, error.expected, error.found) from error
+        if checked.state.is_incomplete:
+            raise DataError(INCOMPLETE_TEXT)
         if not checked.state.cluster_id:
             raise DataError(f'"{store.parent}" contains no data yet: its server has never been ready')
         manifest = Manifest(
@@ -134,6 +139,10 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
     last_index = read_last_index(paths.journal)
     checked_s = time.monotonic()
     deadline_s = checked_s + wait_s
+    while is_incomplete(paths.store):
+        if time.monotonic() > deadline_s or not is_in_use(paths.path):
+            raise DataError(INCOMPLETE_TEXT)
+        time.sleep(POLL_S)
     while (applied := read_applied(paths.store)[1]) < max(wanted, last_index):
         now_s = time.monotonic()
         missing = f'"{paths.path}" has entry {applied} in its store and needs entry {max(wanted, last_index)}'

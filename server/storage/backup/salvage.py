@@ -9,9 +9,11 @@ Rules:
 - The journal is read and aligned with the store as at a restart. Unreadable data is skipped and reported.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
+from functools import partial
+from itertools import takewhile
 from pathlib import Path
 
 import raft.errors
@@ -26,6 +28,7 @@ from raft.journal.replay import ReplayedLog, Salvage
 from raft.membership import Member, decode_configuration
 from raft.state_machine import CommittedEntry
 from server.errors import DataError
+from server.storage.backup import incomplete
 from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
 from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
@@ -42,6 +45,7 @@ from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.salvage import read_chunks
 from store.lmdb.store_repair import repair_store
+from store.machine import copying
 from store.machine.tail import Block
 from store.store import Callbacks, Store, open_store
 
@@ -141,8 +145,11 @@ def recovered_copy(
         with open_copy(temporary, identity, operator_key) as store:
             applied = applied_entries(store.configuration(), *position)
             entries = unapplied_entries(log, store, salvage)
+            if store.state.is_incomplete:
+                losses.append(incomplete.LOSS)
             messages = _apply(store, entries)
             index, term = store.last_applied()
+            entries = entries[: index - position[0]]
             configuration = decode_configuration(store.configuration()) if store.configuration() else None
         yield RecoveredCopy(
             source=paths.path,
@@ -227,12 +234,12 @@ def _read_journal(journal: Path, store: Path, salvage: Salvage, operator_key: Op
 
 def _apply(store: Store, entries: Sequence[LogEntry]) -> int:
     """Apply `entries`, and return the number of messages that they contained."""
-    if not entries:
-        return 0
-    results = store.apply(
-        [
-            CommittedEntry(index, term, memoryview(command)[1:], command[:1] == CONFIGURATION)
-            for command, index, term in entries
-        ]
-    )
+    committed: Iterable[CommittedEntry] = [
+        CommittedEntry(index, term, memoryview(command)[1:], command[:1] == CONFIGURATION)
+        for command, index, term in entries
+    ]
+    if store.state.is_incomplete:
+        copying.flag(store.state, is_incomplete=False)
+        committed = takewhile(partial(incomplete.prepare_for, store), committed)
+    results = store.apply(committed)
     return sum(result.count for entry_results in results for result in entry_results if isinstance(result, Block))

@@ -9,6 +9,7 @@ from raft.journal.log import BASE_COMMAND
 from raft.journal.reader import read_journal
 from server.errors import BackupError, DataError
 from server.storage.backup.file import Manifest, read_backup
+from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.location import find_data_paths
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
@@ -102,7 +103,8 @@ def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
         last_index = _verify_journal(paths.journal, checked, keyring)
     finally:
         lock.unlock()
-    return replace(report(str(path), checked, None, last_index), warnings=paths.warnings())
+    warnings = [*paths.warnings(), *([INCOMPLETE] if checked.state.is_incomplete else ())]
+    return replace(report(str(path), checked, None, last_index), warnings=warnings)
 
 
 def _verify_journal(directory: Path, checked: CheckedFile, keyring: Keyring | None) -> int:

@@ -330,9 +330,9 @@ def _check_lossless(source: OriginalData) -> None:
 
 
 def _check_space(source: OriginalData, staging: Path) -> None:
-    """Raise DataError unless the volume has room for the store and, in a cluster, for a snapshot to the other nodes."""
+    """Raise DataError unless the volume has room for the store."""
     volume, copied = read_volume(staging.parent), staging / DATA_FILE
-    needed = int(source.total_bytes * SPACE_FACTOR) * (2 if source.info.node_id else 1) + volume.reserve_bytes
+    needed = int(source.total_bytes * SPACE_FACTOR) + volume.reserve_bytes
     needed -= copied.stat().st_size if copied.exists() else 0
     if volume.free_bytes < needed:
         raise DataError(

@@ -38,7 +38,7 @@ CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),
     *("progress_is_exact", "configuration", "former_subjects", "homes", "clients", "clients_by_conn_id", "changes"),
     *("closed", "kept_records", "kept_ids", "origin", "imported_clients"),
-    *("epochs", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens"),
+    *("epochs", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens", "is_incomplete"),
 }
 CACHES = {"tail", "head", "hidden"}
 FIELDS = [name for part in PARTS for name in part.fields]
@@ -77,9 +77,9 @@ def test_every_state_field_is_declared_in_channel_parts():
     changes = [name for part in PARTS for name in part.changes]
     assert sorted(FIELDS) == sorted(field.name for field in fields(Channel))
     assert sorted([*INDEXES, *CLUSTER_WIDE]) == sorted(field.name for field in fields(State))
-    assert sorted([*changes, "is_cluster_changed", "is_client_number_changed", "clients", "closed"]) == sorted(
-        field.name for field in fields(Changes)
-    )
+    assert sorted(
+        [*changes, "is_cluster_changed", "is_client_number_changed", "is_copy_changed", "clients", "closed"]
+    ) == sorted(field.name for field in fields(Changes))
 
 
 def test_sample_state_fills_every_field_and_table():

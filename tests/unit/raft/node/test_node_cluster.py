@@ -275,6 +275,28 @@ class TestJournalAndSnapshots:
         leader.node.trim(leader.node.last_applied)
         assert leader.log[0][1] <= base
 
+    @pytest.mark.parametrize("is_connected", [True, False])
+    def test_entries_are_kept_while_a_connected_member_loads_its_snapshot(self, loop, is_connected):
+        """O981."""
+        nodes, leader, lagging = self.lagging(loop)
+        leader.node.trim(base := leader.node.last_applied)
+        loading, prepare = [], lagging.snapshots.prepare
+        lagging.snapshots.prepare = lambda *arguments: loading.append(arguments)
+        nodes.heal()
+        nodes.until(lambda: loading)
+        if not is_connected:
+            nodes.cut(lagging.me.node_id)
+        for number in range(20):
+            leader.propose(f"more{number}")
+            nodes.move(2)
+            leader.node.trim(leader.node.last_applied)
+        assert (leader.log.first_index <= base) == is_connected
+        prepare(*loading[0])
+        nodes.move(1)
+        leader.node.trim(leader.node.last_applied)
+        assert leader.log.first_index > base
+        assert (lagging.data == leader.data) == is_connected
+
     def test_entries_kept_for_a_snapshot_transfer_are_bounded(self, loop):
         """A follower that never finishes fetching its snapshot must not fill the leader's memory with log entries."""
         nodes, leader, lagging = self.lagging(loop, hold_bytes=3000)

@@ -16,6 +16,8 @@ from raft.messages import (
     SNAPSHOT_KEY_MAX_BYTES,
     AppendEntries,
     AppendResponse,
+    CopyReply,
+    CopyRequest,
     Dispute,
     Overruled,
     PreVoteRequest,
@@ -128,6 +130,8 @@ EXAMPLES = [
     SnapshotOffer(4, 9, 100, 3, 77, HISTORY),
     Dispute(77),
     Overruled(77),
+    CopyRequest(7, 0, b"call", 5, 1, holds_log=True),
+    CopyReply(7, 3, 9, b"answer"),
 ]
 names = [f"{type(example).__name__} {at}" for at, example in enumerate(EXAMPLES)]
 

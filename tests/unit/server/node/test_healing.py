@@ -11,6 +11,7 @@ from server.node.healing import Cluster, obstacle
     ("leader", "up", "of_b", "reason"),
     [
         ("b", "bc", {"snapshot_space": SnapshotSpace(5, 5)}, ""),
+        ("b", "bc", {"snapshot_space": SnapshotSpace(5, 0), "copies_messages": True}, ""),
         ("b", "bx", {}, "the other nodes have no quorum without it"),
         ("a", "bc", {}, "no other node is the leader"),
         ("", "bc", {}, "no other node is the leader"),

@@ -7,6 +7,7 @@ import pytest
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
+from raft.snapshot.files import SnapshotFiles
 from server.broker.recent_counts import RECENT_NS, REFUSALS_MAX
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
@@ -18,6 +19,7 @@ from server.monitoring.status.survey import Survey
 from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, SNAPSHOT_SPACE_INTERVAL_S, NodeMonitoringSource
 from server.node.shutdown import Shutdown
 from server.runtime.loop_timing import TimedSelector
+from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume
 from tests.support.leader_harness import leading
 from tests.support.moved_loop import MovedLoop
@@ -178,6 +180,16 @@ def test_metric_of_the_space_available_for_a_snapshot_excludes_the_disk_reserve(
         monkeypatch.setattr("server.node.monitoring_source.read_volume", lambda _path, one=volume: one)
         figures.loop.move(SNAPSHOT_SPACE_INTERVAL_S)
         assert figures.snapshot_space() == expected
+
+
+def test_snapshot_in_transit_does_not_count_as_missing_space(tmp_path, monkeypatch):
+    figures = alone(**CLUSTERED)
+    figures.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
+    sink = SnapshotFiles(tmp_path / SNAPSHOT_DIRECTORY).open_sink(7)
+    sink.write(0, bytes(7))
+    sink.finish()
+    monkeypatch.setattr("server.node.monitoring_source.read_volume", lambda _path: Volume(400, 103))
+    assert figures.snapshot_space() == SnapshotSpace(7, 10)
 
 
 def test_suspended_leader_does_not_count_as_a_known_leader():

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from server.admin.status import sentence
+from server.cluster.copying.progress import NO_SPACE, CopyProgress
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts
@@ -34,6 +35,28 @@ def test_advice_mentions_streams_only_if_they_cause_the_disk_shortage(shortage, 
     node = replace(A, shortage=shortage, stream_advice="Streams", snapshot_space=SnapshotSpace(81, 100))
     problem = find_problems(Facts(own=node, leader=LeaderFacts()))[0][0]
     assert ("Streams" in problem.text) == ("channels purge" not in problem.advice) == is_cause
+
+
+def test_room_for_a_snapshot_matters_only_while_a_node_needs_whole_snapshots():
+    """O649."""
+    b = replace(B, snapshot_space=SnapshotSpace(81, 20), copies_messages=True)
+    assert found(b=b) == [("snapshot_space", 'node "b"')]
+    assert found(replace(A, copies_messages=True), b) == []
+
+
+@pytest.mark.parametrize(
+    ("copy", "advice"),
+    [
+        (CopyProgress(), "Keep the other nodes running"),
+        (CopyProgress(is_outrun=True), "Reduce the publish rate"),
+        (CopyProgress(obstacle=NO_SPACE), "Enlarge its volume"),
+    ],
+)
+def test_advice_for_a_node_that_copies_messages(copy, advice):
+    """O983."""
+    b = replace(B, unready=copy.describe(), copy=copy)
+    (problem,), _ = find_problems(Facts(own=A, leader_id="a", leader=LEADER, peers={"b": b}))
+    assert problem.advice.startswith(advice)
 
 
 def test_lag_old_losses_and_running_moves_are_not_problems():

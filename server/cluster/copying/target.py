@@ -1,0 +1,121 @@
+"""The store into which a member copies: its own, or a new one beside it if its own is damaged."""
+
+import asyncio
+import shutil
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from raft.snapshot.files import REMOVAL_THREAD
+from raft.state_machine import PreparedSnapshot
+from server.cluster.copying.calls import ObstacleError
+from server.cluster.copying.progress import NO_SPACE
+from stan_common.memory_budget import MIB
+from store.constants import PENDING_MAX_BYTES
+from store.errors import StoreError
+from store.files.volume import read_volume
+from store.lmdb.backend import LmdbBackend
+from store.lmdb.completion import PreparedRecords
+from store.lmdb.snapshot import PreparedCopy
+from store.machine import copying
+from store.store import Callbacks, Store
+
+UNWRITTEN_MAX_BYTES: Final = min(32 * MIB, PENDING_MAX_BYTES)
+
+RESERVE_SHARE: Final = 0.125
+"""The share of the volume's reserve that a copy leaves free. The leader may have used much of its own."""
+
+
+class Target:
+    """Flags `store`, which is in `directory`, and paces the changes to it."""
+
+    def __init__(self, store: Store, directory: Path) -> None:
+        self.store = store
+        self.failure: BaseException | None = None
+        self._directory = directory
+        self._written = asyncio.Event()
+        store.on_written = self._written.set
+        copying.flag(store.state)
+
+    async def flush(self) -> None:
+        await self._write_until(lambda: self.store.is_written)
+
+    def check_fits(self, total_bytes: int) -> None:
+        """Raise ObstacleError if a store with that many bytes of messages cannot fit, even in the file's free pages."""
+        short_bytes = total_bytes - self.store.sizes()[0] - self._room_bytes()
+        if short_bytes > 0:
+            raise ObstacleError(f"{NO_SPACE}: at least {-(-short_bytes // MIB)} MiB more are needed")
+
+    async def admit(self, size: int) -> None:
+        """Wait until `size` more bytes can be written. The store may be unable to use its free pages for them."""
+        store = self.store
+
+        def fits() -> bool:
+            return 2 * (store.pending_bytes + size) <= self._room_bytes()  # half of a block's pages can be padding
+
+        await self._write_until(lambda: store.is_written or (store.pending_bytes < UNWRITTEN_MAX_BYTES and fits()))
+        if not fits():
+            raise ObstacleError(NO_SPACE)
+
+    def prepare(self, records: PreparedRecords) -> PreparedSnapshot:
+        """Return the snapshot that completes the node's store. All changes must have been written."""
+        return records
+
+    def discard(self) -> None:
+        """Do nothing: the node's own store keeps what it has copied."""
+
+    def _room_bytes(self) -> int:
+        volume = read_volume(self._directory)
+        return min(volume.free_bytes - int(volume.reserve_bytes * RESERVE_SHARE), self.store.free_bytes())
+
+    async def _write_until(self, is_done: Callable[[], bool]) -> None:
+        self.store.resume_work()
+        while self.failure is None and not is_done():
+            self.store.write_soon()
+            self._written.clear()
+            await self._written.wait()
+        if self.failure is not None:
+            raise ObstacleError(str(self.failure))
+
+
+class Replacement(Target):
+    """A new store in `directory`, which replaces `damaged` once it is complete. A restart discards it."""
+
+    def __init__(self, damaged: Store, directory: Path) -> None:
+        self._damaged = damaged
+        loop = asyncio.get_running_loop()
+
+        def post(function: Callable[[], None]) -> None:
+            loop.call_soon_threadsafe(function)
+
+        directory.mkdir(mode=0o700)
+        try:
+            backend = LmdbBackend(damaged.open_beside(directory), directory)
+        except BaseException:
+            shutil.rmtree(directory, ignore_errors=True)
+            raise
+        callbacks = Callbacks(post, lambda _index: None, self._fail)
+        super().__init__(
+            Store(backend, None, callbacks, tail_max_bytes=0, pending_max_bytes=PENDING_MAX_BYTES), directory
+        )
+
+    def prepare(self, records: PreparedRecords) -> PreparedSnapshot:
+        try:
+            self.store.install(records)
+            self.store.close()
+            environment = self._damaged.open_beside(self._directory)
+        except (StoreError, OSError) as error:
+            self._fail(error)
+            raise
+        return PreparedCopy(self._directory, environment, records.state, records.index, records.term)
+
+    def discard(self) -> None:
+        with suppress(StoreError):
+            self.store.close()
+        threading.Thread(target=shutil.rmtree, args=(self._directory, True), name=REMOVAL_THREAD).start()
+
+    def _fail(self, error: BaseException) -> None:
+        self.failure = error
+        self._written.set()

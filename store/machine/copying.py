@@ -1,0 +1,166 @@
+"""Changes the channels of an incomplete store while its node copies messages from the leader (O980). Pure.
+
+Invariant: every channel's record describes the consecutive messages that this store has. The scrub, compaction,
+archiving and salvage therefore need no special case. A channel's size is only an estimate, and all other records stay
+at the last applied entry, until the leader's records replace them.
+
+A *catalog* is a `State` with only the leader's channels and cluster-wide fields.
+"""
+
+from enum import IntEnum
+from typing import NamedTuple
+
+from store.entries import block, message
+from store.entries.operations import DeleteChannel
+from store.errors import CorruptionError
+from store.machine import channels
+from store.machine.state import Channel, Recount, Splice, State
+
+
+class Want(NamedTuple):
+    """Messages to fetch. Those before a channel's first one are fetched newest first, so that no gap arises."""
+
+    channel_id: int
+    seqs: range
+    is_backward: bool = False
+
+    def nearest(self, count: int) -> range:
+        """Return the `count` sequences that are fetched first."""
+        return self.seqs[-count:] if self.is_backward else self.seqs[:count]
+
+    def after(self, count: int) -> "Want":
+        return Want(self.channel_id, self.seqs[:-count] if self.is_backward else self.seqs[count:], self.is_backward)
+
+
+class Kind(IntEnum):
+    """What a node has found in place of wanted messages. Nodes send the numeric values to each other."""
+
+    BLOCK = 0
+    REMOVED = 1
+    DAMAGED = 2
+
+
+class Part(NamedTuple):
+    """The next `length` messages of a `Want`. `data` is their decrypted block, if they are readable."""
+
+    kind: Kind
+    length: int
+    data: bytes = b""
+
+
+def flag(state: State, *, is_incomplete: bool = True) -> None:
+    """Set the store's flag. No later change can become durable before it."""
+    state.is_incomplete = is_incomplete
+    state.changes.is_cluster_changed = state.changes.is_copy_changed = True
+
+
+def is_ahead(own: Channel, catalog: State) -> bool:
+    """Return whether the channel is newer than the catalog, as it can be after an election."""
+    theirs = catalog.channels_by_id.get(own.channel_id)
+    return own.channel_id >= catalog.next_channel_id if theirs is None else own.last_seq > theirs.last_seq
+
+
+def make_room(state: State, own: Channel, catalog: State) -> None:
+    """Remove the channel's messages that the catalog lacks. All applied entries must have been written."""
+    theirs = catalog.channels_by_id.get(own.channel_id)
+    state.tail.drop_all(own.tail)
+    if theirs is None or theirs.name != own.name or own.first_seq > theirs.last_seq + 1:
+        delete(state, own)
+        return
+    if own.last_seq > theirs.last_seq:
+        state.changes.splices.append(Splice(own.channel_id, range(theirs.last_seq + 1, own.last_seq + 1)))
+        _shrink(state, own, own.first_seq, theirs.last_seq)
+    _remove_before(state, own, theirs.first_seq)
+
+
+def delete(state: State, own: Channel) -> None:
+    """Delete a channel. That must be written before `create` uses its ID again."""
+    channels.delete(state, DeleteChannel(own.channel_id))
+    state.changes.is_copy_changed = True
+
+
+def must_compare(own: Channel, theirs: Channel) -> bool:
+    """Return whether the newest message that both have must be read. If it is the last of both, its time suffices."""
+    return own.count > 0 and (own.last_seq, own.last_timestamp_ns) != (theirs.last_seq, theirs.last_timestamp_ns)
+
+
+def compare(state: State, own: Channel, own_newest: Part, their_copy: Part) -> bool:
+    """Remove the channel's messages unless the leader has the same newest one. Return whether the two differ.
+
+    Damage on either side is no evidence of another history, and this node may have the only readable copies.
+    """
+    if their_copy.kind is Kind.REMOVED:
+        _remove_before(state, own, own.last_seq + 1)
+    elif own_newest.kind is their_copy.kind is Kind.BLOCK and own_newest != their_copy:
+        delete(state, own)
+        return True
+    return False
+
+
+def create(state: State, theirs: Channel, catalog: State) -> None:
+    """Add an empty channel that begins where the leader's does."""
+    first_seq = theirs.first_seq
+    channels.add(state, Channel(theirs.channel_id, theirs.name, theirs.limits, first_seq, first_seq - 1))
+    state.cluster_id, state.ack_inbox_token = catalog.cluster_id, catalog.ack_inbox_token  # a backup needs them
+    state.changes.is_copy_changed = True
+
+
+def wants(own: Channel, theirs: Channel) -> list[Want]:
+    """Return the messages that are missing at either end of the channel."""
+    older = Want(own.channel_id, range(theirs.first_seq, own.first_seq), is_backward=True)
+    newer = Want(own.channel_id, range(own.last_seq + 1, theirs.last_seq + 1))
+    return [want for want in (older, newer) if want.seqs]
+
+
+def estimated_bytes(want: Want, catalog: State) -> int:
+    theirs = catalog.channels_by_id[want.channel_id]
+    return theirs.total_bytes * len(want.seqs) // theirs.count
+
+
+def add(state: State, want: Want, part: Part) -> None:
+    """Verify the next part of `want`, and extend the channel with it. Raises CorruptionError, and changes nothing."""
+    own, seqs, changes = state.channels_by_id[want.channel_id], want.nearest(part.length), state.changes
+    if part.kind is Kind.REMOVED:
+        _remove_before(state, own, seqs.stop)
+        return
+    if part.kind is Kind.DAMAGED:  # once the store is complete, the recount reports the gap to the healer
+        state.recounts[own.channel_id] = Recount(own.first_seq)
+        changes.recounts.add(own.channel_id)
+    else:
+        own.total_bytes += _verified_bytes(part.data, seqs, own.name)
+        newest = part.data[-block.lengths(part.data)[-1] :]
+        own.last_timestamp_ns = max(own.last_timestamp_ns, message.timestamp_ns(newest))
+    if want.is_backward:
+        assert seqs.stop == own.first_seq
+        own.first_seq = seqs.start
+        changes.splices.append(Splice(own.channel_id, seqs))  # removed messages may still be stored there
+        changes.trimmed.add(own.channel_id)  # this stops their deletion at the new first sequence
+    else:
+        assert seqs.start == own.last_seq + 1
+        own.last_seq = seqs[-1]
+    if part.data:
+        changes.splices.append(Splice(own.channel_id, seqs, part.data))
+    changes.channels.add(own.channel_id)
+    changes.block_bytes += len(part.data)
+    changes.is_copy_changed = True
+
+
+def _verified_bytes(data: bytes, seqs: range, name: str) -> int:
+    count, size = block.verify(data)
+    if count != len(seqs) or block.first_seq(data) not in (0, seqs.start):
+        found = f"{count} messages from {block.first_seq(data)}"
+        raise CorruptionError(f"a block of channel {name}", f"{len(seqs)} messages from {seqs.start}", found)
+    return size
+
+
+def _remove_before(state: State, own: Channel, first_seq: int) -> None:
+    if first_seq > own.first_seq:
+        _shrink(state, own, first_seq, max(own.last_seq, first_seq - 1))
+        state.changes.trimmed.add(own.channel_id)
+
+
+def _shrink(state: State, own: Channel, first_seq: int, last_seq: int) -> None:
+    own.total_bytes = own.total_bytes * (last_seq + 1 - first_seq) // max(own.count, 1)
+    own.first_seq, own.last_seq = first_seq, last_seq
+    state.changes.channels.add(own.channel_id)
+    state.changes.is_copy_changed = True

@@ -1,0 +1,107 @@
+"""Real stores and copiers on one event loop, with a stand-in for Raft that only passes their messages on."""
+
+import asyncio
+
+from raft.engine import Role
+from raft.membership import Member
+from raft.peers.frame import NodeInfo
+from server.cluster.copying.copier import MessageCopier
+from server.cluster.snapshots import Snapshots
+from store.encryption.ciphers import Cipher
+from store.encryption.operator_key import OperatorKey
+from store.files.directory import DataDirectory
+from store.lmdb.environment import StoreIdentity
+from store.lmdb.scrub import ACCOUNTING, ScrubPosition
+from store.store import Callbacks, open_store
+from tests.unit.store.builders import DEADLINE_S, log_entry
+
+
+class Site:
+    role = Role.LEADER
+    is_replacing_store = False
+
+    def __init__(self, directory, sites, *, key=b"", archiver=None):
+        self.member = Member(directory.name, "00")
+        self.directory, self._sites, self._key, self._archiver = directory, sites, key, archiver
+        self.term = self.sent_bytes = 0
+        self.passes = lambda _message: True
+        """Called with each outgoing message, which is lost unless the result is true."""
+        sites[self.member] = self
+        directory.mkdir(exist_ok=True)
+        self.open()
+
+    def open(self):
+        loop = asyncio.get_running_loop()
+        self.store = open_store(
+            DataDirectory(self.directory),
+            StoreIdentity("test-cluster", *self.member),
+            Callbacks(loop.call_soon_threadsafe, lambda _index: None, self.fail),
+            operator_key=OperatorKey(self._key, cipher=Cipher.AES) if self._key else None,
+            archiver=self._archiver,
+            tail_max_bytes=0,
+        )
+        self.snapshots = Snapshots(self.store, self.directory, loop)
+        self.copier = MessageCopier(self.store, self.directory, self.snapshots)
+        self.copier.start(self)
+
+    def close(self):
+        self.copier.close()
+        self.store.close()
+
+    def restart(self):
+        self.close()
+        self.open()
+
+    def apply(self, *operations):
+        self.store.apply([log_entry(self.store.last_applied()[0] + 1, operations)])
+        self.store.flush()
+
+    def damages(self):
+        """Return what a scrub finds. No transaction may be in progress."""
+        position, found = ScrubPosition(), []
+        while position.stage < ACCOUNTING:
+            position, damage, _ = self.store.scrub(position)
+            found += [damage.text] if damage else []
+        return found
+
+    def begin_copy(self, leader):
+        leader.store.flush()
+        self.term += 1
+        self.done = asyncio.get_running_loop().create_future()
+        assert self.copier.fetch(leader.member)
+
+    async def copy_from(self, leader, *, calls=-1):
+        """Copy until the store is complete, or until the link fails after that many calls."""
+
+        def count(request):
+            nonlocal calls
+            calls -= bool(request.body)
+            if calls == -1:
+                self.copier.stop_fetching()
+                self.done.set_result(None)
+            return calls != -1
+
+        self.passes = count
+        self.begin_copy(leader)
+        await asyncio.wait_for(self.done, DEADLINE_S)
+
+    # ---- what a copier needs from its Raft node
+
+    @property
+    def required_entry(self):
+        return self.store.last_applied()
+
+    def peer_infos(self):
+        return dict.fromkeys(self._sites, NodeInfo(copies_messages=True))
+
+    def send_now(self, member, message):
+        if self.passes(message):
+            self.sent_bytes += len(getattr(message, "data", b""))
+            asyncio.get_running_loop().call_soon(self._sites[member].copier.handle, self.member, message)
+
+    def install_snapshot(self, prepared):
+        self.store.install(prepared)
+        self.done.set_result(None)
+
+    def fail(self, error):
+        self.done.set_exception(error)

@@ -1,0 +1,238 @@
+"""A member copies messages from leaders whose stores are newer, older, damaged or of another history."""
+
+import asyncio
+from itertools import count
+from random import Random
+
+import pytest
+import pytest_asyncio
+
+from server.storage.backup.incomplete import prepare_for
+from store.archive.slices import SliceBounds
+from store.entries import block
+from store.entries.operations import CreateChannel, DeleteChannel, Expire
+from store.errors import CorruptionError, StoreError, WriteError
+from store.files.volume import Volume
+from store.lmdb.archiver import Archiver
+from store.lmdb.check import check_file
+from store.lmdb.completion import PreparedRecords
+from store.machine import copying
+from store.machine.copying import Kind, Part, Want
+from tests.support.store_digest import digest
+from tests.unit.server.cluster.copying.sites import Site
+from tests.unit.store.builders import DEADLINE_S, SETUP, UNLIMITED, append, fill, log_entry, messages
+from tests.unit.store.random_log import RandomLog
+
+pytestmark = pytest.mark.asyncio
+
+SIZE = 10_000
+
+
+@pytest_asyncio.fixture
+async def site(tmp_path, monkeypatch):
+    """Provide a function that opens a store with that many messages. A reply has one block, in several chunks."""
+    for name, value in {
+        "supplier.REPLY_BYTES": 1,
+        "supplier.CHUNK_BYTES": 30_000,
+        "calls.POLL_S": 0.02,
+        "copier.RETRY_S": 0.005,
+        "copier.RETRY_MAX_S": 0.02,
+    }.items():
+        monkeypatch.setattr(f"server.cluster.copying.{name}", value)
+    monkeypatch.setattr("store.persistence.writer.WRITE_PAUSE_S", 0)
+    sites = {}
+
+    def make(message_count=0, *, size=SIZE, **options):
+        made = Site(tmp_path / f"n{len(sites)}", sites, **options)
+        if message_count:
+            made.apply(*SETUP)
+            fill(made.store, message_count, per_block=5, size=size)
+        return made
+
+    yield make
+    for made in sites.values():
+        made.close()
+
+
+def assert_equal(member, leader):
+    assert digest(member.store) == digest(leader.store)
+    member.close()
+    assert not check_file(member.directory / "store/data.mdb").state.is_incomplete
+    member.open()
+    assert (member.store.last_applied(), digest(member.store)) == (leader.store.last_applied(), digest(leader.store))
+
+
+async def until(condition):
+    async with asyncio.timeout(DEADLINE_S):
+        while not condition():
+            await asyncio.sleep(0.002)
+
+
+def damage(node, seq):
+    node.close()
+    file = node.directory / "store/data.mdb"
+    file.write_bytes(file.read_bytes().replace(bytes([seq]) * SIZE, bytes(SIZE)))
+    node.open()
+
+
+@pytest.mark.parametrize(("own_key", "their_key"), [(b"", b""), (b"one", b"two"), (b"", b"two"), (b"one", b"")])
+async def test_member_fetches_only_missing_messages_also_across_a_restart(site, own_key, their_key):
+    """O980."""
+    leader, member = site(100, key=their_key), site(62, key=own_key)
+    await member.copy_from(leader, calls=5)
+    member.restart()
+    assert member.copier.is_incomplete
+    assert member.store.state.channels["foo"].last_seq == 75
+    with pytest.raises(StoreError, match="incomplete"):
+        member.store.copy(member.directory)
+    with pytest.raises(StoreError, match="incomplete"):
+        member.store.supply().catalog()
+    await member.copy_from(leader)
+    assert leader.sent_bytes // SIZE == 38 + 2  # each start compares one message
+    assert_equal(member, leader)
+    assert (bytes([99]) * SIZE in (member.directory / "store/data.mdb").read_bytes()) == (not own_key)
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_interrupted_copies_from_leaders_of_any_age_end_equal_to_the_last(site, seed):
+    """O980."""
+    random = Random(seed)
+    entries = RandomLog(random, message_max_bytes=3000).extend(120)
+    member, *leaders = (site() for _ in range(4))
+    for node in (member, *leaders):
+        for entry in entries[: random.randrange(30) if node is member else random.randrange(30, 120)]:
+            node.store.apply([entry])
+            if random.random() < 0.2:  # each node gets other block boundaries
+                node.store.flush()
+    member.install_snapshot = lambda _prepared: member.done.set_result(None)
+    for leader in leaders:
+        await member.copy_from(leader, calls=random.randrange(1, 12))
+        member.restart()
+        assert member.damages() == []
+    del member.install_snapshot
+    await member.copy_from(leaders[0])
+    assert_equal(member, leaders[0])
+
+
+async def test_older_leader_supplies_removed_messages_and_newer_ones_are_dropped(site):
+    newer, older, member = site(60), site(43), site(30)
+    newer.apply(Expire(1, 23))
+    await member.copy_from(newer, calls=8)
+    channel = member.store.state.channels["foo"]
+    assert (channel.first_seq, channel.last_seq) == (23, 60)
+    await member.copy_from(older)
+    assert older.sent_bytes // SIZE == 22 + 1
+    assert_equal(member, older)
+
+
+async def test_final_round_reads_one_commit_while_limits_remove_every_message(site):
+    leader, member = site(20), site(10)
+    digests = {}
+
+    def replace_messages(_reply):
+        fill(leader.store, 2)
+        leader.apply(Expire(1, leader.store.state.channels["foo"].last_seq - 1))
+        digests[leader.store.last_applied()] = digest(leader.store)
+        return True
+
+    leader.passes = replace_messages
+    await member.copy_from(leader)
+    assert digest(member.store) == digests[member.store.last_applied()]
+
+
+async def test_channel_of_another_history_is_copied_whole(site, caplog):
+    leader, member = site(30), site(10)
+    fill(member.store, 5, size=3)
+    await member.copy_from(leader)
+    assert 'channel "foo" differs' in caplog.text
+    assert_equal(member, leader)
+
+
+async def test_lost_replies_are_requested_again(site):
+    leader, member, numbers = site(30), site(), count(1)
+    leader.passes = lambda _reply: next(numbers) % 7
+    await member.copy_from(leader)
+    assert_equal(member, leader)
+
+
+async def test_removed_messages_are_archived_once(site, tmp_path):
+    """O980."""
+    slices = []
+    leader, member = site(80), site(25, archiver=Archiver(tmp_path, lambda _: SliceBounds(10, 0, 0), slices.append))
+    leader.apply(Expire(1, 41))
+    await member.copy_from(leader)
+    member.apply(Expire(1, 71))
+    member.close()
+    archived = b"".join(one.data_file.read_bytes() for one in slices)
+    assert [archived.count(bytes([seq]) * SIZE) for seq in range(1, 61)] == [1] * 25 + [0] * 15 + [1] * 20
+
+
+async def test_only_a_lagging_member_continues_without_the_leaders_damaged_messages(site):
+    """O961."""
+    leader, member = site(40), site(22)
+    damage(leader, 22)
+    member.begin_copy(leader)
+    await until(lambda: 'messages 23 to 25 of channel "foo" are damaged' in member.copier.progress().obstacle)
+    assert leader.store.unreadable == {1: 23}
+    member.snapshots.may_mend = lambda: True
+    await member.done
+    await until(lambda: member.store.unreadable == {1: 23})
+    member.restart()
+    assert member.damages() == ['messages 23 to 25 of channel "foo" are missing']
+
+
+async def test_damaged_store_is_kept_until_its_replacement_is_complete(site):
+    """O912."""
+    leader, member = site(40), site(30, key=b"own")
+    member.is_replacing_store = True
+    before = digest(member.store)
+    await member.copy_from(leader, calls=4)
+    assert (member.copier.is_incomplete, digest(member.store)) == (False, before)
+    await member.copy_from(leader)
+    assert member.store.replacements == 1
+    await until(lambda: not any(member.snapshots.files.incoming_path().parent.iterdir()))
+    assert_equal(member, leader)
+
+
+async def test_member_without_space_makes_room_and_waits(site, monkeypatch):
+    """O604."""
+    leader, member = site(10), site(10)
+    leader.apply(DeleteChannel(1), CreateChannel(2, "bar", UNLIMITED))
+    fill(leader.store, 150, size=SIZE, channel_id=2)
+    with monkeypatch.context() as full:
+        full.setattr("server.cluster.copying.target.read_volume", lambda _path: Volume(2**28, 2**22))
+        member.begin_copy(leader)
+        await until(lambda: member.copier.progress().obstacle)
+        assert member.copier.progress().describe().endswith("no room for them: at least 2 MiB more are needed")
+        assert list(member.store.state.channels) == ["bar"]
+    await member.done
+    assert_equal(member, leader)
+
+
+async def test_records_are_not_installed_without_their_messages(site):
+    leader, member = site(20), site(10)
+    await member.copy_from(leader, calls=3)
+    member.store.flush()
+    with pytest.raises(WriteError, match="its messages differ"):
+        member.store.install(PreparedRecords.of(leader.store.supply().records()))
+    member.restart()
+    assert member.copier.is_incomplete
+
+
+@pytest.mark.parametrize(
+    "data", [block.encode(messages(12, 2)), block.encode(messages(11, 3)), block.encode(messages(11, 2))[:-1] + b"!"]
+)
+async def test_misplaced_or_damaged_block_is_refused(site, data):
+    state = site(10).store.state
+    with pytest.raises(CorruptionError):
+        copying.add(state, Want(1, range(11, 20)), Part(Kind.BLOCK, 2, data))
+    assert (state.channels["foo"].last_seq, state.changes.splices) == (10, [])
+
+
+async def test_salvage_keeps_the_journals_messages_after_a_partly_copied_block(site):
+    """O982."""
+    store = site(12, size=7).store
+    operation, data = append(1, 11, messages(11, 5))
+    assert prepare_for(store, log_entry(9, [operation], [data]))
+    assert store.read_messages(store.state.channels["foo"], 1, 99, 10**6) == (1, messages(1, 15))
+    assert not prepare_for(store, log_entry(10, [CreateChannel(1, "never committed", UNLIMITED)]))
