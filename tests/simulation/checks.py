@@ -7,6 +7,8 @@
   revoked. The commit index never decreases.
 - O656: no node diverges, because these faults never fork the history.
 - R20: the log in memory and the data in flight are bounded.
+
+`copying.py` has the invariants of a node whose store is incomplete.
 """
 
 from collections.abc import Callable
@@ -34,6 +36,7 @@ from store.machine.owners import mark_restored
 from store.machine.tail import Block
 from tests.support.store_digest import digest, digest_state
 
+from .copying import CopyChecks
 from .disk import first_known_index
 from .host import Process
 from .stores import DirectReads, offline_store
@@ -78,6 +81,7 @@ class Checks:
         self.restored_index: int | None = None
         """The index after which the state was marked as restored, which no log entry records."""
         self._group = group
+        self.copies = CopyChecks(group)
         self.log: list[Canonical] = []
         """The applied entries, from index 1."""
         self._leaders: dict[tuple[bytes, int], Member] = {}
@@ -162,6 +166,7 @@ class Checks:
 
     def after_call(self, process: Process) -> None:
         """Check the state that a callback can change: role, term, serving nodes and commit index."""
+        self.copies.after_call(process)
         node = process.node
         seen, before = (node.role, node.term, node.is_serving), self._seen.get(process, ())
         if not before:
@@ -279,7 +284,8 @@ class Checks:
         host, index = process.host, process.store.last_applied()[0]
         if index != host.stored_index:
             raise ViolationError("R1", f"the file of {host.node_id} ends at entry {index}, not {host.stored_index}")
-        self._check_store(process, index)
+        if not process.store.state.is_incomplete:
+            self._check_store(process, index)
         salvage = Salvage(host.incarnation, *process.store.last_applied())
         entries = unapplied_entries(host.journal.log, process.store, salvage)
         self._salvaged[process] = (salvage, entries, set(process.log))

@@ -148,6 +148,26 @@ class Faults:
             end = self._random.choice((faults.crash_leader, faults.crash_leader, faults.give_way))
             self._later(0.0, self._random.choice((0.00002, 0.001, 0.02, 0.3)), end)
 
+    def crash_in_copy(self) -> None:
+        """Kill a follower for long enough that it may have to copy messages. `copied` then interrupts that copy."""
+        followers = [one for one in self._group.running() if not one.is_leading]
+        if followers and len(self._group.running()) == len(self._group.hosts):
+            process = self._random.choice(followers)
+            self._kill(process)
+            self._restart_later(process.host, 0.5, 2.0)
+
+    def copied(self, process: Process) -> None:
+        """Possibly crash a node that has just written copied messages, or replace its leader."""
+
+        def crash() -> None:
+            if not process.loop.is_dead:
+                self._kill(process)
+                self._restart_later(process.host, 0.01, 0.5)
+
+        if "crash_in_copy" in self._names and self._random.random() < 0.2:
+            end = self._random.choice((crash, crash, self.crash_leader, self.give_way))
+            self._later(0.0, self._random.choice((0.00002, 0.02, 0.2)), end)
+
     def stop(self) -> None:
         """Shut one process down gracefully. A leader transfers leadership first."""
         process = self._any()

@@ -17,7 +17,7 @@ from .disk import DiskSpeed, JournalImage
 from .faults import Faults
 from .host import Host, Process
 from .profile import CLUSTER_ID, LISTS
-from .stores import offline_store
+from .stores import Ranges, offline_store
 
 if TYPE_CHECKING:
     from store.machine.state import Result
@@ -33,6 +33,7 @@ class DiskCopy(NamedTuple):
     is_diverged: bool
     store: Path
     stored_index: int
+    copied: Ranges | None
 
 
 class Group:
@@ -124,18 +125,18 @@ class Group:
         store = offline_store(host.directory / "store", host.identity)
         store.apply(one.entry for one in self.checks.log[:index])
         store.close()
-        host.stored_index = index
+        host.stored_index, host.copied = index, None
 
     def copy_disk(self, host: Host) -> DiskCopy:
         """Return what a power failure would leave on a host's disk."""
         store = shutil.copytree(host.directory / "store", self.world.new_directory())
         log = replace(host.journal.log, entries=list(host.journal.log.entries))
-        return DiskCopy(log, host.is_diverged, store, host.stored_index)
+        return DiskCopy(log, host.is_diverged, store, host.stored_index, host.copied)
 
     def revert(self, host: Host, copy: DiskCopy, of_store: DiskCopy | None = None) -> None:
         """Revert the disk of a stopped host to `copy`. With `of_store`, the store comes from that copy instead."""
         host.journal.log, host.is_diverged = replace(copy.journal, entries=list(copy.journal.entries)), copy.is_diverged
-        _, _, store, host.stored_index = of_store or copy
+        _, _, store, host.stored_index, host.copied = of_store or copy
         shutil.rmtree(host.directory / "store")
         shutil.copytree(store, host.directory / "store")
 
@@ -158,6 +159,7 @@ class Group:
             and all(
                 one.host.is_wanted
                 and not one.is_stopping
+                and not one.store.state.is_incomplete
                 and one.node.configuration is not None
                 and set(one.node.configuration.members) == members
                 and one.node.last_applied >= leader.node.last_applied - 10
@@ -177,6 +179,7 @@ class Group:
         return "; ".join(
             f"{process.host.node_id} {one.role.name} term={one.term} members={','.join(one.members)}"
             f" applied={one.last_applied} commit={one.commit_index} last={one.last_index} leader={one.leader_id}"
+            f"{' incomplete' * process.store.state.is_incomplete}"
             for process in self.running()
             for one in [process.node.statistics()]
         )

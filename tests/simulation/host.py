@@ -9,18 +9,21 @@ import functools
 import logging
 import shutil
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import AsyncMock, patch
 
 from raft.engine import consensus
 from raft.membership import Member
 from raft.node import RaftNode
+from raft.peers.peers import Network
+from server.cluster.copying.copier import MessageCopier
 from server.config.model import Options
 from server.errors import JoinError, NatsUnavailableError
 from server.monitoring.node_status import ready
@@ -43,9 +46,9 @@ from . import reads
 from .clock import ProcessLoop
 from .disk import DiskSpeed, JournalImage, SimulatedWriter
 from .network import Dialled, Socket
-from .profile import CLUSTER_ID
+from .profile import CLUSTER_ID, Profile
 from .reads import ReadSpeed
-from .stores import SnapshotThread, StoreWriter, WatchedStore
+from .stores import CopyThread, Ranges, SecondStore, SnapshotThread, StoreWriter, WatchedStore
 from .violation import ViolationError
 
 if TYPE_CHECKING:
@@ -75,6 +78,10 @@ class Host:
     journal: JournalImage = field(default_factory=JournalImage)
     stored_index: int = 0
     """The last entry in the store's file."""
+    copied: Ranges | None = None
+    """The messages in that file, if it is flagged as incomplete."""
+    is_store_stuck: bool = False
+    """Whether a scenario keeps the store's transactions from finishing, so that its file falls behind."""
     has_joined: bool = False
     is_diverged: bool = False
     process: "Process | None" = None
@@ -231,6 +238,7 @@ class Process(Server):
             is_diverged=host.is_diverged,
         )
         data.host, self._source.data = host, data
+        self.group.checks.copies.opened(self)
         self.group.checks.loaded(self)
         if host.stored_index == self.group.checks.restored_index:
             mark_restored(self.store.state)
@@ -321,6 +329,32 @@ class _Log(logging.Handler):
                     self._world.time.fail(error)
 
 
+def _inline_thread(target: Callable[..., None], args: tuple[object, ...] = (), **_options: object) -> SimpleNamespace:
+    return SimpleNamespace(start=lambda: target(*args))
+
+
+_NO_THREADS: Final = SimpleNamespace(Thread=_inline_thread, Lock=threading.Lock)
+
+
+def _copy_replacements(profile: Profile) -> dict[str, object]:
+    """Return the patches that decide which nodes copy messages, and in which steps."""
+
+    def copies() -> bool:
+        return int(asyncio.get_running_loop().owner.host.node_id[-1]) not in profile.snapshot_nodes
+
+    def copier(*arguments: Any, **options: Any) -> MessageCopier | None:
+        return MessageCopier(*arguments, **options) if copies() else None
+
+    return {
+        "server.cluster.node.MessageCopier": copier,
+        "server.cluster.node.Network": lambda **fields: Network(**fields | {"copies_messages": copies()}),
+        "server.cluster.copying.copier.ThreadPoolExecutor": CopyThread,
+        "server.cluster.copying.target.Store": SecondStore,
+        "server.cluster.copying.target.threading": _NO_THREADS,
+        **{f"server.cluster.copying.{name}": value for name, value in profile.copy_limits.items()},
+    }
+
+
 @contextmanager
 def simulated(world: "Simulation") -> Iterator[None]:
     """Replace everything through which the server would reach the real machine, other than the store's files."""
@@ -337,10 +371,13 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
         "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
         "server.node.app.memory": SimpleNamespace(pause_gc=lambda: None, resume_gc=lambda: None),
-        "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),
+        "raft.snapshot.files.threading": _NO_THREADS,
+        "store.lmdb.backend.threading": _NO_THREADS,
+        "store.encryption.operator_key.SCRYPT_COST": 2,
         "store.store.Writer": StoreWriter,
         "shutil.disk_usage": lambda _path: (2**40, 2**39, 2**39),
         "random._urandom": Random(random.random()).randbytes,
+        **_copy_replacements(world.profile),
         **reads.replacements(world),
     }
     if not world.profile.rot:  # without damage, these would only cost time

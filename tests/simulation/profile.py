@@ -46,6 +46,19 @@ HARMLESS_S: Final = 0.3
 WEATHERS: Final = ("rough", "harmless", "calm", "planned")
 """The kinds of run: with any faults, with only the `HARMLESS` ones, without faults, and with planned leader changes."""
 
+COPY_LIMITS: Final = {
+    "supplier.REPLY_BYTES": (1, 3000, 50_000),
+    "supplier.CHUNK_BYTES": (500, 2000),
+    "rounds.REPLY_BYTES": (1, 3000),
+    "rounds.ROUND_S": (0.05, 0.3),
+    "rounds.PLANNING_SHARE": (1.0,),
+    "rounds.SMALL_BYTES": (0, 2000),
+    "rounds.WANTS_MAX": (1, 2),
+    "rounds.CHANNELS_PER_ITERATION": (1,),
+    "target.UNWRITTEN_MAX_BYTES": (2000, 20_000),
+}
+"""Values for the constants in `server.cluster.copying` with which a few messages need many calls and rounds."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
@@ -83,6 +96,10 @@ class Profile:
     """Whether a transaction deletes so few dead blocks that crashes, snapshots and compactions meet the others."""
     has_tiny_load_cache: bool = False
     """Whether each result of a load evicts the previous one."""
+    snapshot_nodes: tuple[int, ...] = ()
+    """The numbers of the nodes that send and fetch only whole snapshots, like release 0.9.0. The first node is 1."""
+    copy_limits: dict[str, float] = field(default_factory=dict)
+    """The constants in `server.cluster.copying` that are replaced."""
     clock_cost_s: float = 0.0
     """The maximum time that reading the clock takes. If it is not zero, long tasks use up their time slices."""
     speeds: tuple[str, ...] = ()
@@ -232,6 +249,17 @@ def with_reads(profile: Profile, seed: int) -> Profile:
     )
 
 
+def with_copies(profile: Profile, seed: int) -> Profile:
+    """Draw how a node catches up once the leader has trimmed the entries that it needs."""
+    random = Random(f"copies {seed}")
+    share = random.choice((0.0, 0.5, 0.9))
+    limits = {name: random.choice(values) for name, values in COPY_LIMITS.items() if random.random() < share}
+    for name in limits.keys() & {"supplier.CHUNK_BYTES", "target.UNWRITTEN_MAX_BYTES"}:
+        limits[name] *= max(1, profile.padding_max_bytes // 1000)  # a copy must still meet the deadlines of R19
+    snapshot_nodes = random.choices(((), (1,), (2, 3), (1, 2, 3, 4, 5)), (7, 1, 1, 1))[0]
+    return replace(profile, snapshot_nodes=snapshot_nodes, copy_limits=limits)
+
+
 def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Profile:
     """Return the profile of a seed. `node_counts` and `weather` are drawn too, unless they are given."""
     random = Random(f"profile {seed}")
@@ -282,18 +310,19 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         if random.random() < 0.15:  # the global settings that let `jobs` move suit no other channel
             profile = replace(profile, channels=("jobs",), has_global_dead_letters=True)
     profile = _with_work_queues(profile, Random(f"work queues {seed}"))
-    profile = with_reads(profile, seed)
+    profile = with_copies(with_reads(profile, seed), seed)
     if weather == "calm":
         return profile
     if weather == "planned":
         return replace(profile, faults=("planned_change",), fault_interval_s=0.5)
     if weather == "harmless":
         return replace(profile, faults=HARMLESS, fault_interval_s=0.3)
+    further = ("reverted_disk",) * (seed % 2) + ("crash_in_copy",) * 2 * (seed % 3 > 0)
     is_harsh = random.random() < 0.35
     return replace(
         profile,
         is_grown=random.random() < 0.2,
-        faults=tuple(one for one in FAULTS if random.random() < 0.45) + ("reverted_disk",) * (seed % 2),
+        faults=tuple(one for one in FAULTS if random.random() < 0.45) + further,
         fault_interval_s=choice((0.3, 0.6, 1.0, 2.0)) * len(node_counts),
         network=NetworkFaults(
             spike=choice((0.0, 0.02, 0.1)),
@@ -308,3 +337,10 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         snapshot_failure=choice((0.0, 0.0, 0.2)),
         lag_max_s=choice((0.1, 0.5, 3.0, 3.0)),
     )
+
+
+def with_many_copies(profile: Profile, seed: int) -> Profile:
+    """Keep the log so short, and kill followers so often, that most of a rough seed's faults meet a copy."""
+    faults = profile.faults + ("crash_in_copy",) * max(1, len(profile.faults) // 2)
+    interval_s = min(profile.fault_interval_s, 0.6 * len(profile.node_counts))
+    return replace(profile, trailing_entries=seed % 4, faults=faults, fault_interval_s=interval_s)

@@ -16,6 +16,7 @@ DETECTION_S: Final = LAG_MAX_TIMEOUTS * Timing().election_max_s + 0.5
 """The time after which readiness must reflect a fault, in seconds."""
 
 NO_SNAPSHOT: Final = "which answers: it could not be made: simulated failure"
+NO_COPY: Final = "the leader answers: simulated failure"
 
 
 def commit(world: Scenario, text: str) -> None:
@@ -85,7 +86,7 @@ def outrun(world: Scenario, *, is_wiped: bool) -> str:
     return found["not_ready", "n3"]
 
 
-@scenario(trailing_entries=0)
+@scenario(trailing_entries=0, snapshot_nodes=(1,))
 def follower_without_a_snapshot(world: Scenario) -> None:
     """A follower that needs a snapshot is not ready while the leader cannot make one, and the status says why."""
     text = outrun(world, is_wiped=False)
@@ -93,10 +94,17 @@ def follower_without_a_snapshot(world: Scenario) -> None:
 
 
 @scenario(trailing_entries=0)
+def follower_without_a_copy(world: Scenario) -> None:
+    """A follower that lacks messages is not ready while the leader cannot supply them, and the status says why."""
+    text = outrun(world, is_wiped=False)
+    assert (text.startswith(NOT_IN_SYNC), text.endswith(NO_COPY)) == (True, True), text
+
+
+@scenario(trailing_entries=0)
 def replacement_without_a_snapshot(world: Scenario) -> None:
-    """A wiped node is not ready while the leader cannot make its snapshot, and the status says why."""
+    """A wiped node is not ready while the leader cannot supply its messages, and the status says why."""
     text = outrun(world, is_wiped=True)
-    assert (text.startswith(NOT_A_MEMBER), text.endswith(NO_SNAPSHOT)) == (True, True), text
+    assert (text.startswith(NOT_A_MEMBER), text.endswith(NO_COPY)) == (True, True), text
 
 
 @scenario(trailing_entries=0)
@@ -121,7 +129,7 @@ def peers_of_a_single_member(world: Scenario) -> None:
     world.wait(3.0)
     commit(world, "an empty node is needed for the quorum")
     assert first.process.node.configuration.node_ids == ("n1",)
-    assert problems(world)["not_ready", "n2"].endswith(NO_SNAPSHOT)
+    assert problems(world)["not_ready", "n2"].endswith(NO_COPY)
     assert roll(world) == []
     recover(world)
     assert roll(world) == ["n1", "n2", "n3"]

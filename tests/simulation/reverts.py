@@ -30,7 +30,7 @@ from .violation import ViolationError
 
 FAULTS: Final = (
     *("crash", "crash_all", "crash_at_moment", "crash_leader", "stop", "give_way", "pause", "slow_disk", "reconnect"),
-    *("lose_messages", "cut", "one_way_cut", "isolate", "bridge", "slow_link"),
+    *("lose_messages", "cut", "one_way_cut", "isolate", "bridge", "slow_link", "crash_in_copy"),
 )
 
 Entry: TypeAlias = tuple[int, int, bytes]
@@ -60,6 +60,7 @@ class ForkChecks(Checks):
 
     def after_call(self, process: Process) -> None:
         """Check that a diverged node does not stand for election."""
+        self.copies.after_call(process)
         if process.host.is_diverged and process.node.role is not Role.FOLLOWER:
             raise ViolationError("diverged", f"{process.host.node_id} is {process.node.role.name}")
 

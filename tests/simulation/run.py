@@ -23,7 +23,7 @@ from . import (  # noqa: F401  they register defects
 from .bridge import defects  # noqa: F401  it registers its defects
 from .bridge import seeds as bridge
 from .defects import DEFECTS, planted
-from .profile import WEATHERS, draw
+from .profile import WEATHERS, draw, with_many_copies
 from .rot import scenarios  # noqa: F401  it registers its defects
 from .rot import world as rot
 from .simulation import Simulation, run_seed
@@ -39,12 +39,13 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--bridge", action="store_true", help="run the seeds of the JetStream bridge")
     parser.add_argument("--reverts", action="store_true", help="run the seeds in which any disks revert")
     parser.add_argument("--rot", action="store_true", help="run the seeds in which bits flip in the stores")
+    parser.add_argument("--copies", action="store_true", help="make nodes copy messages from the leader more often")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     options = parser.parse_args(arguments)
     seeds = range(*map(int, options.seeds.split(":")))
     node_counts = tuple(int(one) for one in options.nodes.split(",") if one)
     chosen = "".join(f" --{name} {value}" for name in ("nodes", "weather", "defect") if (value := vars(options)[name]))
-    chosen += " --bridge" * options.bridge + " --reverts" * options.reverts + " --rot" * options.rot
+    chosen += "".join(f" --{name}" for name in ("bridge", "reverts", "rot", "copies") if vars(options)[name])
     command = f"TEST_MEMORY_LIMIT={pinned_budget.LIMIT} {parser.prog}" if pinned_budget.LIMIT else parser.prog
     kind, profile_of = (bridge.Seed, bridge.draw) if options.bridge else (Simulation, draw)
     if options.reverts:
@@ -55,6 +56,8 @@ def main(arguments: Sequence[str]) -> int:
     counts, failed, begin = Counter[str](), 0, time.process_time()
     for seed in seeds:
         profile = profile_of(seed, node_counts, options.weather)
+        if options.copies:
+            profile = with_many_copies(profile_of(seed, node_counts, "rough"), seed)
         with planted(options.defect):
             simulation, violation = run_seed(seed, profile, is_traced=options.trace, kind=kind)
         counts += simulation.counts

@@ -294,7 +294,7 @@ def configuration_cut_off(world: Scenario) -> None:
         raise ViolationError("R19", f"{me} still takes the configuration that was cut off for the one that counts")
 
 
-@scenario()
+@scenario(snapshot_nodes=(1, 2, 3))
 def snapshot_up_to_the_log(world: Scenario) -> None:
     """A node has lost its store, and its snapshot ends at the first entry of its log.
 
@@ -316,14 +316,14 @@ def snapshot_up_to_the_log(world: Scenario) -> None:
     log = short.journal.log
     del log.entries[middle + 2 - log.start_index :]
     log.next_index = middle + 2
-    world.pace.write_s = 1000.0  # copies are made of what is durable
+    full.is_store_stuck = True  # copies are made of what is durable
     world.start(full)
     world.start(trimmed)
     world.until(lambda: world.counts["snapshots"] == 1, "no snapshot was fetched")
     world.process(full.node_id).kill()
     world.start(short)
     world.until(lambda: world.leader() is not None, "nobody else leads")
-    world.pace.write_s = 0.02
+    full.is_store_stuck = False
     for host in world.hosts.values():
         if host.process is not None:
             host.process.kill()

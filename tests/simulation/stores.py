@@ -6,17 +6,18 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raft.state_machine import CommittedEntry
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
-from store.errors import StoreError
+from store.errors import CorruptionError, StoreError
 from store.lmdb.backend import LmdbBackend
+from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.reader import LmdbReader
-from store.machine.state import Channel, Result
+from store.machine.state import Channel, Result, State
 from store.persistence.backend import Transaction
 from store.persistence.loader import SlowReader
 from store.persistence.measurer import SizeReader
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
 
 COMPACTION_STEP_BYTES: Final = 16 * 1024
 """A step so small that a compaction spans several transactions, and crashes interrupt it."""
+
+Ranges: TypeAlias = dict[int, tuple[int, int]]
+"""The first and last sequence of each channel, by its ID."""
 
 
 @dataclass(slots=True)
@@ -58,6 +62,13 @@ def offline_store(directory: Path, identity: StoreIdentity) -> Store:
         tail_max_bytes=TAIL_MAX_BYTES,
         pending_max_bytes=PENDING_MAX_BYTES,
     )
+
+
+def copied_ranges(state: State) -> Ranges | None:
+    """Return None unless the store is flagged as incomplete."""
+    if not state.is_incomplete:
+        return None
+    return {number: (one.first_seq, one.last_seq) for number, one in state.channels_by_id.items()}
 
 
 class DirectReads(Reads):
@@ -121,6 +132,7 @@ class WatchedStore(Store):
 
         def watched() -> Iterator[CommittedEntry]:
             for entry in entries:
+                self.process.group.checks.copies.applied(self.process, entry.index)
                 yield entry
                 self.process.group.checks.applied(self.process, entry)
 
@@ -133,13 +145,16 @@ class WatchedStore(Store):
         return results
 
     def copy(self, directory: Path) -> tuple[int, int]:
+        self.process.world.counts["whole snapshots"] += 1
         self.copied_index, term = super().copy(directory)
         return self.copied_index, term
 
     def install(self, prepared: object) -> None:
         super().install(prepared)
         self.process.host.stored_index = self.durable_index()
+        self.process.host.copied = None
         self.process.world.counts["snapshots"] += 1
+        self.process.world.counts["copies"] += isinstance(prepared, PreparedRecords)
         self.process.group.checks.loaded(self.process)
         self.process.moment("installed")
 
@@ -156,6 +171,15 @@ class WatchedStore(Store):
         self.process.loop.call_later(interval_s, self.keep_compacting, interval_s)
 
 
+class SecondStore(Store):
+    """The store into which a process copies while its own is damaged."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self.process: Process = asyncio.get_running_loop().owner
+        self.process.world.counts["second stores"] += 1
+        super().__init__(*arguments, **options)
+
+
 class StoreWriter:
     """Replaces the store's writer thread. A transaction is committed after a random time, or lost in a crash."""
 
@@ -163,7 +187,10 @@ class StoreWriter:
 
     def __init__(self, _place: str, wake: Callable[[], None], **_options: object) -> None:
         self._wake = wake
-        self._process: Process | None = getattr(wake.__self__, "process", None)
+        self._store: Store = wake.__self__
+        self._process: Process | None = getattr(self._store, "process", None)
+        self._copied: Ranges | None = None
+        """The messages that a flagged store has after the transaction."""
         self._transaction: Transaction | None = None
         self._committed: list[Transaction] = []
 
@@ -172,7 +199,7 @@ class StoreWriter:
         return self._transaction is None and not self._committed
 
     def submit(self, transaction: Transaction) -> None:
-        self._transaction = transaction
+        self._transaction, self._copied = transaction, copied_ranges(self._store.state)
         if self._process is not None:
             world = self._process.world
             world.time.later(world.pace.write_s * world.random.uniform(0.2, 3.0), self._written, transaction)
@@ -182,7 +209,13 @@ class StoreWriter:
 
     def _written(self, transaction: Transaction) -> None:
         if transaction is self._transaction and not self._process.loop.is_dead:
+            if self._process.host.is_store_stuck:
+                self._process.world.time.later(self._process.world.pace.write_s, self._written, transaction)
+                return
             self.wait()
+            if self._copied is not None:
+                self._process.group.checks.copies.written(self._process, self._store, self._copied)
+                self._process.group.faults.copied(self._process)
             self._process.moment("persisted")
 
     def take_events(self) -> list[Transaction]:
@@ -196,8 +229,8 @@ class StoreWriter:
         if transaction is not None:
             transaction.commit()
             self._committed.append(transaction)
-            if self._process is not None:
-                self._process.host.stored_index = transaction.index
+            if isinstance(self._store, WatchedStore):
+                self._process.host.stored_index, self._process.host.copied = transaction.index, self._copied
             self._wake()
         return True
 
@@ -234,3 +267,31 @@ class SnapshotThread:
 
     def shutdown(self) -> None:
         """Do nothing: work that has not begun is dropped."""
+
+
+class CopyThread(SnapshotThread):
+    """Replaces the thread that reads for a copy on either side. It has many short jobs, and runs them in order."""
+
+    _busy_until = 0.0
+
+    def submit(self, work: Callable[[], Any]) -> "Future[Any]":
+        future: Future[Any] = Future()
+        world = self._process.world
+        self._busy_until = max(self._busy_until, world.time.now) + world.random.uniform(0.001, 0.02)
+        self._process.loop.call_later(self._busy_until - world.time.now, self._run, work, future)
+        return future
+
+    def _run(self, work: Callable[[], Any], future: "Future[Any]") -> None:
+        world = self._process.world
+        if self._process.is_stopping or not future.set_running_or_notify_cancel():
+            return
+        if world.random.random() < world.pace.snapshot_failure**2:  # a round needs many jobs to succeed
+            world.pace.failed_at = world.time.now
+            future.set_exception(OSError("simulated failure"))
+            return
+        try:
+            future.set_result(work())
+        except StoreError as error:  # a compaction may have closed the file
+            if isinstance(error, CorruptionError) and not world.profile.rot:
+                raise
+            future.set_exception(error)

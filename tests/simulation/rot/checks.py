@@ -49,7 +49,7 @@ class RotChecks(Checks):
         self.reference = offline_store(group.world.new_directory(), group.hosts["n1"].identity)
         self.messages: dict[int, list[bytes]] = {}
         """Every message that was ever appended, by channel ID."""
-        self.rotted: set[int] = set()
+        self.rotted = self.copies.rotted
         """The IDs of the channels that were damaged on any node. A snapshot can pass a recount on to other nodes."""
         self._raised: set[int] = set()
         """The IDs of the channels whose `max_bytes` rose during a recount, so that a node may keep more for good."""

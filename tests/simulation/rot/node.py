@@ -43,7 +43,7 @@ class RotProcess(Process):
             self.world.counts["rebuilds"] += 1
             host.journal = JournalImage()
             host.has_joined = False
-            host.stored_index = 0
+            host.stored_index, host.copied = 0, None
             self.group.new_identity(host)
         try:
             has_crashed = check_earlier_run(host.directory, is_clustered=options.cluster is not None)
@@ -113,5 +113,4 @@ def replacements() -> dict[str, object]:
         "server.storage.scrubbing.START_DELAY_S": 1.0,
         "server.storage.scrubbing.ThreadPoolExecutor": lambda *_, **__: executor,
         "server.storage.scrubbing.time": SimpleNamespace(perf_counter=count(0.0, THREAD_S).__next__),
-        "store.encryption.operator_key.SCRYPT_COST": 2,
     }

@@ -26,7 +26,7 @@ from .node import RotGroup, replacements
 
 FAULTS: Final = (
     *("crash", "crash_all", "crash_at_moment", "crash_leader", "stop", "give_way", "pause", "slow_disk", "reconnect"),
-    *("lose_messages", "cut", "one_way_cut", "isolate", "bridge"),
+    *("lose_messages", "cut", "one_way_cut", "isolate", "bridge", "crash_in_copy"),
 )
 EVENTS: Final = ("rot_everywhere", "rot_record", "abort", "take_down", "change_limits", "replay")
 CHANNELS: Final = ("limited", "a")
@@ -276,4 +276,4 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), _weather: str = "") -> pr
         stay_s=drawn.stay_s,
         command_interval_s=random.choice((1.0, 5.0)),
     )
-    return profile.with_reads(rotting, seed)
+    return profile.with_copies(profile.with_reads(rotting, seed), seed)
