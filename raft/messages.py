@@ -178,14 +178,15 @@ class SnapshotGone:
 
 @dataclass(frozen=True, slots=True)
 class CopyRequest:
-    """Call `number` of a member that copies messages. Without `body`, it requests the reply from `offset`.
+    """Lets the leader send up to `wanted` replies, in total, to call `number`. The call's first request has its `body`.
 
-    The member knows that entry (`index`, `term`) is committed, and cannot use an older store. With `holds_log`, it will
-    need the entries that follow the leader's store.
+    The member has checked the history of `leadership`. It knows that entry (`index`, `term`) is committed, and cannot
+    use an older store. With `holds_log`, it will need the entries that follow the leader's store.
     """
 
     number: int
-    offset: int = 0
+    wanted: int
+    leadership: int
     body: bytes = b""
     index: int = 0
     term: int = 0
@@ -194,11 +195,10 @@ class CopyRequest:
 
 @dataclass(frozen=True, slots=True)
 class CopyReply:
-    """The bytes from `offset` of the reply to call `number`. `size` is the reply's total, or 0 for an unknown call."""
+    """A reply to call `number`, after `position` earlier ones. Without `data`, it only reports that count."""
 
     number: int
-    offset: int = 0
-    size: int = 0
+    position: int
     data: bytes = field(default=b"", repr=False)
 
 

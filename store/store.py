@@ -38,9 +38,9 @@ from store.entries.operations import Operation
 from store.errors import InvariantError, NotLoadedError, StoreError
 from store.files.directory import DataDirectory, private_directory
 from store.files.fence import NO_FENCE, Fence
-from store.lmdb.backend import LmdbBackend
+from store.lmdb.backend import BAD_PAGE_ERRORS, LmdbBackend
 from store.lmdb.compaction import STEP_BYTES
-from store.lmdb.completion import open_beside
+from store.lmdb.completion import PreparedRecords, open_beside
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.file_reader import FileReader
 from store.lmdb.scrub import ScrubPosition, Step
@@ -100,7 +100,7 @@ class Store(Reads, Sizes):
         self.on_damage: Callable[[], None] = lambda: None
         """Called when a read or a removal meets damaged messages. It must not use the store."""
         self.on_written: Callable[[], None] = lambda: None
-        """Called after each transaction of an incomplete store."""
+        """Called after each transaction of an incomplete store, and when it `needs_replacement`."""
         self.replacements = 0
         """How often a snapshot has replaced the backend, and thereby any damage in it."""
         self._tail_max_bytes = tail_max_bytes
@@ -334,6 +334,12 @@ class Store(Reads, Sizes):
         assert isinstance(self._backend, LmdbBackend)
         return self._backend.supply()
 
+    @property
+    def needs_replacement(self) -> bool:
+        """Whether a damaged page has stopped the writes of this incomplete store. The node can still vote."""
+        failure = self._writer.failure
+        return self.state.is_incomplete and failure is not None and isinstance(failure.reason, BAD_PAGE_ERRORS)
+
     def open_beside(self, directory: Path) -> Environment:
         """Open or create the file in `directory` that is to replace this damaged file store. Blocks."""
         assert isinstance(self._backend, LmdbBackend)
@@ -365,7 +371,8 @@ class Store(Reads, Sizes):
             InvariantError: the snapshot is older than the current state. The store is unchanged.
             WriteError: the node must stop. The backend holds either the old state or the snapshot.
         """
-        self._check_usable()
+        if not self.needs_replacement:
+            self._check_usable()
         assert isinstance(prepared, Prepared)
         if prepared.index < self._index:
             raise InvariantError(
@@ -373,7 +380,12 @@ class Store(Reads, Sizes):
             )
         self._writer.stop()
         try:
-            backend = self._backend.install(prepared)
+            if isinstance(prepared, PreparedRecords):  # it builds on the written data
+                self._take_events()
+                self._check_usable()
+                assert self.is_written
+                prepared.match(self.state)
+            backend, self._broken = self._backend.install(prepared), None
         except BaseException as error:
             self._broken = error
             raise
@@ -484,13 +496,13 @@ class Store(Reads, Sizes):
         if self._reported_index < self._durable_index:
             self._reported_index = self._durable_index
             self._callbacks.on_durable(self._durable_index)
-        if self._writer.failure is not None and not self._is_failure_reported:
+        if self.state.is_incomplete:
+            self.on_written()
+        if self._writer.failure is not None and not (self._is_failure_reported or self.needs_replacement):
             self._is_failure_reported = True
             self._callbacks.on_fatal(self._writer.failure)
         if self._broken is None:
-            if self.state.is_incomplete:
-                self.on_written()
-            elif self.state.recounts:
+            if self.state.recounts and not self.state.is_incomplete:
                 self._recount()
             self._submit_changes()
 

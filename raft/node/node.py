@@ -30,7 +30,6 @@ from raft.journal.trailing import TrailingBounds, TrailingEntries
 from raft.journal.writer import JournalWriter
 from raft.membership import Configuration, Member, decode_optional_configuration
 from raft.messages import AppendResponse, CopyRequest, Message, SnapshotMessage
-from raft.peers.frame import NodeInfo
 from raft.peers.peers import Network, Peers
 from raft.snapshot.exchange import Copier, SnapshotExchange, SnapshotPorts
 from raft.space import SpaceLevel
@@ -42,7 +41,7 @@ from .follow_ups import FollowUps
 from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .proposals import Done, Proposals
-from .statistics import NodeStatistics, peer_statistics
+from .queries import Queries
 from .wakeup import Scheduler
 
 logger = logging.getLogger(__name__)
@@ -52,7 +51,7 @@ LEADER_WRITE_S: Final = 0.5
 """The time in which a leader's store usually writes an entry. A snapshot that is requested sooner would be too old."""
 
 
-class RaftNode:
+class RaftNode(Queries):
     """One member of a Raft cluster. Call `start`, then `propose` while `is_serving` is true, and finally `close`.
 
     All calls and callbacks run on the event loop's thread. The journal writer must report completion on that thread,
@@ -154,101 +153,6 @@ class RaftNode:
         if is_diverged and self._peers is not None:
             self._peers.set_diverged()
         self.configure_peers()
-
-    # ---- state
-
-    @property
-    def role(self) -> Role:
-        """This node's current Raft role. A new leader has the role before it starts serving."""
-        return self._consensus.role
-
-    @property
-    def term(self) -> int:
-        return self._consensus.term
-
-    @property
-    def last_applied(self) -> int:
-        return self._state_machine.last_applied()[0]
-
-    @property
-    def is_serving(self) -> bool:
-        """Whether this node is the leader and has applied its own no-op, and thus every earlier committed entry."""
-        return self._leader_role.is_serving
-
-    @property
-    def is_confirmed(self) -> bool:
-        """Whether this leader's lease is valid (B401). It is cheap to read."""
-        return self._lease.is_confirmed()
-
-    @property
-    def round_trip_s(self) -> float:
-        """The time in which a quorum responds to this leader, or 0 if that is unknown."""
-        return self._replica.voters.round_trip_s
-
-    @property
-    def leader(self) -> Member | None:
-        return self._consensus.leader
-
-    @property
-    def configuration(self) -> Configuration | None:
-        """The cluster configuration in effect, or None if this node has never received one."""
-        return self._replica.configuration
-
-    @property
-    def is_new(self) -> bool:
-        """Whether this node's journal and store have never been part of a cluster."""
-        return self.configuration is None and self._consensus.last_index <= 1 and not self._is_incomplete
-
-    def peer_infos(self) -> dict[Member, NodeInfo]:
-        """Return the status, such as free disk space, that each reachable node last announced."""
-        return {} if self._peers is None else self._peers.peer_infos()
-
-    def feature_levels(self) -> dict[Member, int]:
-        """Return the feature level of every other member and reachable node. It is 0 for an unreachable member."""
-        return {} if self._peers is None else self._peers.feature_levels()
-
-    def is_full(self, member: Member) -> bool:
-        """Return whether another node reports that its disk is full (O603)."""
-        info = self.peer_infos().get(member)
-        return info is not None and info.space is SpaceLevel.FULL
-
-    def is_up(self, member: Member) -> bool:
-        return self._peers is not None and self._peers.is_up(member)
-
-    def match_index(self, member: Member) -> int | None:
-        """Return the last entry that `member` has acknowledged, or None unless it is a connected follower."""
-        progress = None if self._replica.sender is None else self._replica.sender.find(member)
-        return progress.match_index if progress is not None and self.is_up(member) else None
-
-    def is_alive(self, member: Member) -> bool:
-        return self._peers is not None and self._peers.is_alive(member)
-
-    def up_members(self) -> list[Member]:
-        return [] if self._peers is None else self._peers.up_members()
-
-    def statistics(self) -> NodeStatistics:
-        return NodeStatistics(
-            role=self._consensus.role,
-            term=self._consensus.term,
-            leader_id=None if (leader := self._replica.live_leader) is None else leader.node_id,
-            is_member=self._replica.is_member,
-            is_in_sync=self._replica.is_in_sync and not self._is_incomplete,
-            is_diverged=self._history_check.is_diverged,
-            snapshot_status="" if self._exchange is None else self._exchange.status,
-            is_serving=self._leader_role.is_serving,
-            is_suspended=self._lease.is_suspended,
-            excessive_round_trip_s=self._lease.excessive_round_trip_s,
-            members=() if self.configuration is None else self.configuration.node_ids,
-            last_index=self._consensus.last_index,
-            durable_index=self._log.durable_index,
-            commit_index=self._consensus.commit_index,
-            last_applied=self.last_applied,
-            waiting_proposals=len(self._proposals),
-            journal_bytes_in_memory=self._log.bytes_in_memory,
-            ticks=self._driver.ticks,
-            writes=self._driver.writes,
-            peers=peer_statistics(self._replica.sender, self.is_up),
-        )
 
     # ---- commands
 
@@ -518,6 +422,17 @@ class RaftNode:
         logger.info("done restoring from snapshot index=%d term=%d", index, term)
         self._driver.tick_soon()
 
+    def _on_snapshot_message(self, member: Member, message: SnapshotMessage) -> None:
+        if self._exchange is None:
+            return
+        if isinstance(message, CopyRequest):
+            if message.leadership != self.leadership:  # this node's disk may have reverted since then
+                return
+            self._leader_role.commit_reported(message.index, message.term)
+            if message.holds_log:
+                self._exchange.holds.add(member, self._state_machine.durable_index())
+        self._exchange.handle(member, message)
+
     # ---- links to the other nodes
 
     def configure_peers(self) -> None:
@@ -581,12 +496,7 @@ class RaftNode:
             return
         try:
             if isinstance(message, SnapshotMessage):
-                if self._exchange is not None:
-                    if isinstance(message, CopyRequest):
-                        self._leader_role.commit_reported(message.index, message.term)
-                        if message.holds_log:
-                            self._exchange.holds.add(member, self._state_machine.durable_index())
-                    self._exchange.handle(member, message)
+                self._on_snapshot_message(member, message)
                 return
             self._replica.receive(member, message)
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it

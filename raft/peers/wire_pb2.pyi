@@ -200,32 +200,32 @@ class SnapshotGone(_message.Message):
     def __init__(self, snapshot_id: _Optional[bytes] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class CopyRequest(_message.Message):
-    __slots__ = ("number", "offset", "body", "index", "term", "holds_log")
+    __slots__ = ("number", "wanted", "leadership", "body", "index", "term", "holds_log")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
-    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    WANTED_FIELD_NUMBER: _ClassVar[int]
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
     BODY_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     HOLDS_LOG_FIELD_NUMBER: _ClassVar[int]
     number: int
-    offset: int
+    wanted: int
+    leadership: int
     body: bytes
     index: int
     term: int
     holds_log: bool
-    def __init__(self, number: _Optional[int] = ..., offset: _Optional[int] = ..., body: _Optional[bytes] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., holds_log: _Optional[bool] = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., wanted: _Optional[int] = ..., leadership: _Optional[int] = ..., body: _Optional[bytes] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., holds_log: _Optional[bool] = ...) -> None: ...
 
 class CopyReply(_message.Message):
-    __slots__ = ("number", "offset", "size", "data")
+    __slots__ = ("number", "position", "data")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
-    OFFSET_FIELD_NUMBER: _ClassVar[int]
-    SIZE_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     number: int
-    offset: int
-    size: int
+    position: int
     data: bytes
-    def __init__(self, number: _Optional[int] = ..., offset: _Optional[int] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., position: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class FrameHeader(_message.Message):
     __slots__ = ("version", "kind", "source_node_id", "source_incarnation", "source_session", "destination_node_id", "destination_session", "sequence", "fragment_number", "fragment_count", "body_size", "checksum")

@@ -101,7 +101,7 @@ class SnapshotExchange:
 
         The call is ignored while a fetched snapshot is being loaded, and during the delay after an unusable one.
         """
-        if self._is_preparing:
+        if self._is_preparing or self._is_closed:
             return
         if self._copier is not None and self._copier.fetch(leader):
             self._puller.close()

@@ -89,7 +89,8 @@ class Bootstrap:
             JoinError: No leader accepted the node, and it has neither peers nor the bootstrap option (O403).
         """
         node = self._node
-        if was_rebuilt if node.is_new else node.configuration is None:  # the latter was copying its first store
+        was_joining = node.configuration is None and not node.is_new  # it has copied a part of the leader's store
+        if was_joining or (node.is_new and was_rebuilt):
             await self._request_join()
         elif node.is_new and is_taken_over:
             self._loop.call_later(TAKEOVER_REPORT_S, self._report_stalled_takeover)

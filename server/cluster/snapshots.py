@@ -19,7 +19,7 @@ class Snapshots:
     """Creates and installs the snapshots of one store."""
 
     def __init__(self, store: SnapshotStore, data_directory: Path, loop: asyncio.AbstractEventLoop) -> None:
-        self.on_create: Callable[[], None] = lambda: None
+        self.request_scrub: Callable[[], None] = lambda: None
         """Called whenever another node has requested a whole snapshot, or a record that is damaged."""
         self.may_mend: Callable[[], bool] = lambda: False
         """Returns whether this node should accept a snapshot with damaged messages."""
@@ -54,7 +54,7 @@ class Snapshots:
             return False
 
     def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
-        self.on_create()
+        self.request_scrub()
         size = self._store.copy_bytes()
 
         def copy(directory: Path) -> tuple[int, int]:

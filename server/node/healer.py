@@ -86,7 +86,7 @@ class Healer:
 
             self._link = RepairLink(cluster.link, raft, cluster.secret, data.store, self._start_scrub)
             if self.scrubber is not None:  # a member that rejects a snapshot does not say so, but requests another one
-                cluster.snapshots.on_create = self.scrubber.request
+                cluster.snapshots.request_scrub = self.scrubber.request
                 cluster.snapshots.may_mend = self._may_mend
 
     def start(self, facts: "Callable[[], Mapping[str, NodeFacts]]") -> None:

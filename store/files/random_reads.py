@@ -75,14 +75,19 @@ class RandomReads:
                     os.posix_fadvise(self._file.fileno(), offset, size, os.POSIX_FADV_WILLNEED)
 
 
-def requests(ranges: Iterable[range]) -> Iterator[tuple[int, int]]:
-    """Yield the offset and size of each request that is needed to read `ranges`. Pure."""
+def merge(ranges: Iterable[range]) -> list[range]:
+    """Return the ranges that are worth reading as a whole in order to read `ranges`, in ascending order. Pure."""
     merged: list[list[int]] = []
     for start, stop in sorted((one.start, one.stop) for one in ranges):
         if merged and start <= merged[-1][1] + GAP_MAX_BYTES:
             merged[-1][1] = max(merged[-1][1], stop)
         else:
             merged.append([start, stop])
-    for start, stop in merged:
-        for offset in range(start, stop, REQUEST_MAX_BYTES):
-            yield offset, min(stop - offset, REQUEST_MAX_BYTES)
+    return [range(start, stop) for start, stop in merged]
+
+
+def requests(ranges: Iterable[range]) -> Iterator[tuple[int, int]]:
+    """Yield the offset and size of each request that is needed to read `ranges`. Pure."""
+    for whole in merge(ranges):
+        for offset in whole[::REQUEST_MAX_BYTES]:
+            yield offset, min(whole.stop - offset, REQUEST_MAX_BYTES)

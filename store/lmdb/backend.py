@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import lmdb
 
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from store.lmdb.archiver import Archiver
 
 logger = logging.getLogger(__name__)
+
+BAD_PAGE_ERRORS: Final = (lmdb.CorruptedError, lmdb.PageNotFoundError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +166,7 @@ class LmdbBackend:
         if not self._has_bad_page:
             try:
                 return write(environment, batch, self._archiver, self._notes)
-            except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
+            except BAD_PAGE_ERRORS as error:
                 logger.warning("the store has a damaged page, and is written around it: %s", error)
             self._has_bad_page = True
             if self._archiver is not None:

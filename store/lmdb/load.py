@@ -96,7 +96,7 @@ def load_records(source: Records, on_damage: OnDamage = refuse) -> tuple[State, 
         state = records.decode_cluster(_single(source, layout.CLUSTER_KEY))
         state.is_incomplete = records.is_incomplete(_single(source, layout.FORMAT_KEY))
         _check_meta_keys(source, on_damage)
-        load_channels(source, state, on_damage)
+        _load_channels(source, state, on_damage)
         for channel_id, content in _contents(source, layout.META, on_damage, layout.EXTENSION_KEY):
             with _report_damage(on_damage):
                 if not extension_state.load(state, channel_id, content):
@@ -120,7 +120,7 @@ def load_records(source: Records, on_damage: OnDamage = refuse) -> tuple[State, 
     return state, index, term
 
 
-def load_channels(source: Records, state: State, on_damage: OnDamage = refuse) -> None:
+def _load_channels(source: Records, state: State, on_damage: OnDamage) -> None:
     channels = state.channels_by_id
     for channel_id, content in _contents(source, layout.CHANNELS, on_damage):
         channel = records.decode_channel(channel_id, content)

@@ -16,11 +16,11 @@ PROBE_MESSAGES: Final = 1000
 
 
 class LmdbReader:
-    """Reads the newest commit, on one thread. The `Backend` protocol documents the methods."""
+    """Reads `view` or the newest commit, on one thread. The `Backend` protocol documents the methods."""
 
-    def __init__(self, environment: Environment) -> None:
+    def __init__(self, environment: Environment, view: "lmdb.Transaction[memoryview] | None" = None) -> None:
         self._environment = environment
-        self._view = environment.view()
+        self._view = view or environment.view()
         self._messages = environment.databases[layout.MESSAGES]
 
     @contextmanager

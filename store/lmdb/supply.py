@@ -1,28 +1,37 @@
 """Reads the records and messages that a cluster member copies from this store, all from one commit (O980)."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Final
+import heapq
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import repeat, takewhile
+from typing import Final, TypeVar
 
 from store.entries import block
-from store.errors import DamagedBlockError, StoreError
+from store.errors import CorruptionError, DamagedBlockError, StoreError
+from store.files.volume import wait_until_thawed
 from store.lmdb import layout, records
 from store.lmdb.environment import translate_errors
 from store.lmdb.load import StoredRecords, Tables
 from store.lmdb.pages import Node
+from store.lmdb.reader import LmdbReader
 from store.lmdb.snapshot import SharedEnvironment
-from store.lmdb.tree import Tree
+from store.lmdb.tree import IRREGULAR, Tree
 from store.lmdb.view import View
 from store.machine.copying import Kind, Part, Want
 
-SEEK_BYTES: Final = 8 * 1024
-"""The extra cost of a block with its own pages. The journal's writes queue behind the reads of one request."""
+T = TypeVar("T")
+
+ITEM_BYTES: Final = 256
+"""What a block or a record counts in a batch besides its size, which limits the number of tiny ones."""
+
+Found = tuple[int, Part]
+"""The position of a `Want` in its list, and its next part."""
 
 
 class Supply:
     """The commit that is the newest when it is first read. The methods block, and raise StoreError.
 
-    LMDB reuses no page that is freed while this object exists. One thread at a time may use it.
+    LMDB reuses no page that is freed before `close`. One thread at a time may use it.
     """
 
     def __init__(self, shared: SharedEnvironment) -> None:
@@ -30,6 +39,12 @@ class Supply:
         """A sequence that could not be read, by channel ID."""
         self._shared = shared
         self._view: View | None = None
+
+    def close(self) -> None:
+        """End the read transaction, which writes to the lock file."""
+        if self._view is not None:
+            wait_until_thawed(self._view.environment.data_path)
+            self._view = None
 
     @contextmanager
     def _reading(self) -> Iterator[View]:
@@ -52,40 +67,97 @@ class Supply:
             source = StoredRecords(view.environment, view.transaction)
             for name, prefix in prefixes:
                 for key, record in source.items(name, prefix):
-                    content = records.unseal(key, record, source.place)
-                    if key == layout.FORMAT_KEY and records.is_incomplete(content):
-                        raise StoreError("its own store is incomplete")
-                    if name != layout.META or not key.startswith(layout.LOCAL_KEYS):
+                    if _is_supplied(key, record, source.place):
                         tables[name].append((key, record))
         return tables
 
-    def parts(self, wants: Sequence[Want], max_bytes: int) -> list[Part]:
-        """Return the first parts of `wants` in order, until they reach `max_bytes`, and prefetch as much again."""
-        parts = []
+    def parts(self, wants: Sequence[Want], batch_bytes: int) -> Iterator[list[Found]]:
+        """Yield all parts of `wants` in batches. The store may close between two of them."""
         with self._reading() as view:
-            tree = Tree(view.environment, view.transaction)
-            tree.prefetch(_nodes(tree, wants, 2 * max_bytes), 2 * max_bytes)
-            for want in wants:
-                rest, first_seq = want, _first_seq(view, want)
-                while rest.seqs:
-                    parts.append(part := self._next_part(view, rest, first_seq))
-                    rest = rest.after(part.length)
-                    max_bytes -= _cost(len(part.data))
-                    if max_bytes <= 0:
-                        return parts
-        return parts
+            source = batches(self._parts(view, [*wants], batch_bytes), lambda found: len(found[1].data), batch_bytes)
+        while True:
+            with self._reading():
+                batch = next(source, None)
+            if batch is None:
+                return
+            yield batch
 
-    def _next_part(self, view: View, want: Want, first_seq: int) -> Part:
+    def _parts(self, view: View, wants: list[Want], batch_bytes: int) -> Iterator[Found]:
+        """Yield the parts roughly in the order of the file, where the blocks of different channels alternate."""
+        first_seqs = [_first_seq(view, want) for want in wants]
+
+        def take(number: int, known: tuple[int, bytes] | None = None) -> Found:
+            part = self._next_part(view, wants[number], first_seqs[number], known)
+            wants[number] = wants[number].after(part.length)
+            return number, part
+
+        tree, streams = Tree(view.environment, view.transaction), []
+        for number, first_seq in enumerate(first_seqs):
+            if not wants[number].is_backward:
+                if wants[number].seqs.start < first_seq:
+                    yield take(number)
+                streams.append(zip(repeat(number), _nodes(tree, wants[number]), strict=False))
+        ordered = heapq.merge(*streams, key=lambda item: item[1].page)
+        for batch in batches(ordered, lambda item: item[1].size, batch_bytes):
+            values: dict[bytes, bytes] = {}
+            with suppress(*IRREGULAR):
+                values = tree.values(node for _, node in batch)
+            for number, node in batch:
+                known = None
+                with suppress(*IRREGULAR):
+                    known = view.checked_block(node, values.get(node.key, b""), wants[number].seqs.start)
+                if wants[number].seqs:
+                    yield take(number, known)
+        for number in range(len(wants)):  # those that are read backwards, or that the tree could not find
+            while wants[number].seqs:
+                yield take(number)
+
+    def _next_part(self, view: View, want: Want, first_seq: int, known: tuple[int, bytes] | None) -> Part:
         seqs, (seq,) = want.seqs, want.nearest(1)
         if seq < first_seq:
             return Part(Kind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
         try:
-            block_seq, data = view.block_at(want.channel_id, seq)
+            block_seq, data = known or _block_at(view, want.channel_id, seq)
         except DamagedBlockError as error:
             self.damaged[want.channel_id] = seq
             return Part(Kind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq)
         common = range(max(block_seq, seqs.start), min(block_seq + block.count(data), seqs.stop))
         return Part(Kind.BLOCK, len(common), block.cut(data, block_seq, common))
+
+
+def batches(items: Iterable[T], size_of: Callable[[T], int], batch_bytes: int) -> Iterator[list[T]]:
+    """Yield `items` in lists, each of which ends with the item that takes it to `batch_bytes`."""
+    batch, size = [], 0
+    for item in items:
+        batch.append(item)
+        size += ITEM_BYTES + size_of(item)
+        if size >= batch_bytes:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def _is_supplied(key: bytes, record: bytes, place: str) -> bool:
+    """Return whether a member gets this record. Raises StoreError if it cannot use the store's records at all."""
+    if key.startswith(layout.LOCAL_KEYS):
+        return False
+    try:
+        content = records.unseal(key, record, place)
+    except CorruptionError:
+        if key.startswith(layout.LIMITS_KEY):  # the next leader replaces it
+            return False
+        raise
+    if key == layout.FORMAT_KEY and records.is_incomplete(content):
+        raise StoreError("its own store is incomplete")
+    return True
+
+
+def _block_at(view: View, channel_id: int, seq: int) -> tuple[int, bytes]:
+    with suppress(DamagedBlockError):
+        found = view.intact_block(channel_id, seq, may_wait=True)
+        return found or LmdbReader(view.environment, view.transaction).block_at(channel_id, seq)
+    return LmdbReader(view.environment).block_at(channel_id, seq)  # a damaged page fails a transaction's later reads
 
 
 def _first_seq(view: View, want: Want) -> int:
@@ -100,17 +172,8 @@ def _first_seq(view: View, want: Want) -> int:
     return channel.first_seq
 
 
-def _nodes(tree: Tree, wants: Sequence[Want], max_bytes: int) -> Iterator[Node]:
-    for want in wants:
-        end = layout.MESSAGE_KEY.pack(want.channel_id, want.seqs.stop)
-        for node in tree.blocks(want.channel_id, want.nearest(1).start):
-            if node.key >= end:
-                break
-            yield node
-            max_bytes -= _cost(node.size)
-            if max_bytes <= 0:
-                return
-
-
-def _cost(size: int) -> int:
-    return size + min(size + 512, SEEK_BYTES)
+def _nodes(tree: Tree, want: Want) -> Iterator[Node]:
+    end = layout.MESSAGE_KEY.pack(want.channel_id, want.seqs.stop)
+    with suppress(*IRREGULAR):
+        if want.seqs:
+            yield from takewhile(lambda node: node.key < end, tree.blocks(want.channel_id, want.seqs.start))

@@ -8,6 +8,7 @@ Unlike `Pages`, a tree checks only what it needs to find a record. Callers verif
 that raises one of `IRREGULAR` to LMDB, which alone decides what is damaged.
 """
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
@@ -16,6 +17,7 @@ from typing import Final
 import lmdb
 
 from store.errors import CorruptionError, StoreError
+from store.files.random_reads import merge
 from store.lmdb import layout, records
 from store.lmdb.environment import Environment
 from store.lmdb.pages import DATABASE_RECORD, DEPTH_MAX, HEADER_BYTES, NO_PAGE, Node, TreePage, overflow_pages
@@ -86,9 +88,32 @@ class Tree:
         if not node.page:
             return node.data
         data = self._read(node.page, HEADER_BYTES + min(size, node.size), may_wait=may_wait)
+        self._check_header(node, data)
+        return data[HEADER_BYTES:]
+
+    def values(self, nodes: Iterable[Node]) -> dict[bytes, bytes]:
+        """Return the values of `nodes` by key. Neighbours share a read, to save disk operations and GIL switches."""
+        assert self._file is not None
+        unread = deque(sorted(nodes, key=lambda node: node.page))
+        values = {}
+        while unread and not unread[0].page:
+            node = unread.popleft()
+            values[node.key] = node.data
+        extents = merge(self._extent(node.page, HEADER_BYTES + node.size) for node in unread)
+        for number, extent in enumerate(extents):
+            if not number % PREFETCH_COUNT:
+                self._file.prefetch(extents[number + 1 : number + PREFETCH_COUNT])
+            data = self._file.read(extent.start, len(extent))
+            while unread and unread[0].page * self._page_bytes in extent:
+                node = unread.popleft()
+                start = node.page * self._page_bytes - extent.start + HEADER_BYTES
+                self._check_header(node, data[start - HEADER_BYTES : start])
+                values[node.key] = data[start : start + node.size]
+        return values
+
+    def _check_header(self, node: Node, data: bytes) -> None:
         if overflow_pages(node.page, data) != -(-(HEADER_BYTES + node.size) // self._page_bytes):
             raise CorruptionError(f"{self._path}, page {node.page}", "the start of a value", "other data")
-        return data[HEADER_BYTES:]
 
     def _read(self, page: int, size: int, *, may_wait: bool) -> bytes:
         assert self._file is not None

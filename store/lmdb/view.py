@@ -45,9 +45,13 @@ class View:
         with suppress(*IRREGULAR):
             for node in self._messages.blocks(channel_id, seq, may_wait=may_wait):
                 value = self._messages.value(node, node.size, may_wait=may_wait)
-                data = stored.from_stored(node.key, value, self.environment.keyring)
-                return self._checked_first_seq(node, data, seq, may_wait=may_wait), data
+                return self.checked_block(node, value, seq, may_wait=may_wait)
         return None
+
+    def checked_block(self, node: Node, value: bytes, seq: int, *, may_wait: bool = True) -> tuple[int, bytes]:
+        """Verify and decrypt the `value` of a block that should contain `seq`. Raises one of `IRREGULAR`."""
+        data = stored.from_stored(node.key, value, self.environment.keyring)
+        return self._checked_first_seq(node, data, seq, may_wait=may_wait), data
 
     def prefetch(self, channel_id: int, seq: int, max_bytes: int) -> None:
         self._messages.prefetch(self._messages.blocks(channel_id, seq), max_bytes)

@@ -1,14 +1,18 @@
 """The member's calls to the leader, one at a time, over the authenticated link that carries log entries.
 
-A link can lose messages, but keeps their order. A late reply is therefore polled for, not requested again: if the
-leader no longer knows the call and the reply has not arrived, it is lost. A slow disk or link never causes a repeat.
+A call has a series of replies, which the member requests a few at a time. A link can lose messages, but keeps their
+order. The member therefore polls for a late reply, and repeats the call only if the leader reports that it has sent
+one that has not arrived. A slow disk or link never causes a repeat.
 
 Like log entries, messages travel decrypted, so the nodes' encryption keys may differ.
 """
 
 import asyncio
+import math
 import secrets
-from collections.abc import Sequence
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from raft.membership import Member
@@ -16,10 +20,12 @@ from raft.messages import CopyReply, CopyRequest
 from raft.node import RaftNode
 from server.cluster.copying import copying_pb2 as pb
 from store.lmdb.load import Tables
+from store.lmdb.supply import Found
 from store.machine.copying import Kind, Part, Want
 
-REPLY_BYTES: Final = 1024 * 1024
-"""The size of the messages in one reply. Heartbeats and log entries queue behind it."""
+WINDOW: Final = 3
+QUEUE_S: Final = 0.2
+"""Fewer than `WINDOW` replies are requested unless they arrive within this time, as heartbeats queue behind them."""
 
 POLL_S: Final = 0.5
 
@@ -33,63 +39,75 @@ class Caller:
 
     def __init__(self, raft: RaftNode, leader: Member) -> None:
         self.leader = leader
+        self.leadership = raft.leadership
         self.is_final = False
         """Whether the calls belong to a final round, for which the leader keeps one commit and the log after it."""
         self._raft = raft
         self._replies: asyncio.Queue[CopyReply] = asyncio.Queue()
+        self._arrivals_s: deque[float] = deque(maxlen=WINDOW)
+        self._clock = asyncio.get_running_loop().time
 
     def handle(self, member: Member, reply: CopyReply) -> None:
         if member == self.leader:
             self._replies.put_nowait(reply)
 
     async def catalog(self) -> Tables:
-        return _tables(await self._call(pb.Call(topic=pb.Call.CATALOG)))
+        return await self._tables(pb.Call(topic=pb.Call.CATALOG))
 
     async def records(self) -> Tables:
-        return _tables(await self._call(pb.Call(topic=pb.Call.RECORDS)))
+        return await self._tables(pb.Call(topic=pb.Call.RECORDS))
 
-    async def parts(self, wants: Sequence[Want]) -> list[Part]:
-        """Return the first parts of `wants`, in order."""
+    async def parts(self, wants: Sequence[Want], end_s: float = math.inf) -> AsyncIterator[list[Found]]:
+        """Yield the parts of `wants`, each want's in order. It ends early after a lost reply, or soon after `end_s`."""
         call = pb.Call(topic=pb.Call.PARTS)
         for channel_id, seqs, is_backward in wants:
             call.wants.add(channel_id=channel_id, start=seqs.start, stop=seqs.stop, is_backward=is_backward)
-        return [Part(Kind(part.kind), part.length, part.data) for part in (await self._call(call)).parts]
+        async for answer in self._answers(call, end_s):
+            yield [(part.want, Part(Kind(part.kind), part.length, part.data)) for part in answer.parts]
 
-    async def _call(self, call: pb.Call) -> pb.Answer:
+    async def _tables(self, call: pb.Call) -> Tables:
+        is_complete = False
+        while not is_complete:
+            tables: Tables = defaultdict(list)
+            async for answer in self._answers(call, math.inf):
+                for table in answer.tables:
+                    tables[table.name] += zip(table.keys, table.records, strict=True)
+                is_complete = answer.is_last
+        return tables
+
+    async def _answers(self, call: pb.Call, end_s: float) -> AsyncIterator[pb.Answer]:
         call.is_final = self.is_final
-        body, holds_log = call.SerializeToString(), self.is_final and call.topic == pb.Call.CATALOG
-        data = b""
-        while not data:
-            data = await self._fetch(CopyRequest(secrets.randbits(63), 0, body, *self._raft.required_entry, holds_log))
-        answer = pb.Answer.FromString(data)
-        if answer.refusal:
-            raise ObstacleError(f"the leader answers: {answer.refusal}")
-        return answer
+        index, term = self._raft.required_entry
+        holds_log = self.is_final and call.topic == pb.Call.CATALOG
+        request = CopyRequest(secrets.randbits(63), self._window(), self.leadership)
+        first = replace(request, body=call.SerializeToString(), index=index, term=term, holds_log=holds_log)
+        self._raft.send_now(self.leader, first)
+        received = 0
+        while received < request.wanted and (data := await self._reply(request, received)):
+            answer = pb.Answer.FromString(data)
+            if answer.refusal:
+                raise ObstacleError(f"the leader answers: {answer.refusal}")
+            received += 1
+            if not answer.is_last:
+                self._arrivals_s.append(self._clock())
+                if self._clock() < end_s and received + self._window() > request.wanted:
+                    request = replace(request, wanted=received + self._window())
+                    self._raft.send_now(self.leader, request)
+            yield answer
+            if answer.is_last:
+                return
 
-    async def _fetch(self, request: CopyRequest) -> bytes:
-        """Return the whole reply, or b"" if it is lost."""
-        chunks = []
+    def _window(self) -> int:
+        return max(sum(arrival_s > self._clock() - QUEUE_S for arrival_s in self._arrivals_s), 1)
+
+    async def _reply(self, request: CopyRequest, position: int) -> bytes:
+        """Return the reply at `position`, or b"" if it is lost."""
         while True:
-            self._raft.send_now(self.leader, request)
-            offset = request.offset
-            reply = await self._reply_to(request)
-            if reply is not None:
-                chunks.append(reply.data)
-                offset += len(reply.data)
-                if offset >= reply.size:
-                    return b"".join(chunks) if reply.size else b""
-            request = CopyRequest(request.number, offset)
-
-    async def _reply_to(self, request: CopyRequest) -> CopyReply | None:
-        try:
-            async with asyncio.timeout(POLL_S):
-                while True:
+            try:
+                async with asyncio.timeout(POLL_S):
                     reply = await self._replies.get()
-                    if (reply.number, reply.offset) == (request.number, request.offset):
-                        return reply
-        except TimeoutError:
-            return None
-
-
-def _tables(answer: pb.Answer) -> Tables:
-    return {table.name: list(zip(table.keys, table.records, strict=True)) for table in answer.tables}
+            except TimeoutError:
+                self._raft.send_now(self.leader, request)
+                continue
+            if reply.number == request.number and (reply.data or reply.position > position):
+                return reply.data if reply.position == position else b""

@@ -43,13 +43,12 @@ class MessageCopier:
         self._target: Target | None = None
         self._caller: Caller | None = None
         self._task: asyncio.Task[None] | None = None
-        self._term = 0
         self._meter = Meter()
         self._obstacle_log = RateLimit(LOG_INTERVAL_NS)
 
     def start(self, raft: RaftNode) -> None:
         self._raft = raft
-        self._supplier = Supplier(self._store, raft, self._thread, self._snapshots.on_create)
+        self._supplier = Supplier(self._store, raft, self._thread, self._snapshots.request_scrub)
 
     def close(self) -> None:
         self.stop_fetching()
@@ -74,7 +73,7 @@ class MessageCopier:
 
     def fetch(self, leader: Member) -> bool:
         raft = self._raft
-        if self._caller is not None and (self._caller.leader, self._term) == (leader, raft.term):
+        if self._caller is not None and (self._caller.leader, self._caller.leadership) == (leader, raft.leadership):
             return True
         info = raft.peer_infos().get(leader)
         if info is None or not info.copies_messages:
@@ -85,7 +84,7 @@ class MessageCopier:
         if self._target is None and not raft.is_replacing_store:
             self._target = Target(self._store, self._directory)
         logger.info("copying missing messages from node %s", quote(leader.node_id))
-        self._caller, self._term, self._meter = Caller(raft, leader), raft.term, Meter()
+        self._caller, self._meter = Caller(raft, leader), Meter()
         self._task = asyncio.create_task(self._run(self._caller))
         return True
 
@@ -111,15 +110,14 @@ class MessageCopier:
             try:
                 self._target = self._target or Replacement(self._store, self._snapshots.files.incoming_path())
                 rounds = rounds or Rounds(caller, self._target, self._meter, self._thread)
-                # The leader gets a moment to repair its messages from a third node.
-                rounds.accepts_damage = retry_s == RETRY_MAX_S and self._snapshots.may_mend()
+                rounds.accepts_damage = self._target.store is self._store and self._snapshots.may_mend()
                 prepared = self._target.prepare(await rounds.run())
                 break
             except (ObstacleError, StoreError, OSError) as error:
                 self._meter.obstacle = str(error)
             if retry_s == RETRY_MAX_S and self._obstacle_log.admit("", round(clock() * 1e9)) is not None:
                 logger.warning("this node cannot copy the missing messages yet, because %s", self._meter.obstacle)
-            if self._target is not None and self._target.failure is not None:
+            if self._target is not None and self._target.failure:
                 self._target.discard()
                 self._target = rounds = None
             await asyncio.sleep(retry_s)

@@ -41,14 +41,16 @@ class Want(_message.Message):
     def __init__(self, channel_id: _Optional[int] = ..., start: _Optional[int] = ..., stop: _Optional[int] = ..., is_backward: _Optional[bool] = ...) -> None: ...
 
 class Answer(_message.Message):
-    __slots__ = ("refusal", "tables", "parts")
+    __slots__ = ("refusal", "tables", "parts", "is_last")
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     TABLES_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_FIELD_NUMBER: _ClassVar[int]
     refusal: str
     tables: _containers.RepeatedCompositeFieldContainer[Table]
     parts: _containers.RepeatedCompositeFieldContainer[Part]
-    def __init__(self, refusal: _Optional[str] = ..., tables: _Optional[_Iterable[_Union[Table, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[Part, _Mapping]]] = ...) -> None: ...
+    is_last: bool
+    def __init__(self, refusal: _Optional[str] = ..., tables: _Optional[_Iterable[_Union[Table, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[Part, _Mapping]]] = ..., is_last: _Optional[bool] = ...) -> None: ...
 
 class Table(_message.Message):
     __slots__ = ("name", "keys", "records")
@@ -61,11 +63,13 @@ class Table(_message.Message):
     def __init__(self, name: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ..., records: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Part(_message.Message):
-    __slots__ = ("kind", "length", "data")
+    __slots__ = ("kind", "length", "data", "want")
     KIND_FIELD_NUMBER: _ClassVar[int]
     LENGTH_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
+    WANT_FIELD_NUMBER: _ClassVar[int]
     kind: int
     length: int
     data: bytes
-    def __init__(self, kind: _Optional[int] = ..., length: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+    want: int
+    def __init__(self, kind: _Optional[int] = ..., length: _Optional[int] = ..., data: _Optional[bytes] = ..., want: _Optional[int] = ...) -> None: ...

@@ -1,25 +1,27 @@
 """Copies the missing messages from one leader in rounds, and then fetches its records (O980).
 
-Each round takes the leader's catalog, makes room, compares, and copies. The leader keeps nothing for it. Once little is
-missing, a *final* round does the same from a single commit, whose records then match the member's messages exactly.
+Each round takes the leader's catalog, makes room, compares, and copies. Once little is missing,
+a *final* round does the same from a single commit, whose records then match the member's messages exactly.
 """
 
 import asyncio
+import hashlib
 import logging
 import math
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from concurrent.futures import Executor
+from contextlib import closing
 from functools import partial
-from itertools import islice
 from typing import Final, TypeVar
 
 from raft.journal.trailing import SNAPSHOT_HOLD_BYTES
-from server.cluster.copying.calls import REPLY_BYTES, Caller, ObstacleError
+from server.cluster.copying.calls import Caller, ObstacleError
 from server.cluster.copying.progress import Meter
 from server.cluster.copying.target import Target
 from server.config.units import quote
+from store.constants import READ_AHEAD_BYTES
 from store.lmdb.completion import PreparedRecords
+from store.lmdb.supply import Supply
 from store.machine import copying
 from store.machine.copying import Kind, Part, Want
 from store.machine.state import Channel, State
@@ -28,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-ROUND_S: Final = 5.0
+ROUND_S: Final = 3.0
 """The time after which a round ends, so that the member learns what the leader has added and removed."""
 
 FINAL_ROUND_S: Final = 30.0
@@ -37,7 +39,13 @@ PLANNING_SHARE: Final = 0.1
 """With many channels, a round lasts long enough that its planning takes no more than this share of it."""
 
 SMALL_BYTES: Final = SNAPSHOT_HOLD_BYTES // 8
-WANTS_MAX: Final = 1024
+
+WANTS_MAX: Final = 256
+"""The number of channels that are copied together. Each adds a page to every transaction."""
+
+DAMAGE_ATTEMPTS: Final = 4
+"""How often a member gives up at damaged messages before it may skip them. The leader may be repairing them."""
+
 CHANNELS_PER_ITERATION: Final = 500
 
 
@@ -61,6 +69,7 @@ class Rounds:
         self._meter = meter
         self._thread = thread
         self._clock = asyncio.get_running_loop().time
+        self._damage_count = 0
         self._compared: set[int] = set()
         """The IDs of the channels whose messages are known to be this leader's."""
 
@@ -69,21 +78,28 @@ class Rounds:
         caller, earlier_bytes = self._caller, math.inf
         caller.is_final = False
         while True:
-            await self._target.flush()
-            began_s = self._clock()
-            catalog = (await self._in_thread(partial(PreparedRecords.of, await caller.catalog()))).state
-            await self._compare(await self._make_room(catalog))
-            wants = await self._plan(catalog)
-            missing_bytes = self._meter.missing_bytes
-            seconds = max(FINAL_ROUND_S if caller.is_final else ROUND_S, (self._clock() - began_s) / PLANNING_SHARE)
-            await self._copy(wants, catalog, self._clock() + seconds)
-            if caller.is_final and not wants:
-                tables = await caller.records()
-                await self._target.flush()
-                await self._target.admit(sum(len(record) for items in tables.values() for _, record in items))
-                return await self._in_thread(partial(PreparedRecords.of, tables))
-            caller.is_final = not wants and is_little(missing_bytes, earlier_bytes)
+            missing_bytes, is_finished = await self._round()
+            if caller.is_final and is_finished:
+                break
+            caller.is_final = is_finished and is_little(missing_bytes, earlier_bytes)
             earlier_bytes = missing_bytes
+        tables = await caller.records()
+        await self._target.flush()
+        await self._target.admit(sum(len(record) for items in tables.values() for _, record in items))
+        return await self._in_thread(partial(PreparedRecords.of, tables))
+
+    async def _round(self) -> tuple[int, bool]:
+        """Return how many bytes were missing at the start, and whether they have all been copied."""
+        await self._target.flush()
+        began_s = self._clock()
+        catalog = (await self._in_thread(partial(PreparedRecords.of, await self._caller.catalog()))).state
+        await self._compare(await self._make_room(catalog))
+        wants = await self._plan(catalog)
+        missing_bytes, now_s = self._meter.missing_bytes, self._clock()
+        end_s = now_s + max(FINAL_ROUND_S if self._caller.is_final else ROUND_S, (now_s - began_s) / PLANNING_SHARE)
+        while wants and self._clock() < end_s:
+            wants[:WANTS_MAX] = await self._copy(wants[:WANTS_MAX], catalog, end_s)
+        return missing_bytes, not wants
 
     async def _make_room(self, catalog: State) -> list[Channel]:
         """Remove what the leader has removed, and return the channels that must be compared."""
@@ -99,15 +115,17 @@ class Rounds:
 
     async def _compare(self, channels: list[Channel]) -> None:
         while channels:
-            wants = [Want(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in channels[:WANTS_MAX]]
-            theirs = await self._caller.parts(wants)
-            ours = await self._in_thread(partial(self._target.store.supply().parts, wants[: len(theirs)], REPLY_BYTES))
-            for own, own_newest, their_copy in zip(channels, ours, theirs, strict=False):
-                if copying.compare(self._state, own, own_newest, their_copy):
-                    logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
-            del channels[: len(ours)]
+            some = dict(enumerate(channels[:WANTS_MAX]))
+            wants = [Want(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
+            ours = await self._in_thread(partial(_digests, self._target.store.supply(), wants))
+            async for parts in self._caller.parts(wants):
+                for number, part in parts:
+                    own = some.pop(number)
+                    if copying.compare(self._state, own, ours[number], _digested(part)):
+                        logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
+            channels[:WANTS_MAX] = some.values()
 
-    async def _plan(self, catalog: State) -> deque[Want]:
+    async def _plan(self, catalog: State) -> list[Want]:
         """Create the missing channels, and return what to fetch, largest first: limits soon replace a small channel."""
         await self._target.flush()
         state, wants = self._state, []
@@ -122,27 +140,28 @@ class Rounds:
         self._meter.begin_round(sum(sizes.values()), self._clock())
         if wants:
             self._target.check_fits(sum(theirs.total_bytes for theirs in catalog.channels.values()))
-        return deque(sorted(wants, key=sizes.__getitem__, reverse=True))
+        return sorted(wants, key=sizes.__getitem__, reverse=True)
 
-    async def _copy(self, wants: deque[Want], catalog: State, end_s: float) -> None:
-        while wants and self._clock() < end_s:
-            parts = await self._caller.parts(_leading(wants, catalog))
-            await self._target.admit(sum(len(part.data) for part in parts))
-            for part in parts:
-                rest = self._add(wants.popleft(), part, catalog)
-                if rest.seqs:
-                    wants.appendleft(rest)
+    async def _copy(self, wants: list[Want], catalog: State, end_s: float) -> list[Want]:
+        """Make one call, and return what is left of `wants`."""
+        async for parts in self._caller.parts(wants, end_s):
+            await self._target.admit(sum(len(part.data) for _, part in parts))
+            for number, part in parts:
+                wants[number] = self._add(wants[number], part, catalog)
             self._target.store.resume_work()
             self._meter.obstacle = ""
+        return [want for want in wants if want.seqs]
 
     def _add(self, want: Want, part: Part, catalog: State) -> Want:
         """Add `part` to the store, and return the rest of `want`."""
         if part.kind is Kind.DAMAGED:
             seqs, name = want.nearest(part.length), catalog.channels_by_id[want.channel_id].name
             text = f"the leader's messages {seqs[0]} to {seqs[-1]} of channel {quote(name)} are damaged"
-            if not self.accepts_damage:
+            self._damage_count += 1
+            if not self.accepts_damage or self._damage_count <= DAMAGE_ATTEMPTS:
                 raise ObstacleError(text)
-            logger.warning("%s: continuing without them", text)
+            if not want.is_backward:  # there, each message is a separate part
+                logger.warning("%s: continuing without them", text)
         copying.add(self._state, want, part)
         rest = want.after(part.length)
         self._meter.copied_bytes += len(part.data)
@@ -153,15 +172,13 @@ class Rounds:
         return await asyncio.wrap_future(self._thread.submit(work))
 
 
-def _leading(wants: deque[Want], catalog: State) -> list[Want]:
-    """Return enough of `wants` for one reply, and for the leader to prefetch the next."""
-    leading, size = [], 0
-    for want in islice(wants, WANTS_MAX):
-        leading.append(want)
-        size += copying.estimated_bytes(want, catalog)
-        if size >= 2 * REPLY_BYTES:
-            break
-    return leading
+def _digests(supply: Supply, wants: list[Want]) -> dict[int, Part]:
+    with closing(supply):
+        return {number: _digested(part) for parts in supply.parts(wants, READ_AHEAD_BYTES) for number, part in parts}
+
+
+def _digested(part: Part) -> Part:
+    return part._replace(data=hashlib.sha256(part.data).digest())
 
 
 async def _gradually(channels: Iterable[Channel]) -> AsyncIterator[Channel]:

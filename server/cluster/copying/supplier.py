@@ -1,10 +1,13 @@
 """Answers the calls of members that copy messages from this leader. It reads on a thread, and writes nothing."""
 
 import asyncio
-from collections.abc import Callable
-from concurrent.futures import Executor
+import logging
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -14,31 +17,43 @@ from raft.membership import Member
 from raft.messages import CopyReply, CopyRequest
 from raft.node import RaftNode
 from server.cluster.copying import copying_pb2 as pb
-from server.cluster.copying.calls import REPLY_BYTES, ObstacleError
+from server.cluster.copying.calls import WINDOW, ObstacleError
+from server.config.units import quote
 from store.errors import CorruptionError, StoreError
-from store.lmdb.supply import Supply
+from store.lmdb.load import Tables
+from store.lmdb.supply import Supply, batches
 from store.machine.copying import Want
 from store.store import Store
 
-CHUNK_BYTES: Final = REPLY_BYTES * 9 // 8
-"""A larger reply, such as many records or one very large message, is sent in chunks."""
+logger = logging.getLogger(__name__)
 
-IDLE_S: Final = 10.0
-"""The time without a call after which a member's commit is released, so that the store can reuse its free pages."""
+REPLY_BYTES: Final = 1024 * 1024
+
+IDLE_S: Final = 5.0
+"""The time without a request after which a member's commit is released, so that the store can reuse its free pages."""
+
+FINAL_IDLE_S: Final = 60.0
+"""The limit on that time in the final round of a connected member, which may be planning for very many channels."""
+
+
+@dataclass(slots=True)
+class _Call:
+    number: int
+    supply: Supply
+    answers: Generator[bytes, None, None]
+    """Runs on the thread."""
+    wanted: int = 0
+    sent: int = 0
 
 
 @dataclass(slots=True)
 class _Session:
     """What the leader keeps between a member's requests."""
 
-    number: int = -1
-    """The member's latest call."""
-    unsent: memoryview | None = None
-    """The rest of that call's reply, or None while it is being read."""
-    sent_bytes: int = 0
+    heard_s: float = 0.0
+    call: _Call | None = None
     final: Supply | None = None
     """The commit of the member's final round."""
-    expiry: asyncio.TimerHandle | None = None
 
 
 class Supplier:
@@ -50,32 +65,38 @@ class Supplier:
         self._thread = thread
         self._on_damage = on_damage
         self._sessions: dict[Member, _Session] = {}
+        self._loop = asyncio.get_running_loop()
 
     def close(self) -> None:
         self._sessions.clear()
 
     def handle(self, member: Member, request: CopyRequest) -> None:
+        if member not in self._sessions:
+            self._loop.call_later(IDLE_S, self._expire, member)
         session = self._sessions.setdefault(member, _Session())
-        if session.expiry is not None:
-            session.expiry.cancel()
-        session.expiry = asyncio.get_running_loop().call_later(IDLE_S, self._sessions.pop, member, None)
+        session.heard_s = self._loop.time()
         if request.body:
-            self._begin(member, session, request)
-        elif (request.number, request.offset) != (session.number, session.sent_bytes):
-            self._raft.send_now(member, CopyReply(request.number, request.offset))
-        elif session.unsent is not None:
-            self._send(member, session, session.unsent)
+            try:
+                self._begin(session, request)
+            except (ObstacleError, DecodeError) as error:
+                self._raft.send_now(member, CopyReply(request.number, 0, _refusal(error)))
+                return
+        call = session.call
+        if call is None or call.number != request.number:  # the member takes this for a loss, and calls again
+            self._raft.send_now(member, CopyReply(request.number, request.wanted))
+        elif request.wanted <= call.wanted:
+            self._raft.send_now(member, CopyReply(call.number, call.sent))
+        else:
+            while call.wanted < min(request.wanted, call.sent + WINDOW):
+                call.wanted += 1
+                reading = self._thread.submit(partial(next, call.answers, b""))
+                reading.add_done_callback(lambda done: self._loop.call_soon_threadsafe(self._send, member, call, done))
 
-    def _begin(self, member: Member, session: _Session, request: CopyRequest) -> None:
-        session.number, session.unsent, session.sent_bytes = request.number, None, 0
-        try:
-            call = pb.Call.FromString(request.body)
-            supply = self._supply_for(session, call, request.index)
-        except (ObstacleError, DecodeError) as error:
-            self._send(member, session, _refusal(error))
-            return
-        reading = asyncio.wrap_future(self._thread.submit(partial(_read, supply, call)))
-        reading.add_done_callback(partial(self._finish, member, request.number, supply.damaged))
+    def _begin(self, session: _Session, request: CopyRequest) -> None:
+        body = pb.Call.FromString(request.body)
+        supply = self._supply_for(session, body, request.index)
+        self._end_call(session, kept=supply)
+        session.call = _Call(request.number, supply, _answers(supply, body))
 
     def _supply_for(self, session: _Session, call: pb.Call, required_index: int) -> Supply:
         if self._raft.role is not Role.LEADER:
@@ -89,37 +110,71 @@ class Supplier:
         session.final = supply if call.is_final and call.topic != pb.Call.RECORDS else None
         return supply
 
-    def _finish(self, member: Member, number: int, damaged: dict[int, int], reading: "asyncio.Future[bytes]") -> None:
-        error, session = reading.exception(), self._sessions.get(member)
-        if session is None or session.number != number:
+    def _send(self, member: Member, call: _Call, reading: "Future[bytes]") -> None:
+        if member not in self._sessions or self._sessions[member].call is not call:
             return
-        for channel_id, seq in damaged.items():
-            self._store.note_unreadable(self._store.state, channel_id, seq)
+        while call.supply.damaged:
+            self._store.note_unreadable(self._store.state, *call.supply.damaged.popitem())
+        error = reading.exception()
         if isinstance(error, CorruptionError):
             self._on_damage()
-        is_refused = isinstance(error, StoreError | OSError | ObstacleError)
-        self._send(member, session, _refusal(error) if is_refused else memoryview(reading.result()))
+        elif error is not None and not isinstance(error, StoreError | OSError | ObstacleError):
+            logger.error("failed to read messages for node %s", quote(member.node_id), exc_info=error)
+        if data := reading.result() if error is None else _refusal(error):
+            self._raft.send_now(member, CopyReply(call.number, call.sent, data))
+            call.sent += 1
 
-    def _send(self, member: Member, session: _Session, unsent: memoryview) -> None:
-        offset, chunk = session.sent_bytes, bytes(unsent[:CHUNK_BYTES])
-        session.unsent, session.sent_bytes = unsent[CHUNK_BYTES:] or None, offset + len(chunk)
-        self._raft.send_now(member, CopyReply(session.number, offset, offset + len(unsent), chunk))
+    def _expire(self, member: Member) -> None:
+        session = self._sessions.get(member)
+        if session is None:
+            return
+        idle_s = FINAL_IDLE_S if session.final is not None and self._raft.is_up(member) else IDLE_S
+        if self._loop.time() < session.heard_s + idle_s:
+            self._loop.call_later(IDLE_S, self._expire, member)
+        else:
+            self._end_call(self._sessions.pop(member))
+
+    def _end_call(self, session: _Session, kept: Supply | None = None) -> None:
+        if session.call is not None:
+            self._thread.submit(session.call.answers.close)
+            if session.call.supply is not kept:
+                self._thread.submit(session.call.supply.close)
 
 
-def _refusal(error: object) -> memoryview:
-    return memoryview(pb.Answer(refusal=str(error).encode(errors="replace").decode()).SerializeToString())
+def _refusal(error: BaseException) -> bytes:
+    return pb.Answer(refusal=(str(error) or repr(error)).encode(errors="replace").decode()).SerializeToString()
 
 
-def _read(supply: Supply, call: pb.Call) -> bytes:
-    answer = pb.Answer()
+def _answers(supply: Supply, call: pb.Call) -> Generator[bytes, None, None]:
     if call.topic == pb.Call.PARTS:
-        wants = [Want(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
-        for kind, length, data in supply.parts(wants, REPLY_BYTES):
-            answer.parts.add(kind=kind, length=length, data=data)
+        yield from _parts(supply, call)
     elif call.topic in (pb.Call.CATALOG, pb.Call.RECORDS):
-        for name, items in (supply.catalog() if call.topic == pb.Call.CATALOG else supply.records()).items():
-            # With generators, the event loop can take the GIL between two records.
-            answer.tables.add(name=name, keys=(key for key, _ in items), records=(record for _, record in items))
+        tables = supply.catalog() if call.topic == pb.Call.CATALOG else supply.records()
+        if call.topic == pb.Call.RECORDS or not call.is_final:
+            supply.close()
+        yield from _tables(tables)
     else:
         raise ObstacleError(f"it does not know calls of topic {call.topic}")
-    return answer.SerializeToString()
+
+
+def _parts(supply: Supply, call: pb.Call) -> Iterator[bytes]:
+    wants = [Want(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
+    left = sum(len(want.seqs) for want in wants)
+    for batch in supply.parts(wants, REPLY_BYTES):
+        left -= sum(part.length for _, part in batch)
+        answer = pb.Answer(is_last=not left)
+        for number, (kind, length, data) in batch:
+            answer.parts.add(want=number, kind=kind, length=length, data=data)
+        yield answer.SerializeToString()
+
+
+def _tables(tables: Tables) -> Iterator[bytes]:
+    rows = ((name, *item) for name, items in tables.items() for item in items)
+    left = sum(map(len, tables.values()))
+    for batch in batches(rows, lambda row: len(row[2]), REPLY_BYTES):
+        left -= len(batch)
+        answer = pb.Answer(is_last=not left)
+        for name, group in groupby(batch, itemgetter(0)):
+            _, keys, records = zip(*group, strict=True)
+            answer.tables.add(name=name, keys=keys, records=records)
+        yield answer.SerializeToString()

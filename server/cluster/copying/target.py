@@ -33,11 +33,16 @@ class Target:
 
     def __init__(self, store: Store, directory: Path) -> None:
         self.store = store
-        self.failure: BaseException | None = None
+        self._error = ""
         self._directory = directory
         self._written = asyncio.Event()
         store.on_written = self._written.set
         copying.flag(store.state)
+
+    @property
+    def failure(self) -> str:
+        """Why the store cannot be written, so that the copy must start again in a new one, or ""."""
+        return "its store has a damaged page, and must be replaced" if self.store.needs_replacement else self._error
 
     async def flush(self) -> None:
         await self._write_until(lambda: self.store.is_written)
@@ -72,12 +77,12 @@ class Target:
 
     async def _write_until(self, is_done: Callable[[], bool]) -> None:
         self.store.resume_work()
-        while self.failure is None and not is_done():
+        while not (self.failure or is_done()):
             self.store.write_soon()
             self._written.clear()
             await self._written.wait()
-        if self.failure is not None:
-            raise ObstacleError(str(self.failure))
+        if self.failure:
+            raise ObstacleError(self.failure)
 
 
 class Replacement(Target):
@@ -117,5 +122,5 @@ class Replacement(Target):
         threading.Thread(target=shutil.rmtree, args=(self._directory, True), name=REMOVAL_THREAD).start()
 
     def _fail(self, error: BaseException) -> None:
-        self.failure = error
+        self._error = str(error)
         self._written.set()

@@ -7,7 +7,7 @@ from raft.errors import NotLeaderError, RecoveryError
 from raft.journal.log import BASE_COMMAND, Log
 from raft.journal.trailing import TrailingBounds
 from raft.membership import Configuration
-from raft.messages import AppendResponse
+from raft.messages import AppendResponse, CopyRequest
 from raft.node.proposals import Applied, Unknown
 from raft.node.statistics import PeerStatistics
 from raft.peers.frame import FrameKind, decode_frame
@@ -296,6 +296,15 @@ class TestJournalAndSnapshots:
         leader.node.trim(leader.node.last_applied)
         assert leader.log.first_index > base
         assert (lagging.data == leader.data) == is_connected
+
+    @pytest.mark.parametrize("is_current", [True, False])
+    def test_only_a_call_for_the_current_leadership_is_served(self, loop, is_current):
+        """O980: the member has not checked the history of any other."""
+        _, leader, lagging = self.lagging(loop)
+        served = []
+        leader.node._exchange.handle = lambda _member, message: served.append(message)
+        leader.node.on_message(lagging.me, CopyRequest(1, 1, leader.node.leadership + (not is_current), b"call"))
+        assert bool(served) == is_current
 
     def test_entries_kept_for_a_snapshot_transfer_are_bounded(self, loop):
         """A follower that never finishes fetching its snapshot must not fill the leader's memory with log entries."""

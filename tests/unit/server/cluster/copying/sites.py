@@ -23,7 +23,7 @@ class Site:
     def __init__(self, directory, sites, *, key=b"", archiver=None):
         self.member = Member(directory.name, "00")
         self.directory, self._sites, self._key, self._archiver = directory, sites, key, archiver
-        self.term = self.sent_bytes = 0
+        self.leadership = self.sent_bytes = 0
         self.passes = lambda _message: True
         """Called with each outgoing message, which is lost unless the result is true."""
         sites[self.member] = self
@@ -66,30 +66,36 @@ class Site:
 
     def begin_copy(self, leader):
         leader.store.flush()
-        self.term += 1
+        self.leadership += 1
         self.done = asyncio.get_running_loop().create_future()
         assert self.copier.fetch(leader.member)
 
-    async def copy_from(self, leader, *, calls=-1):
-        """Copy until the store is complete, or until the link fails after that many calls."""
+    async def copy_from(self, leader, *, replies=-1):
+        """Copy until the store is complete, or until the link fails after that many replies."""
 
-        def count(request):
-            nonlocal calls
-            calls -= bool(request.body)
-            if calls == -1:
+        def count(reply):
+            nonlocal replies
+            if replies == 0 and not self.done.done():
                 self.copier.stop_fetching()
                 self.done.set_result(None)
-            return calls != -1
+            replies -= bool(reply.data)
+            return not self.done.done()
 
-        self.passes = count
+        passes = leader.passes
+        if replies >= 0:
+            leader.passes = count
         self.begin_copy(leader)
         await asyncio.wait_for(self.done, DEADLINE_S)
+        leader.passes = passes
 
     # ---- what a copier needs from its Raft node
 
     @property
     def required_entry(self):
         return self.store.last_applied()
+
+    def is_up(self, _member):
+        return True
 
     def peer_infos(self):
         return dict.fromkeys(self._sites, NodeInfo(copies_messages=True))

@@ -11,11 +11,13 @@ from server.storage.backup.incomplete import prepare_for
 from store.archive.slices import SliceBounds
 from store.entries import block
 from store.entries.operations import CreateChannel, DeleteChannel, Expire
-from store.errors import CorruptionError, StoreError, WriteError
+from store.errors import CorruptionError, InvariantError, StoreError
 from store.files.volume import Volume
+from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from store.lmdb.check import check_file
 from store.lmdb.completion import PreparedRecords
+from store.lmdb.tree import Tree
 from store.machine import copying
 from store.machine.copying import Kind, Part, Want
 from tests.support.store_digest import digest
@@ -30,10 +32,10 @@ SIZE = 10_000
 
 @pytest_asyncio.fixture
 async def site(tmp_path, monkeypatch):
-    """Provide a function that opens a store with that many messages. A reply has one block, in several chunks."""
+    """Provide a function that opens a store with that many messages. A reply has one block."""
     for name, value in {
-        "supplier.REPLY_BYTES": 1,
-        "supplier.CHUNK_BYTES": 30_000,
+        "supplier.REPLY_BYTES": 4000,
+        "calls.WINDOW": 1,
         "calls.POLL_S": 0.02,
         "copier.RETRY_S": 0.005,
         "copier.RETRY_MAX_S": 0.02,
@@ -79,7 +81,7 @@ def damage(node, seq):
 async def test_member_fetches_only_missing_messages_also_across_a_restart(site, own_key, their_key):
     """O980."""
     leader, member = site(100, key=their_key), site(62, key=own_key)
-    await member.copy_from(leader, calls=5)
+    await member.copy_from(leader, replies=5)
     member.restart()
     assert member.copier.is_incomplete
     assert member.store.state.channels["foo"].last_seq == 75
@@ -106,7 +108,7 @@ async def test_interrupted_copies_from_leaders_of_any_age_end_equal_to_the_last(
                 node.store.flush()
     member.install_snapshot = lambda _prepared: member.done.set_result(None)
     for leader in leaders:
-        await member.copy_from(leader, calls=random.randrange(1, 12))
+        await member.copy_from(leader, replies=random.randrange(1, 12))
         member.restart()
         assert member.damages() == []
     del member.install_snapshot
@@ -117,7 +119,7 @@ async def test_interrupted_copies_from_leaders_of_any_age_end_equal_to_the_last(
 async def test_older_leader_supplies_removed_messages_and_newer_ones_are_dropped(site):
     newer, older, member = site(60), site(43), site(30)
     newer.apply(Expire(1, 23))
-    await member.copy_from(newer, calls=8)
+    await member.copy_from(newer, replies=8)
     channel = member.store.state.channels["foo"]
     assert (channel.first_seq, channel.last_seq) == (23, 60)
     await member.copy_from(older)
@@ -125,12 +127,15 @@ async def test_older_leader_supplies_removed_messages_and_newer_ones_are_dropped
     assert_equal(member, older)
 
 
-async def test_final_round_reads_one_commit_while_limits_remove_every_message(site):
+@pytest.mark.parametrize("is_linux", [True, False])
+async def test_final_round_reads_one_commit_while_limits_remove_every_message(site, monkeypatch, is_linux):
+    if not is_linux:
+        monkeypatch.setattr("store.lmdb.environment.is_supported", lambda: False)
     leader, member = site(20), site(10)
     digests = {}
 
     def replace_messages(_reply):
-        fill(leader.store, 2)
+        fill(leader.store, 2, size=SIZE)
         leader.apply(Expire(1, leader.store.state.channels["foo"].last_seq - 1))
         digests[leader.store.last_applied()] = digest(leader.store)
         return True
@@ -148,7 +153,8 @@ async def test_channel_of_another_history_is_copied_whole(site, caplog):
     assert_equal(member, leader)
 
 
-async def test_lost_replies_are_requested_again(site):
+async def test_lost_replies_are_requested_again(site, monkeypatch):
+    monkeypatch.setattr("server.cluster.copying.calls.WINDOW", 3)
     leader, member, numbers = site(30), site(), count(1)
     leader.passes = lambda _reply: next(numbers) % 7
     await member.copy_from(leader)
@@ -186,11 +192,38 @@ async def test_damaged_store_is_kept_until_its_replacement_is_complete(site):
     leader, member = site(40), site(30, key=b"own")
     member.is_replacing_store = True
     before = digest(member.store)
-    await member.copy_from(leader, calls=4)
+    await member.copy_from(leader, replies=4)
     assert (member.copier.is_incomplete, digest(member.store)) == (False, before)
     await member.copy_from(leader)
     assert member.store.replacements == 1
     await until(lambda: not any(member.snapshots.files.incoming_path().parent.iterdir()))
+    assert_equal(member, leader)
+
+
+async def test_member_that_meets_its_own_damaged_page_replaces_its_store(site):
+    """It must not exit, because the cluster may need its vote."""
+    leader, member = site(60), site(30)
+    member.restart()
+    with member.store._backend.reading() as view:
+        tree = Tree(view.environment, view.transaction)
+        assert list(tree.blocks(1, 0))
+    member.close()
+    with (member.directory / "store/data.mdb").open("r+b") as file:
+        file.seek(max(tree._pages) * 4096)
+        file.write(bytes(4096))
+    member.open()
+    await member.copy_from(leader)
+    assert member.store.replacements == 1
+    assert_equal(member, leader)
+
+
+@pytest.mark.parametrize("prefix", [layout.LIMITS_KEY, layout.ARCHIVED_KEY])
+async def test_damaged_record_that_a_start_tolerates_does_not_block_a_copy(site, prefix):
+    leader, member = site(20), site(10)
+    environment = leader.store._backend.view.environment
+    with environment.handle.begin(write=True, db=environment.databases[layout.META]) as transaction:
+        transaction.put(prefix + layout.ID_KEY.pack(1), b"x" * 12)
+    await member.copy_from(leader)
     assert_equal(member, leader)
 
 
@@ -211,9 +244,9 @@ async def test_member_without_space_makes_room_and_waits(site, monkeypatch):
 
 async def test_records_are_not_installed_without_their_messages(site):
     leader, member = site(20), site(10)
-    await member.copy_from(leader, calls=3)
+    await member.copy_from(leader, replies=3)
     member.store.flush()
-    with pytest.raises(WriteError, match="its messages differ"):
+    with pytest.raises(InvariantError, match="its messages differ"):
         member.store.install(PreparedRecords.of(leader.store.supply().records()))
     member.restart()
     assert member.copier.is_incomplete
