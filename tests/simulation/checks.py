@@ -273,6 +273,12 @@ class Checks:
             )
         self._check_state(process, index)
 
+    def abandon_after(self, index: int) -> None:
+        """Forget the later entries, because a scenario reverts the disks of all nodes that have applied them."""
+        del self.log[index:]
+        self._states = {at: state for at, state in self._states.items() if at <= index}
+        self.copies.abandon()
+
     def _check_state(self, process: Process, index: int) -> None:
         if index % DIGEST_EVERY == 0:
             state = digest_state(process.store.state)

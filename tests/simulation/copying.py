@@ -82,6 +82,12 @@ class CopyChecks:
 
     # ---- the store
 
+    def abandon(self) -> None:
+        """Begin another history. Flagged stores may keep the messages of this one until they are complete."""
+        self.abandoned.update(*(messages.values() for messages in self.committed.values()))
+        self.committed.clear()
+        self._replay = None
+
     def opened(self, process: Process) -> None:
         host, ranges = process.host, copied_ranges(process.store.state)
         if ranges != host.copied:

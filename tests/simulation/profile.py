@@ -47,9 +47,8 @@ WEATHERS: Final = ("rough", "harmless", "calm", "planned")
 """The kinds of run: with any faults, with only the `HARMLESS` ones, without faults, and with planned leader changes."""
 
 COPY_LIMITS: Final = {
-    "supplier.REPLY_BYTES": (1, 3000, 50_000),
-    "supplier.CHUNK_BYTES": (500, 2000),
-    "rounds.REPLY_BYTES": (1, 3000),
+    "supplier.REPLY_BYTES": (1000, 3000, 50_000),
+    "calls.WINDOW": (1, 2),
     "rounds.ROUND_S": (0.05, 0.3),
     "rounds.PLANNING_SHARE": (1.0,),
     "rounds.SMALL_BYTES": (0, 2000),
@@ -254,8 +253,8 @@ def with_copies(profile: Profile, seed: int) -> Profile:
     random = Random(f"copies {seed}")
     share = random.choice((0.0, 0.5, 0.9))
     limits = {name: random.choice(values) for name, values in COPY_LIMITS.items() if random.random() < share}
-    for name in limits.keys() & {"supplier.CHUNK_BYTES", "target.UNWRITTEN_MAX_BYTES"}:
-        limits[name] *= max(1, profile.padding_max_bytes // 1000)  # a copy must still meet the deadlines of R19
+    if "target.UNWRITTEN_MAX_BYTES" in limits:  # a copy must still meet the deadlines of R19
+        limits["target.UNWRITTEN_MAX_BYTES"] *= max(1, profile.padding_max_bytes // 1000)
     snapshot_nodes = random.choices(((), (1,), (2, 3), (1, 2, 3, 4, 5)), (7, 1, 1, 1))[0]
     return replace(profile, snapshot_nodes=snapshot_nodes, copy_limits=limits)
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from tests.support import pinned_budget
 
 from . import (  # noqa: F401  they register defects
+    copy_defects,
     distance_scenarios,
     handover_scenarios,
     read_scenarios,

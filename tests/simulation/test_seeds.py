@@ -14,7 +14,7 @@ import pytest
 
 from stan_common import memory_budget
 from tests.simulation import run
-from tests.simulation.profile import draw
+from tests.simulation.profile import COPY_LIMITS, draw, with_many_copies
 from tests.simulation.rot import world as rot
 from tests.simulation.simulation import run_seed
 from tests.support import speeds
@@ -145,6 +145,18 @@ def test_bit_rot_costs_only_the_messages_without_an_intact_copy() -> None:
 def test_a_seed_with_bit_rot_is_deterministic() -> None:
     runs = [run_seed(8, rot.draw(8), kind=rot.Rot)[0] for _ in range(2)]
     assert runs[0].time.digest == runs[1].time.digest
+
+
+@pytest.mark.slow
+def test_a_seed_with_interrupted_copies_is_deterministic() -> None:
+    """O980."""
+    limits = {name: min(values) for name, values in COPY_LIMITS.items()}
+    profile = replace(draw(0, (3,), "rough"), faults=(), snapshot_nodes=(), copy_limits=limits, padding_max_bytes=200)
+    profile = with_many_copies(replace(profile, compaction_interval_s=3.0, write_s=0.05), 0)
+    (first, violation), (second, _) = run_seed(0, profile), run_seed(0, profile)
+    assert violation is None
+    assert first.counts["copies"]
+    assert first.time.digest == second.time.digest
 
 
 def test_a_failed_seed_prints_the_broken_rule_and_the_command_that_reproduces_it(
