@@ -12,7 +12,8 @@ from benchmarks.cluster_loads import cluster_target
 from benchmarks.uniform_loads import Load, Row, run_load
 from tests.support.load_programs import memory
 
-SNAPSHOT_TEXT: Final = "snapshot transfer started"
+SNAPSHOT_TEXT: Final = "done restoring from snapshot"
+"""A node logs this after a copy of its missing messages, and after a whole snapshot."""
 
 
 def memory_row(nodes: ThreeNodes, count: int, name: str) -> Row:
@@ -65,7 +66,7 @@ def catch_up_row(nodes: ThreeNodes, name: str, published: Row) -> Row:
         "own_cpu_s": own_cpu_s,
         "leader_cpu_s": nodes.cpu_s()[leader] - leader_cpu_s,
         "leader_changes": nodes.leaderships - changes,
-        "snapshot_lines": [line for line in current.splitlines() if "snapshot" in line],
+        "snapshot_lines": [line for line in current.splitlines() if "snapshot" in line or "missing messages" in line],
         "failed": 0,
     }
 

@@ -118,15 +118,18 @@ def print_line(row: str, store: str, read_ahead: str, build: str, cells: Mapping
     print(f"{row:14}{store:15}{read_ahead:>9}  {build:9}{columns}{others}".rstrip(), flush=True)
 
 
+def some_of(allowed: Collection[str]) -> Callable[[str], list[str]]:
+    """Return an argument type for a comma-separated list."""
+
+    def split(text: str) -> list[str]:
+        if unknown := [name for name in text.split(",") if name not in allowed]:
+            raise argparse.ArgumentTypeError(f"unknown value {unknown[0]!r}, allowed: {', '.join(allowed)}")
+        return text.split(",")
+
+    return split
+
+
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
-    def some_of(allowed: Collection[str]) -> Callable[[str], list[str]]:
-        def split(text: str) -> list[str]:
-            if unknown := [name for name in text.split(",") if name not in allowed]:
-                raise argparse.ArgumentTypeError(f"unknown value {unknown[0]!r}, allowed: {', '.join(allowed)}")
-            return text.split(",")
-
-        return split
-
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--builds", default="checkout", help="commits or `checkout`, with commas; default: checkout")
     parser.add_argument("--original", metavar="BINARY", type=Path, help=f"adds it to {' and '.join(ORIGINAL_ROWS)}")

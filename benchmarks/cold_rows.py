@@ -1,19 +1,19 @@
-"""The work that each row of `cold.py` does on a rebooted host, and the service whose latency is measured beside it."""
+"""The work that each row of `cold.py` does on a rebooted host, beside a service whose latency is measured."""
 
 import asyncio
-import multiprocessing
+import math
 import os
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from multiprocessing.connection import Connection
 from typing import Final
 
 from benchmarks.cold_stores import PAYLOAD, PREFIX, Contents, Period
 from benchmarks.compaction import holds_old_file
 from benchmarks.loads import Load, Target, Traffic
+from benchmarks.service import service, stan_publisher
 from benchmarks.systems import Streaming
 from server.protocol import stan_pb2 as pb
 from tests.support.hosts import IDLE_S, Host
@@ -71,42 +71,6 @@ class HostedServer(ServerProcess):
         """Accept a blocked event loop, which the service's latency shows."""
 
 
-@contextmanager
-def service(url: str) -> Iterator[list[tuple[float, float]]]:
-    """Publish at a steady rate from another process. Afterwards the list has when each publish was due and acked."""
-    ours, theirs = multiprocessing.Pipe()
-    process = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(_publish_steadily(url, theirs)))
-    process.start()
-    theirs.close()
-    times: list[tuple[float, float]] = []
-    try:
-        ours.recv()
-        yield times
-        ours.send("stop")
-        times += ours.recv()
-    finally:
-        process.kill()
-        process.join()
-        ours.close()
-
-
-async def _publish_steadily(url: str, parent: Connection) -> None:
-    async def publish(due_s: float) -> tuple[float, float]:
-        ack = await client.publish("service", PAYLOAD[:1000], timeout_s=TIMEOUT_S)
-        assert not ack.error, ack.error
-        return due_s, time.monotonic()
-
-    parent.send("started")
-    tasks: list[asyncio.Task[tuple[float, float]]] = []
-    due_s = time.monotonic()  # The time to connect counts too.
-    async with await RawClient.connect(url, "service", timeout_s=TIMEOUT_S) as client:
-        while not tasks or not parent.poll():
-            tasks.append(asyncio.create_task(publish(due_s)))
-            due_s += PUBLISH_S
-            await asyncio.sleep(due_s - time.monotonic())
-        parent.send(await asyncio.gather(*tasks))
-
-
 @dataclass(slots=True)
 class Trial:
     """One row on one build. `results` has the figures of each measured phase, by its name."""
@@ -138,7 +102,7 @@ class Trial:
     def measured(self, name: str, *, settles: bool = True) -> Iterator[dict[str, float]]:
         """Measure work beside the service. If it `settles`, the phase begins and ends with an idle volume."""
         figures: dict[str, float] = {}
-        with service(self.nats.url) as times:
+        with service(stan_publisher(self.nats.url, TIMEOUT_S), PUBLISH_S) as times:
             if settles:
                 self.host.wait_idle(TIMEOUT_S)
             with self._counted(figures):
@@ -149,6 +113,7 @@ class Trial:
                 if settles:
                     end_s = self.host.wait_idle(TIMEOUT_S)
                     figures["s to idle"] = end_s - begin_s
+        assert all(acked < math.inf for _, acked in times), "a publish of the service has failed"
         during = sorted(acked - due for due, acked in times if acked >= begin_s and due <= end_s + PUBLISH_S)
         for title, share in (("p50 ms", 0.5), ("p99 ms", 0.99), ("max ms", 1)):
             figures[title] = 1e3 * during[round(share * (len(during) - 1))]

@@ -76,6 +76,12 @@ def fill(directory: Path, contents: Contents) -> Period:
     """Create the data directory of a standalone server. It is not fsynced."""
     with ServerProcess(directory=directory, options=contents.options):
         period = Period(time.time_ns() - AGE_NS, time.time_ns())
+    add_messages(directory, contents, period)
+    return period
+
+
+def add_messages(directory: Path, contents: Contents, period: Period) -> None:
+    """Add the channels to a stopped server's store. Equal arguments give equal messages, as cluster nodes need."""
     path = directory / STORE_DIRECTORY
     identity = read_store_identity(path)
     assert identity is not None
@@ -92,7 +98,6 @@ def fill(directory: Path, contents: Contents) -> Period:
                     transaction.put(key, stored.to_stored(key, data, environment.keyring))
             state.changes.channels.update(state.channels_by_id)
             backend.collect(state, index, term).commit()  # The same index keeps the journal valid.
-    return period
 
 
 def _transactions(contents: Contents, channels: list[Channel]) -> Iterator[list[tuple[Channel, range]]]:

@@ -176,7 +176,9 @@ class JetStream:
             def is_created() -> bool:
                 """A cluster refuses or ignores requests until it has elected its leader and knows its peers."""
                 with suppress(GeneratorError):
-                    created.update(_request(servers["a"].port, f"STREAM.CREATE.{STREAM}", stream, timeout_s=1.0))
+                    created.update(
+                        jetstream_request(servers["a"].port, f"STREAM.CREATE.{STREAM}", stream, timeout_s=1.0)
+                    )
                 return bool(created) and (nodes == 1 or "leader" in created["cluster"])
 
             wait_until(is_created, "the stream", *servers.values(), timeout_s=START_TIMEOUT_S)
@@ -199,12 +201,14 @@ class JetStream:
         with ExitStack() as stack:
             traffic = stack.enter_context(Traffic(target, load, channel_of(load)))
             if load.workers:
-                _request(target.port, f"CONSUMER.CREATE.{STREAM}.workers", {"stream_name": STREAM, "config": consumer})
-                stack.callback(_request, target.port, f"CONSUMER.DELETE.{STREAM}.workers")
+                jetstream_request(
+                    target.port, f"CONSUMER.CREATE.{STREAM}.workers", {"stream_name": STREAM, "config": consumer}
+                )
+                stack.callback(jetstream_request, target.port, f"CONSUMER.DELETE.{STREAM}.workers")
             yield traffic
 
 
-def _request(port: int, subject: str, body: Row | None = None, *, timeout_s: float = 30.0) -> Row:
+def jetstream_request(port: int, subject: str, body: Row | None = None, *, timeout_s: float = 30.0) -> Row:
     """Send a request of the JetStream API. Raises GeneratorError if it fails."""
 
     async def request() -> bytes:
