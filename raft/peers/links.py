@@ -29,7 +29,7 @@ from typing import Final, Protocol
 from raft.constants import MEMBERS_MAX
 from raft.errors import WireError
 from raft.membership import Member
-from raft.messages import Message
+from raft.messages import CopyReply, Message
 
 from .drops import DropReason, Drops
 from .frame import (
@@ -77,6 +77,9 @@ DUPLICATES_MAX: Final = 64
 assert HELLO_S * 4 <= SILENCE_S <= FORGET_S
 
 logger = logging.getLogger(__name__)
+
+COPY_FRAME_BYTES: Final = 256 * 1024
+"""The size of a frame of copied messages. On a slow network, a larger one could take longer than `SILENCE_S`."""
 
 
 class Carrier(Protocol):
@@ -239,6 +242,8 @@ class Links:
         limit = self._body_limit(peer)
         if limit is None:
             return
+        if size > COPY_FRAME_BYTES and isinstance(message, CopyReply):
+            limit = min(limit, COPY_FRAME_BYTES)
         if size <= limit:
             self._send_frame(peer, FrameKind.DATA, parts)
             return

@@ -79,5 +79,6 @@ class Meter:
             remaining_bytes=self.missing_bytes,
             bytes_per_s=round((self.copied_bytes - first.copied_bytes) / (now_s - first.time_s)),
             remaining_s=round(self.missing_bytes / gain_per_s) if gain_per_s > 0 else None,
-            is_outrun=span_s >= OUTRUN_S and gain_per_s <= 0 < last.missing_bytes,
+            is_outrun=span_s >= OUTRUN_S
+            and gain_per_s <= 0 < min(last.missing_bytes, self.copied_bytes - first.copied_bytes),
         )

@@ -7,7 +7,7 @@ import pytest
 
 from raft.journal.log import LogEntry
 from raft.membership import Member
-from raft.messages import AppendEntries, TermNotice
+from raft.messages import AppendEntries, CopyReply, TermNotice
 from raft.peers.frame import (
     FRAGMENT_MIN_BYTES,
     FrameKind,
@@ -325,6 +325,15 @@ def test_large_message_is_fragmented_to_fit_the_transport(network, secret, size)
     assert max(len(data) for _, data in network.frames) <= 1000
     network.deliver()
     assert [event[2] for event in two.take_told()] == [TermNotice(1), append(size, 5), TermNotice(2)]
+
+
+def test_copied_messages_travel_in_frames_that_a_slow_network_delivers_in_time(network):
+    one, two = network.pair()
+    one.max_bytes = 2**23
+    one.links.send(two.member, reply := CopyReply(1, 0, bytes(1_000_000)))
+    assert len(network.frames) == 4
+    network.deliver()
+    assert [event[2] for event in two.take_told()] == [reply]
 
 
 def test_transports_size_limit_may_change_after_a_reconnect(network):

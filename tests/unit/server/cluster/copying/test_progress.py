@@ -34,3 +34,10 @@ def test_waiting_for_an_obstacle_is_not_blamed_on_traffic():
     assert meter.progress(59).describe() == f"{COPYING}, 100.00 MB left, but it waits"
     meter.obstacle, meter.copied_bytes, meter.missing_bytes = "", 20 * MIB, 80 * MIB
     assert meter.progress(60).describe() == f"{COPYING}, 80.00 MB left at 20.00 MB/s, about 4s"
+
+
+def test_copy_that_receives_nothing_is_not_blamed_on_traffic():
+    meter = Meter()
+    for now_s in range(60):
+        meter.begin_round(100 * MIB, now_s)
+    assert meter.progress(59).describe() == f"{COPYING}, 100.00 MB left"
