@@ -199,6 +199,10 @@ class LogSender:
         """Return the leader's replication state for `member`, or None if it is not a follower."""
         return self._progress.get(member)
 
+    def needs_snapshot(self, progress: MemberProgress) -> bool:
+        """Return whether the follower needs entries that the log has trimmed."""
+        return progress.next_index <= self._log.first_index
+
     def reconnected(self, member: Member) -> None:
         """Probe `member`, whose link is new or has lost frames, because the appends in flight may have been lost."""
         progress = self._progress.get(member)

@@ -17,13 +17,23 @@ class PeerStatistics:
     match_index: int
     next_index: int
     in_flight_bytes: int
+    needs_snapshot: bool = False
 
 
 def peer_statistics(sender: LogSender | None, is_up: Callable[[Member], bool]) -> tuple[PeerStatistics, ...]:
     """Return the statistics of every follower, or an empty tuple if this node is not the leader."""
+    if sender is None:
+        return ()
     return tuple(
-        PeerStatistics(peer.member.node_id, is_up(peer.member), peer.match_index, peer.next_index, peer.in_flight_bytes)
-        for peer in (() if sender is None else sender.progress())
+        PeerStatistics(
+            peer.member.node_id,
+            is_up(peer.member),
+            peer.match_index,
+            peer.next_index,
+            peer.in_flight_bytes,
+            sender.needs_snapshot(peer),
+        )
+        for peer in sender.progress()
     )
 
 

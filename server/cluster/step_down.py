@@ -121,12 +121,15 @@ class StepDown:
         return self._task is not None and not self._task.done()
 
     def _successors(self) -> dict[str, int]:
-        """Return the lag, in log entries, of each other member that is reachable and does not have a full disk."""
+        """Return the lag, in log entries, of each other member that is reachable and can receive entries."""
         statistics, full = self._node.statistics(), self._full_ids()
         return {
             peer.node_id: statistics.last_index - peer.match_index
             for peer in statistics.peers
-            if peer.is_up and peer.node_id in statistics.members and peer.node_id not in full
+            if peer.is_up
+            and peer.node_id in statistics.members
+            and peer.node_id not in full
+            and not peer.needs_snapshot
         }
 
     def candidates(self) -> list[str]:
@@ -153,13 +156,19 @@ class StepDown:
         if node_id and (configuration is None or configuration.find(node_id) is None):
             return "it is no member of the cluster"
         lags = [lag for successor_id, lag in successors.items() if node_id in ("", successor_id)]
-        full = sorted(full_id for full_id in self._full_ids() if node_id in ("", full_id))
-        if full and not lags:
-            return f"the disk is full on {', '.join(map(quote, full))}"
         if not lags:
-            return "it cannot be reached" if node_id else "no other member can be reached"
+            return self._why_no_successor(node_id)
         is_lagging = min(lags) > SUCCESSOR_LAG_MAX
         return f"{min(lags)} log entries are missing there, allowed: {SUCCESSOR_LAG_MAX}" if is_lagging else None
+
+    def _why_no_successor(self, node_id: str) -> str:
+        full = sorted(full_id for full_id in self._full_ids() if node_id in ("", full_id))
+        if full:
+            return f"the disk is full on {', '.join(map(quote, full))}"
+        for peer in self._node.statistics().peers:
+            if node_id in ("", peer.node_id) and peer.is_up and peer.needs_snapshot:
+                return f"node {quote(peer.node_id)} is still catching up"
+        return "it cannot be reached" if node_id else "no other member can be reached"
 
     async def _run(self, node_id: str = "", done: MembershipCallback = lambda _error: None) -> None:
         term = self._node.term

@@ -206,9 +206,7 @@ class SpaceGuard:
         A member that needs a snapshot is omitted if it reports enough space. The snapshot may never fit on its disk, so
         it must not count towards a quorum with free space.
         """
-        behind = {
-            peer.node_id for peer in self._raft.statistics().peers if peer.next_index <= self._data.log.first_index
-        }
+        behind = {peer.node_id for peer in self._raft.statistics().peers if peer.needs_snapshot}
         return {
             member: info
             for member, info in self._raft.peer_infos().items()

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
+from raft.journal.trailing import TrailingBounds
 from raft.space import SpaceLevel
 from server.cluster.step_down import (
     DATABASE_CHECK_S,
@@ -59,6 +60,23 @@ def three():
     nodes.leader()
     nodes.move(1)
     return nodes
+
+
+def test_transfer_to_a_member_that_needs_a_snapshot_is_refused_without_an_outage():
+    nodes = Nodes(MovedLoop(), "abc", trailing=TrailingBounds(2))
+    leader = nodes.leader()
+    name = nodes.followers(leader)[0].me.node_id
+    nodes.cut(name)
+    for number in range(20):
+        leader.propose(str(number))
+        nodes.move(0.02)
+    leader.node.trim(leader.node.last_applied)
+    leader.snapshots.can_create = False
+    nodes.heal()
+    nodes.move(3)
+    scene = Scene(nodes, leader)
+    assert name not in scene.step_down.candidates()
+    assert (scene.request(name), scene.ended) == ([f'node "{name}" is still catching up'], [])
 
 
 def test_leader_finishes_its_work_transfers_leadership_and_becomes_a_follower(three):
