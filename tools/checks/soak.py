@@ -26,12 +26,14 @@ ENVIRONMENT: Final = {"TEST_EFFORT": "4", "NATS_STREAMING_MEMORY_LIMIT": "0"}
 CAMPAIGNS: Final = {
     "campaign": "python tools/cluster_campaign.py",
     "cold": "python benchmarks/cold.py",
+    "copies": "python -m tests.support.campaigns.copies",
     "damage": "python -m tests.support.campaigns.damage",
     "endurance": "python -m tests.support.campaigns.endurance",
     "jetstream": "python -m tests.support.campaigns.jetstream",
     "kills": "python -m tests.support.campaigns.kills",
     "nfs": "python -m tests.support.campaigns.nfs",
     "original": "python -m tests.support.campaigns.original",
+    "rejoin": "python benchmarks/rejoin.py",
 }
 """The kinds that also run alone, with options of their own."""
 
@@ -53,6 +55,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "jetstream": lambda n: f"{CAMPAIGNS['jetstream']} --rounds 1 --episodes 5 --seed {n}",
     "original": lambda n: f"{CAMPAIGNS['original']} --rounds 4 --jobs 2 --seed {n * 4}",
     "damage": lambda n: f"{CAMPAIGNS['damage']} --kind {('one', 'all', 'one', 'power', 'removal')[n % 5]} --seed {n}",
+    "copies": lambda n: f"{CAMPAIGNS['copies']} --rounds 5 --seed {n}",
     "nfs": lambda n: f"{CAMPAIGNS['nfs']} --rounds 1 --seed {n}",
     "campaign": lambda n: (
         f"{CAMPAIGNS['campaign']} --rounds 1 --classes F{(*range(1, 17), 18)[n % 17]} --seed {n}"
@@ -60,10 +63,11 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     ),
     "arm64": lambda _: "tools/checks/arm64",
     "cold": lambda _: CAMPAIGNS["cold"],
+    "rejoin": lambda _: CAMPAIGNS["rejoin"],
 }
 """The command for a round's seed. The first eight kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("arm64", "cold")
+ON_REQUEST: Final = ("arm64", "cold", "rejoin")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"

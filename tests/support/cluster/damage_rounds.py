@@ -23,7 +23,7 @@ from tests.support.admin_process import in_process
 from tests.support.cluster import damage
 from tests.support.cluster.agreement import end_alike
 from tests.support.cluster.client_loop import ClientLoop
-from tests.support.cluster.disks import ImageDisk, run_directory
+from tests.support.cluster.disks import IMAGE_BYTES, ImageDisk, run_directory
 from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient, RawSubscription
@@ -120,6 +120,7 @@ class SupervisedCluster:
     """A cluster with a client, an operator, and a supervisor that notices the nodes that exit."""
 
     POLL_S = 0.3
+    DISK_BYTES = IMAGE_BYTES
 
     def __init__(self, kind: str, seed: int, stack: ExitStack, *extra: str) -> None:
         self._kind, self._chance = kind, Random(f"{kind} {seed}")
@@ -132,7 +133,7 @@ class SupervisedCluster:
         for node in self.nodes.nodes.values():
             node.monitoring_port, node.environment = free_port(), os.environ | self._variables
             if kind == "power":
-                self._disks[node] = stack.enter_context(closing(ImageDisk(run_directory())))
+                self._disks[node] = stack.enter_context(closing(ImageDisk(run_directory(), self.DISK_BYTES)))
                 node.home.symlink_to(self._disks[node].path)
         self._all = list(stack.enter_context(self.nodes).nodes.values())
         self._loop = stack.enter_context(closing(ClientLoop("")))

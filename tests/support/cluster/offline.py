@@ -57,8 +57,16 @@ class MissingDataError(Exception):
     """A stopped node lacks data that every node must have."""
 
 
-def compare(nodes: Mapping[str, StoppedNode], copies: Path, *, digest: Callable[[Store], str] = digest) -> Comparison:
+def compare(
+    nodes: Mapping[str, StoppedNode],
+    copies: Path,
+    *,
+    digest: Callable[[Store], str] = digest,
+    committed: tuple[int, int] = (0, 0),
+) -> Comparison:
     """Return the violations of R6. `copies` is a directory for copies of the stores, which the caller removes.
+
+    `committed` is the index and term of an entry that the comparison must include, even if no store has it yet.
 
     A node whose journal does not reach the compared index is also a violation, because every node has every entry after
     draining. Raises MissingDataError. Errors from opening corrupt files propagate, unless the node was damaged on
@@ -71,7 +79,7 @@ def compare(nodes: Mapping[str, StoppedNode], copies: Path, *, digest: Callable[
             with _damage_noted(name, node, damage):
                 stores[name] = _open_copy(node, copies / name)
                 stack.callback(stores[name].close)
-        index, term = max(one.last_applied() for one in stores.values())
+        index, term = max(committed, *(one.last_applied() for one in stores.values()))
         violations = []
         digests = {}
         for name, one in stores.items():
