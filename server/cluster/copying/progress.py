@@ -75,9 +75,11 @@ class Meter:
             gain_per_s = (first.missing_bytes - last.missing_bytes) / span_s
         else:
             gain_per_s = (first.missing_bytes - self.missing_bytes) / (now_s - first.time_s)
+        bytes_per_s = (self.copied_bytes - first.copied_bytes) / (now_s - first.time_s)
+        gain_per_s = min(gain_per_s, bytes_per_s)  # a purge shrinks the rest only once
         return CopyProgress(
             remaining_bytes=self.missing_bytes,
-            bytes_per_s=round((self.copied_bytes - first.copied_bytes) / (now_s - first.time_s)),
+            bytes_per_s=round(bytes_per_s),
             remaining_s=round(self.missing_bytes / gain_per_s) if gain_per_s > 0 else None,
             is_outrun=span_s >= OUTRUN_S
             and gain_per_s <= 0 < min(last.missing_bytes, self.copied_bytes - first.copied_bytes),

@@ -11,6 +11,7 @@ COPYING = "it is copying messages from the leader"
 @pytest.mark.parametrize(
     ("traffic_mib_s", "text"),
     [
+        (-5, "100.00 MB left at 10.00 MB/s, about 10s"),
         (0, "400.00 MB left at 10.00 MB/s, about 40s"),
         (8, "880.00 MB left at 10.00 MB/s, about 7m20s"),
         (11, "1.04 GB left at 10.00 MB/s, but new messages arrive faster"),
