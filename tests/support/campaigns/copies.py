@@ -28,7 +28,7 @@ def run_cluster(seed: int, count: int) -> Counter[str]:
                 print(f"round {number}: {rounds.fault}; copies finished: {outcomes['copies finished']}", flush=True)
                 totals += outcomes + Counter({"passed rounds": 1})
             assert totals["copies finished"], "no node has copied messages"
-            rounds.finish(Path(stack.enter_context(tempfile.TemporaryDirectory())))
+            rounds.verify_stores()
         except Exception:  # noqa: BLE001  any failure needs the logs
             traceback.print_exc()
             kept = Path(tempfile.mkdtemp(prefix=f"copies-{seed}-"))

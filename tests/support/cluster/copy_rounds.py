@@ -20,6 +20,7 @@ from typing import Final
 from server.protocol import stan_pb2 as pb
 from store.machine.state import Channel
 from store.store import Store
+from tests.support.admin_process import in_process
 from tests.support.cluster.agreement import all_follow
 from tests.support.cluster.damage_rounds import ALARM, DEADLINE_S, SupervisedCluster
 from tests.support.cluster.disks import run_directory
@@ -121,6 +122,15 @@ class CopyRounds(SupervisedCluster):
                 self._admin("cluster", "transfer", member.node_id, "--yes")
         self._check()
         return self._outcomes() - before
+
+    def verify_stores(self) -> None:
+        """Stop the cluster, and verify its files. A scrub paces itself, and can take minutes on a busy machine."""
+        for node in self._all:
+            node.stop()
+        for node in self._all:
+            variables = {name: node.environment[name] for name in self._variables}
+            done = in_process("verify", str(node.directory), **variables)
+            assert done.status == 0, f"{node.name} is damaged: {done}"
 
     def _used_shares(self) -> list[float]:
         usages = [shutil.disk_usage(disk.path) for disk in self._disks.values()]
