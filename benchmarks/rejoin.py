@@ -39,7 +39,7 @@ from tests.support.processes import wait_until
 
 PUBLISH_S: Final = 1 / 500
 WARM_UP_S: Final = 3.0
-POLL_S: Final = 0.05
+POLL_S: Final = 0.1
 LAG_S: Final = 1.0
 """A node has caught up if it is ready, and has what the leader had this long ago."""
 
@@ -113,11 +113,10 @@ def take_down(cluster: Cluster, name: str, case: Case) -> None:
 
 def catch_up(cluster: Cluster, name: str, leader: str, timeout_s: float) -> None:
     """Start a node and wait until it has caught up. Raises WaitError or NodeExitError."""
-    begin_s = time.monotonic()
-    positions = deque([(begin_s, cluster.position(leader))])
+    positions = deque([(time.monotonic(), cluster.position(leader))])
 
     def has_caught_up() -> bool:
-        time.sleep(max(POLL_S, (time.monotonic() - begin_s) / 100))
+        time.sleep(POLL_S)
         now_s = time.monotonic()
         if now_s - positions[-1][0] >= LAG_S / 4:
             positions.append((now_s, cluster.position(leader)))
