@@ -37,6 +37,8 @@ from store.store import Store
 
 logger = logging.getLogger(__name__)
 
+REMOVING_LIMITS: Final = ("max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
+
 RECORD_RETRY_S: Final = 1.0
 
 
@@ -147,6 +149,10 @@ class Channels:
     disputed: set[str] = field(default_factory=set)
     """The names of the channels that stay unlimited, because they may be unrecorded work queues of another member."""
     is_disputed: Callable[[], bool] = lambda: False
+    looser: dict[str, Limits] = field(default_factory=dict)
+    """The recorded limits of the plain channels for which this node's are tighter, and wait for a quorum (O984)."""
+    may_tighten: Callable[[], bool] = lambda: True
+    awaits_quorum: bool = False
     awaits_confirmation: bool = False
     awaits_reload: bool = False
     """Whether a reload has superseded `rules`, so that `is_confirmed` does not refer to them."""
@@ -163,6 +169,7 @@ class Channels:
         """Load the channels from the store when this node becomes the leader, yielding after each channel."""
         self._next_id = self.state.next_channel_id
         for channel in tuple(self.state.channels.values()):
+            self.looser[channel.name] = channel.limits
             self._inherit(channel)
             if protection.is_unrecorded_and_unlimited(channel):
                 self.disputed.add(channel.name)
@@ -180,11 +187,12 @@ class Channels:
         if earlier is not None:
             self.inherited[channel.name] = earlier
             self.disputed.discard(channel.name)  # a channel move can bring the record after an election
+            self.looser.pop(channel.name, None)
 
     def clear_in_steps(self) -> Iterator[None]:
         """Empty the registry in steps after the leadership has ended. Results of proposals may still arrive."""
         self.disputed.clear()
-        for known in (self.inherited, self.by_name, self.by_folded_name, self._limits):
+        for known in (self.inherited, self.looser, self.by_name, self.by_folded_name, self._limits):
             yield from clear_in_steps(known)
 
     def corrections(self, found: list[tuple[Channel, Limits]]) -> Iterator[None]:
@@ -209,7 +217,15 @@ class Channels:
 
     def is_overridden(self, name: str) -> bool:
         """Return whether a channel keeps more messages than this node's configuration asks for (B478)."""
-        return name in self.inherited or name in self.disputed
+        return name in self.inherited or name in self.disputed or name in self.looser
+
+    def waiting_limit(self, name: str) -> str:
+        """Return the name of a setting of this node that waits for a quorum before it applies to a channel, or ""."""
+        if name not in self.looser or name in self.disputed:
+            return ""
+        own, limits = self._own_limits(name), self._limits[name]
+        tighter = (key for key in REMOVING_LIMITS if getattr(own, key) != getattr(limits, key))
+        return next(tighter, "remove_acked").removesuffix("_ns")
 
     def _own_limits(self, name: str) -> EffectiveLimits:
         return EffectiveLimits(0, 0, 0, 0, 0) if self.is_outbox(name) else applicable_limits(self.rules, name)
@@ -410,12 +426,25 @@ class Channels:
             if unlimited != own and (self.awaits_reload or self.is_disputed()):
                 return unlimited
             self.disputed.remove(name)
-        if name not in self.inherited:
-            return own
+        if name in self.looser:
+            loosened = protection.no_tighter_than(own, self.looser[name])
+            if loosened != own and self._lacks_quorum():
+                return loosened
+            del self.looser[name]
+        return self._choose_settings(name, own) if name in self.inherited else own
+
+    def _lacks_quorum(self) -> bool:
+        must_wait = self.awaits_reload or not self.may_tighten()
+        self.awaits_quorum |= must_wait
+        return must_wait
+
+    def _choose_settings(self, name: str, own: EffectiveLimits) -> EffectiveLimits:
         combined = protection.combine(own, self.inherited[name])
         # A cluster group cannot list a channel before it has moved there, so its agreement says nothing about it.
         if self.group and not self.rules.has_entry_for(name) and not protection.keeps_every_job(own, combined):
             return combined
+        if combined != own and not self._lacks_quorum():
+            combined = protection.without_history(own, combined)
         if combined != own and (self.awaits_reload or not self.is_confirmed()):
             self.awaits_confirmation = True
             return combined
@@ -426,6 +455,7 @@ class Channels:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):
             known.pop(key, None)
         self.inherited.pop(name, None)
+        self.looser.pop(name, None)
         self.disputed.discard(name)
         self.parser.channel_changed(name)
 

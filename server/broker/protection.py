@@ -1,4 +1,4 @@
-"""Combines a work queue's recorded settings with those of a leader that may be out of date (B478). Pure."""
+"""Combines a channel's recorded settings with those of a leader that may be out of date (B478). Pure."""
 
 import json
 import math
@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from server.config.channel_limits import EffectiveLimits
+from store.entries.operations import Limits
 from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.state import Channel
 
@@ -19,6 +20,9 @@ Release 0.8.0 ignores both.
 
 OMITTED_NAMES: Final = "(too many names to record)"
 """Replaces a `keep_for` that does not fit into the record. The next leader waits for it, and so keeps every job."""
+
+KEEP_HISTORY_NS: Final = 10**18
+"""The `min_age` that suspends `remove_acked`, while the channel already keeps its jobs like any work queue."""
 
 _FIELDS: Final = (
     "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns", "remove_acked", "min_age_ns", "refuse_when_full",
@@ -38,8 +42,7 @@ def encode(limits: EffectiveLimits, earlier: EffectiveLimits | None = None) -> b
     value = _dump(limits, passed_on)
     if len(value) <= VALUE_MAX_BYTES:
         return value
-    waiting = _unbounded(replace(limits, keep_for=(OMITTED_NAMES,), keeps_for_all=True))
-    return _dump(waiting, _unbounded(passed_on))
+    return _dump(replace(limits, keep_for=(OMITTED_NAMES,), keeps_for_all=True), passed_on)
 
 
 def _dump(limits: EffectiveLimits, passed_on: EffectiveLimits | None = None) -> bytes:
@@ -80,8 +83,22 @@ def without_removing_limits(limits: EffectiveLimits) -> EffectiveLimits:
 
 
 @lru_cache
+def no_tighter_than(own: EffectiveLimits, stored: Limits) -> EffectiveLimits:
+    """Return `own`, loosened so that it removes nothing that a plain channel keeps under its `stored` limits."""
+    ages = stored.by_leader or own
+    return replace(
+        own,
+        max_msgs=_larger(own.max_msgs, stored.max_msgs),
+        max_bytes=_larger(own.max_bytes, stored.max_bytes),
+        max_age_ns=_larger(own.max_age_ns, ages.max_age_ns),
+        max_inactivity_ns=_larger(own.max_inactivity_ns, ages.max_inactivity_ns),
+        min_age_ns=KEEP_HISTORY_NS if own.remove_acked else own.min_age_ns,
+    )
+
+
+@lru_cache
 def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
-    """Return settings that keep what either side keeps, and refuse a publish only if one side does.
+    """Return settings that keep what either side keeps, and that have a limit if both sides have one.
 
     The result equals `own` if the work queue `earlier` adds nothing to it.
     """
@@ -95,7 +112,7 @@ def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
         max_bytes=_larger(own.max_bytes, earlier.max_bytes),
         max_age_ns=_larger(own.max_age_ns, earlier.max_age_ns),
         max_inactivity_ns=_larger(own.max_inactivity_ns, earlier.max_inactivity_ns),
-        max_deliveries=_larger(own.max_deliveries, earlier.max_deliveries),
+        max_deliveries=own.max_deliveries if own.dead_letters else _larger(own.max_deliveries, earlier.max_deliveries),
         dead_letters=own.dead_letters or earlier.dead_letters,
         remove_acked=removes,
         min_age_ns=max(own.min_age_ns, earlier.min_age_ns) if removes else own.min_age_ns,
@@ -105,13 +122,22 @@ def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
         keeps_for_all=bool(names) and (_serves_all(own) or _serves_all(earlier)),
         stays_work_queue=not (removes or refuses),
     )
-    if own.refuse_when_full == earlier.refuse_when_full:
-        return combined
-    # Jobs that only the other side holds must not fill the queue, because neither side refuses publishes for them.
-    refusing = own if own.refuse_when_full else earlier
-    if combined.dead_letters:
-        combined = replace(combined, max_deliveries=refusing.max_deliveries)
-    return _unbounded(combined) if _holds_more(combined, refusing) else combined
+    if own.refuse_when_full != earlier.refuse_when_full and combined.dead_letters:
+        # A job that the refusing side would give up must not fill the queue.
+        refusing = own if own.refuse_when_full else earlier
+        combined = replace(combined, max_deliveries=min(combined, refusing, key=_attempts).max_deliveries)
+    if _is_limited(own) and _is_limited(earlier) and not _is_limited(combined):
+        # The limits are of different kinds, so either one could drop a job that the other keeps.
+        sized = earlier if earlier.max_msgs or earlier.max_bytes else own
+        sizes = replace(combined, max_msgs=sized.max_msgs, max_bytes=sized.max_bytes, max_inactivity_ns=0)
+        return replace(sizes, refuse_when_full=True, stays_work_queue=False)
+    return combined
+
+
+@lru_cache
+def without_history(own: EffectiveLimits, combined: EffectiveLimits) -> EffectiveLimits:
+    """Return a combination that keeps both sides' unfinished jobs, but only the finished ones that `own` keeps."""
+    return _reverted(combined, own) if own.is_work_queue else combined
 
 
 def keeps_every_job(own: EffectiveLimits, combined: EffectiveLimits) -> bool:
@@ -127,18 +153,13 @@ def _reverted(combined: EffectiveLimits, side: EffectiveLimits) -> EffectiveLimi
     limits = replace(combined, remove_acked=side.remove_acked, min_age_ns=side.min_age_ns, stays_work_queue=False)
     if side.dead_letters and _attempts(side) < _attempts(limits):
         limits = replace(limits, max_deliveries=side.max_deliveries)
-    if side.refuse_when_full and not _holds_more(limits, side):
+    if side.refuse_when_full:
         limits = replace(limits, max_msgs=side.max_msgs, max_bytes=side.max_bytes)
     return limits
 
 
-def _holds_more(combined: EffectiveLimits, side: EffectiveLimits) -> bool:
-    """Return whether a job can be unfinished in a combination, although `side` regards it as finished."""
-    return (
-        set(combined.keep_for) != set(side.keep_for)
-        or _serves_all(combined) != _serves_all(side)
-        or _attempts(combined) > _attempts(side)
-    )
+def _is_limited(limits: EffectiveLimits) -> bool:
+    return bool(limits.max_msgs or limits.max_bytes or limits.max_age_ns)
 
 
 def _serves_all(limits: EffectiveLimits) -> bool:

@@ -51,6 +51,11 @@ def are_confirmed(own_digest: int, others: Sequence[int | None], *, was_reloaded
     return not unreachable or (was_reloaded and 1 + agreeing > unreachable)
 
 
+def have_quorum(own_digest: int, others: Sequence[int | None]) -> bool:
+    """Return whether a quorum of the members has the leader's limits, so that it may tighten a channel's (O984)."""
+    return 2 * (others.count(own_digest) + 1) > len(others) + 1
+
+
 def are_disputed(own_digest: int, others: Sequence[NodeInfo | None]) -> bool:
     """Return whether a running member may have a work queue that the leader's configuration lacks (B478).
 
@@ -71,5 +76,5 @@ def limits_mismatch_warning(
         return None
     return (
         f"this leader's limits differ from those of {', '.join(map(quote, others))}: is its configuration up to date? "
-        "Messages and channels expire according to the leader's max_age and max_inactivity"
+        "Its lower limits apply once a quorum has them, or when it is reloaded"
     )

@@ -18,7 +18,7 @@ from server.cluster.connection import RaftConnection
 from server.cluster.copying.copier import MessageCopier
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.introductions import Introductions
-from server.cluster.limits import are_confirmed, are_disputed, digest_of, limits_mismatch_warning
+from server.cluster.limits import are_confirmed, are_disputed, digest_of, have_quorum, limits_mismatch_warning
 from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.step_down import StepDown
@@ -113,13 +113,19 @@ class ClusterNode:
         self._has_work_queues = limits.rules().has_work_queues()
 
     def are_limits_confirmed(self, *, was_reloaded: bool) -> bool:
-        others = [None if info is None else info.settings_digest for info in self._other_members()]
+        others = self._other_digests()
         if not others and self._data.store.state.restored_ns and set(self._options.peers) - {self._data.node_id}:
             return was_reloaded  # a restored node is alone until its peers join, so nobody has agreed yet
         return are_confirmed(self._limits_digest, others, was_reloaded=was_reloaded)
 
+    def have_limits_quorum(self) -> bool:
+        return have_quorum(self._limits_digest, self._other_digests())
+
     def are_limits_disputed(self) -> bool:
         return are_disputed(self._limits_digest, self._other_members())
+
+    def _other_digests(self) -> list[int | None]:
+        return [None if info is None else info.settings_digest for info in self._other_members()]
 
     def _other_members(self) -> list[NodeInfo | None]:
         """Return what each other member announces, or None if it is unreachable."""

@@ -183,6 +183,9 @@ class RaftRole:
             return self._cluster.are_limits_confirmed(was_reloaded=self._reloaded_in_term == self.raft.term)
         return self._ft_group is None or self._reloaded_in_term is not None
 
+    def _may_tighten_limits(self) -> bool:
+        return self._cluster is None or self._reloaded_in_term == self.raft.term or self._cluster.have_limits_quorum()
+
     def _apply_limits(self) -> None:
         """Pass the configured channel limits to the cluster node and the archiver, which need them on followers too."""
         if self._cluster is not None:
@@ -234,6 +237,7 @@ class RaftRole:
                     held=held,
                     missed=None if self._exchange is None else self._exchange.missed,
                     are_limits_confirmed=self._are_limits_confirmed,
+                    may_tighten_limits=self._may_tighten_limits,
                     are_limits_disputed=lambda: self._cluster is not None and self._cluster.are_limits_disputed(),
                     is_clustered=self._cluster is not None,
                     lease=self.raft if ft_group is None else FtLease(self.raft, ft_group),

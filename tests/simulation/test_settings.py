@@ -1,12 +1,20 @@
-"""Liveness: once all running nodes have one configuration and the leader was reloaded, it is in effect (B478)."""
+"""Which settings are in effect while nodes have different configurations (B478, O984).
 
+- A plain channel's limit is tightened only by a leader that was reloaded, or whose limits a quorum has.
+- A looser limit applies at once, and so do a queue's dead letters. Two limits never combine to none.
+- Once all running nodes have one configuration and the leader was reloaded, it is in effect.
+"""
+
+import math
+from collections.abc import Iterator
 from unittest.mock import patch
 
 import pytest
 
 from server.broker import protection
-from server.broker.channels import Channels
+from server.broker.channels import REMOVING_LIMITS, Channels
 from server.cluster import limits, node
+from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
 from tests.simulation.client import Client, Subscription
 from tests.simulation.host import Host
@@ -88,6 +96,75 @@ class Reconfiguration(Scenario):
             and one.limits.max_msgs == (0 if expected.refuse_when_full else expected.max_msgs)
             for one in channels
         )
+
+
+PLAIN = (
+    StoreLimits(max_msgs=0, max_bytes=0),
+    StoreLimits(max_msgs=9, max_age_ns=10**13),
+    StoreLimits(max_msgs=2, max_age_ns=10**14),
+    StoreLimits(max_bytes=999, max_inactivity_ns=10**13),
+)
+LIMITED_QUEUES = (
+    StoreLimits(max_msgs=5, max_bytes=0, remove_acked=True),
+    StoreLimits(max_msgs=5, refuse_when_full=True, keep_for=("audit",)),
+    StoreLimits(max_msgs=0, max_bytes=999, refuse_when_full=True, max_deliveries=2, dead_letters="dead"),
+)
+
+
+class Disagreement(Reconfiguration):
+    """A cluster whose nodes get random configurations one at a time, and take turns to lead."""
+
+    def steps(self, configurations: tuple[StoreLimits, ...]) -> Iterator[tuple[EffectiveLimits, EffectiveLimits, bool]]:
+        """After each change, yield the leader's own limits, those in effect, and whether it may tighten them."""
+        self.group.settings["limits"] = configurations[0]
+        self.form()
+        client = Client(self, "me")
+        self.do(client.connect())
+        client.publish("a")
+        reloaded_in = 0
+        for _ in range(14):
+            self.wait(1.5)
+            leader = self.serving()
+            own = leader._reloader.options.limits
+            agreeing = sum(one._reloader.options.limits == own for one in self.group.running())
+            may_tighten = agreeing >= 2 or reloaded_in == leader.node.term
+            yield own.rules().global_limits, leader._source.limits_of("a"), may_tighten
+            self.group.settings["limits"] = self.random.choice(configurations)
+            host = self.random.choice(list(self.hosts.values()))
+            if host is leader.host:
+                reloaded_in = leader.node.term
+                self.reload(host)
+            else:
+                self.random.choice((self.reload, self.restart, lambda one: self.begin(one.node_id)))(host)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_only_a_quorum_or_a_reload_tightens_a_limit(seed: int) -> None:
+    """O984."""
+    with Disagreement(seed, Profile()) as world:
+        before = PLAIN[0].rules().global_limits
+        for own, in_effect, may_tighten in world.steps(PLAIN):
+            for name in REMOVING_LIMITS:
+                wanted, earlier, found = (getattr(one, name) or math.inf for one in (own, before, in_effect))
+                assert found == (wanted if may_tighten else max(wanted, earlier)), name
+            before = in_effect
+
+
+def test_a_leader_that_tightens_limits_alone_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node, "have_quorum", lambda *_: True)
+    with pytest.raises(AssertionError, match="max_"):
+        list(map(test_only_a_quorum_or_a_reload_tightens_a_limit, SEEDS))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_queue_keeps_a_limit_and_gets_the_settings_that_lose_no_job(seed: int) -> None:
+    """B478."""
+    with Disagreement(seed, Profile()) as world:
+        for own, in_effect, may_tighten in world.steps(LIMITED_QUEUES):
+            assert in_effect.max_msgs or in_effect.max_bytes
+            assert not own.dead_letters or in_effect.max_deliveries == own.max_deliveries
+            if may_tighten and own.refuse_when_full:
+                assert (in_effect.max_msgs, in_effect.max_bytes) == (own.max_msgs, own.max_bytes)
 
 
 def run(*seeds: int) -> None:

@@ -342,6 +342,7 @@ class Leader:
         self.is_confirmed = True
         self.are_limits_confirmed = True
         self.are_limits_disputed = False
+        self.may_tighten_limits = True
         self.confirm_count = 0
         """The number of times that this node's permission to send was checked."""
         self.posted: SimpleQueue[Callable[[], None]] = SimpleQueue()
@@ -388,6 +389,7 @@ class Leader:
                 refusal=self.refusal,
                 is_clustered=self.is_clustered,
                 are_limits_confirmed=lambda: self.are_limits_confirmed,
+                may_tighten_limits=lambda: self.may_tighten_limits,
                 are_limits_disputed=lambda: self.are_limits_disputed,
                 lease=self,
                 feature_level=SimpleNamespace(claim=lambda _level: True, refusal=lambda _level: "waiting"),

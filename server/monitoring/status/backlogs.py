@@ -104,8 +104,9 @@ class BacklogSearch:
                 yield 2 * FINDING_US
             registry = self._source.registry_of(name)
             is_inherited = registry is not None and registry.is_overridden(name)
-            if is_inherited:
-                self._found(Backlog("settings_inherited", name, channel.count, channel.first_seq))
+            if registry is not None and is_inherited:
+                limit = registry.waiting_limit(name)
+                self._found(Backlog("settings_inherited", name, channel.count, channel.first_seq, limit=limit))
             if (has_queues or is_inherited) and name not in state.arriving:
                 self._examine_work_queue(state, channel)
                 yield 2 * FINDING_US

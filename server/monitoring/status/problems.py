@@ -96,6 +96,7 @@ HOLDERS: Final = {
         "Start the consumer, or correct `keep_for`, which names a queue group as DURABLE:GROUP",
     ),
     "no_durable": ("the lack of a durable", "Start a durable subscription or queue group, or purge the channel"),
+    "position": ("a durable that has unsubscribed and may return", "Start the consumer, or wait for up to an hour"),
     "mirror": ("its JetStream mirror", "See `stan-admin jetstream status`"),
     "move": ("its move to another cluster group", "See `stan-admin groups`"),
 }
@@ -106,8 +107,8 @@ ABSENCES: Final = {
     "remove it",
     "closed": "Only that client ID can resume it. If the ID will not return, subscribe with the same durable name "
     "and a new ID to get its jobs, and then remove it",
-    "replaced": "Another client has a durable with this name, and gets its jobs. Unless this client ID will return, "
-    "remove it",
+    "replaced": "Another client has a durable with this name, and gets its jobs if it is the same application. "
+    "Unless this client ID will return, remove it",
 }
 """The advice for an offline durable subscription, whose application may use a new client ID at each start."""
 
@@ -421,15 +422,24 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
         elif backlog.kind == "held_back" and backlog.holder in HOLDERS:
             text, advice = _held_back(backlog, connection)
         elif backlog.kind == "settings_inherited":
-            text = "it keeps more messages than the leader's configuration asks for, because of its earlier settings"
-            advice = (
-                "Give all running nodes the same limits, with an entry for the channel if it was moved, and reload "
-                "the leader or active FT server: `stan-admin manual work-queues change-settings`"
-            )
+            text, advice = _inherited(backlog)
         else:  # a later release may report more kinds, which count as omitted
             continue
         problem = _at_channel(channel, backlog.consumer, backlog.kind, WARNING, text, advice)
         yield replace(problem, consumer_id=backlog.consumer_id)
+
+
+def _inherited(backlog: Backlog) -> tuple[str, str]:
+    if backlog.limit:
+        return (
+            f"the leader's {backlog.limit} would keep fewer messages, and waits until a quorum has the leader's limits",
+            "Give all nodes the same limits. If the leader's are outdated, correct them before you reload it",
+        )
+    advice = (
+        "Give all running nodes the same limits, with an entry for the channel if it was moved, and reload "
+        "the leader or active FT server: `stan-admin manual work-queues change-settings`"
+    )
+    return "it keeps more messages than the leader's configuration asks for, because of its earlier settings", advice
 
 
 def _held_back(backlog: Backlog, connection: Sequence[str]) -> tuple[str, str]:

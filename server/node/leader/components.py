@@ -95,6 +95,7 @@ class NodeServices:
     """The client requests that arrived while the previous leader was handing over to this node."""
     limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
     """Ensures that each channel limit warning is logged once per process, across leaderships (O215)."""
+    may_tighten_limits: Callable[[], bool] = lambda: True
     are_limits_disputed: Callable[[], bool] = lambda: False
     are_limits_confirmed: Callable[[], bool] = lambda: True
     is_clustered: bool = False
@@ -168,13 +169,16 @@ class Components:
             self.shell.call_later(CONFIRMATION_POLL_S, self.prepare_recording)
 
     def await_confirmation(self) -> None:
-        """Replace the inherited settings of work queues with this node's, once those are confirmed (B478)."""
+        """Replace the channels' earlier settings with this node's, once enough members have those (B478, O984)."""
         channels = self.channels
         is_settled = bool(channels.disputed) and not channels.is_disputed()
-        if is_settled or (channels.awaits_confirmation and channels.is_confirmed()):
-            channels.awaits_confirmation = False
+        has_quorum = channels.awaits_quorum and channels.may_tighten()
+        if is_settled or has_quorum or (channels.awaits_confirmation and channels.is_confirmed()):
+            channels.awaits_confirmation = channels.awaits_quorum = False
             self.shell.schedule_in_slices(self._adopt_limits())
-        if channels.inherited or channels.disputed or channels.group:  # a channel move can bring some
+        if (
+            channels.inherited or channels.disputed or channels.looser or channels.group
+        ):  # a channel move can bring some
             self.shell.call_later(CONFIRMATION_POLL_S, self.await_confirmation)
 
     def _flush_acks(self, record: Record) -> int:
@@ -211,6 +215,7 @@ class Components:
             refusal_log=self.refusal_log,
             group=options.cluster_group,
             is_confirmed=services.are_limits_confirmed,
+            may_tighten=services.may_tighten_limits,
             is_disputed=services.are_limits_disputed,
         )
         work_queues = WorkQueues(state, self.channels, self.unapplied, self._flush_acks, self._last_sent)

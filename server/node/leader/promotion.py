@@ -48,7 +48,7 @@ async def write_preamble(
     await batches.shell.run_in_slices(_divide(limit_changes, entries))
     if is_clustered and (warning := limits_replaced(limit_changes)) is not None:
         logger.warning("%s", warning)
-    overridden = channels.disputed.union(channels.inherited)
+    overridden = channels.disputed.union(channels.inherited, channels.looser)
     if overridden:
         logger.warning(
             'keeping the earlier settings of channels, which this configuration weakens: channels=%d first="%s"',

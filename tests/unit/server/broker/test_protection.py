@@ -66,6 +66,40 @@ def test_an_unlimited_channel_gets_the_new_limits_once_no_member_disputes_them()
         assert leader.channel("foo").count == 0
 
 
+@pytest.mark.parametrize(
+    "tighter", [{"max_msgs": 1}, {"max_bytes": 1}, {"max_age_ns": 1}, {"max_inactivity_ns": 1}, {"remove_acked": True}]
+)
+def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
+    """O984."""
+    with leading(limits=StoreLimits(max_msgs=3, max_age_ns=10**12)) as leader:
+        me = leader.client()
+        me.publish("foo", 3)
+        me.ack(me.subscribe("foo", "in.late", durable="late"), 1, 2, 3)
+        me.end("subclose", "foo", "in.late")
+        leader.may_tighten_limits = False
+        elect(leader, StoreLimits(**tighter))
+        assert [leader.leadership.components.channels.waiting_limit("foo")] == [
+            key.removesuffix("_ns") for key in tighter
+        ]
+        elect(leader, StoreLimits(**tighter))
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 3
+        leader.may_tighten_limits = True
+        leader.loop.move(3)
+        assert sum(channel.count for channel in leader.store.state.channels.values()) <= 1
+
+
+def test_a_looser_limit_applies_while_a_tighter_one_waits():
+    """O984."""
+    with leading(limits=StoreLimits(max_msgs=3)) as leader:
+        me = leader.client()
+        me.publish("foo", 3)
+        leader.may_tighten_limits = False
+        elect(leader, StoreLimits(max_msgs=5, max_bytes=1))
+        me.publish("foo", 9)
+        assert leader.channel("foo").count == 5
+
+
 def test_a_disputed_channel_keeps_the_settings_that_its_move_brings():
     """B478: the recipient's leader changes before the record arrives."""
     with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:

@@ -22,7 +22,7 @@ def settings(max_msgs=0, max_age_ns=0, **fields):
 
 SETTINGS = [
     settings(size, age, refuse_when_full=refuses, keep_for=names, **removal, **delivery)
-    for size, age, refuses in ((0, 0, False), (1, 0, False), (2, 1, False), (1, 0, True), (2, 0, True))
+    for size, age, refuses in ((0, 0, False), (0, 1, False), (1, 0, False), (2, 1, False), (1, 0, True), (2, 0, True))
     for removal in ({}, {"remove_acked": True}, {"remove_acked": True, "min_age_ns": 1})
     for names in ((), ("a",), ("b",))
     for delivery in (
@@ -69,21 +69,28 @@ def decode(record):
     return protection.earlier_settings(Channel(1, "foo", NO_LIMITS, extension_state=values))
 
 
-def test_a_combination_keeps_what_either_side_keeps_and_accepts_what_both_accept():
-    """B478: that still holds if either side leads next."""
+def is_limited(limits):
+    return bool(limits.max_msgs or limits.max_age_ns)
+
+
+def test_a_combination_keeps_the_jobs_of_both_sides_and_a_limit():
+    """B478: that still holds if either side leads next, and with a quorum."""
     for own, earlier in product(SETTINGS, [one for one in SETTINGS if one.is_work_queue]):
         combined = protection.combine(own, earlier)
-        assert outcomes(combined).kept >= outcomes(own).kept | outcomes(earlier).kept, (own, earlier)
+        agreed = protection.without_history(own, combined)
+        are_comparable = bool(own.max_msgs) == bool(earlier.max_msgs) or not (is_limited(own) and is_limited(earlier))
+        if are_comparable:
+            assert outcomes(combined).kept >= outcomes(own).kept | outcomes(earlier).kept, (own, earlier)
+            assert combined.refuse_when_full == (own.refuse_when_full or earlier.refuse_when_full)
         assert own != earlier or combined == own
-        if protection.keeps_every_job(own, combined):
-            assert outcomes(own).jobs >= outcomes(earlier).jobs, (own, earlier)
+        assert protection.keeps_every_job(own, combined) == (agreed == own)
         recorded = decode(protection.encode(combined, earlier))
         assert recorded.keep_for == combined.keep_for
-        for limits in (combined, protection.combine(own, recorded), protection.combine(earlier, recorded)):
+        for limits in (combined, agreed, protection.combine(own, recorded), protection.combine(earlier, recorded)):
             assert limits.is_work_queue
             assert limits.single_active == (own.single_active or earlier.single_active)
             assert outcomes(limits).jobs >= outcomes(own).jobs | outcomes(earlier).jobs, (own, earlier)
-            assert outcomes(limits).refused <= outcomes(own).refused | outcomes(earlier).refused, (own, earlier)
+            assert is_limited(limits) or not (is_limited(own) and is_limited(earlier)), (own, earlier)
 
 
 CONFIGURATIONS = (

@@ -49,7 +49,7 @@ def test_members_with_other_limits_are_named():
     assert limits_mismatch_warning(7, [A, C], peer_infos) is None
     assert limits_mismatch_warning(7, [A, B, C, Member("d", "")], peer_infos) == (
         'this leader\'s limits differ from those of "b": is its configuration up to date? '
-        "Messages and channels expire according to the leader's max_age and max_inactivity"
+        "Its lower limits apply once a quorum has them, or when it is reloaded"
     )
     assert '"a", "b"' in (limits_mismatch_warning(1, [B, A], peer_infos) or "")
 

@@ -330,3 +330,16 @@ def test_inherited_settings_are_listed_although_the_leader_configures_no_queue()
         assert [(one.kind, one.channel) for one in watcher.problems()] == [("settings_inherited", "foo")]
         leader.are_limits_confirmed = True
         assert watcher.problems() == []
+
+
+def test_a_limit_that_waits_for_a_quorum_is_listed():
+    """O984."""
+    with leading() as leader:
+        leader.client().publish("foo")
+        leader.may_tighten_limits = False
+        elect(leader, limits := StoreLimits(max_age_ns=10**12))
+        watcher = Watcher(leader, limits)
+        (problem,) = watcher.problems()
+        assert "the leader's max_age would keep fewer messages, and waits until a quorum" in problem.text
+        leader.may_tighten_limits = True
+        assert watcher.problems() == []
