@@ -1,6 +1,6 @@
 """Runs one build as a standalone server, an FT pair or a cluster on loopback, and performs an operator's actions.
 
-Nodes are chosen by role, and every node starts with the current settings. The winner of an election therefore has no
+Nodes are chosen by role, and all nodes end an action with the same settings. The winner of an election therefore has no
 effect on the outcome.
 """
 
@@ -16,7 +16,7 @@ from typing import Final
 from server.cluster.ft.group import STANDBY_LINE
 from tests.support import pages
 from tests.support.cluster import leadership
-from tests.support.comparison.plans import Action, Settings, Step, Topology
+from tests.support.comparison.plans import CHANNELS, Action, Settings, Step, Topology
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.processes import LoggedProcess
@@ -121,6 +121,7 @@ class Deployment:
             Action.LOSE_FOLLOWER: lambda: self._lose(self.followers[0]),
             Action.BRING_BACK: self._start_all,
             Action.REPLACE: self._replace_leader,
+            Action.OUTDATED_LEADER: self._lead_with_outdated_file,
             Action.BACK_UP: self._back_up,
             Action.RESTORE: self._restore,
             Action.COPY: lambda: self._make_copy(has_empty_files=True),
@@ -179,6 +180,18 @@ class Deployment:
         shutil.rmtree(server.home)
         self._start_all()
 
+    def _lead_with_outdated_file(self) -> None:
+        current, server = self._configuration.read_text(), self.followers[0]
+        self._configure(dict.fromkeys(CHANNELS, Settings(max_msgs=1)))
+        server.stop()
+        self._start([server])
+        if not self._serves(server):
+            self._run_admin("cluster", "transfer", server.name)
+        self.wait(lambda: server.has_logged(READY_TEXT), "the outdated node leads")
+        self._configuration.write_text(current)
+        server.stop()
+        self._start([server])
+
     def _back_up(self) -> None:
         self._backup.unlink(missing_ok=True)
         self._run_admin("backup", "--dir", self.leader.store, str(self._backup))
@@ -228,7 +241,7 @@ class Deployment:
                 words += ["-ft_group", "pair"]
             if self._topology is Topology.CLUSTER:
                 words += ["-clustered", "-cluster_node_id", server.name, "-cluster_log_path", server.raft_log]
-                words += ["-cluster_peers", ",".join(NODE_IDS[Topology.CLUSTER])]
+                words += ["-cluster_peers", ",".join(NODE_IDS[Topology.CLUSTER]), "-cluster_allow_add_remove_node"]
             server.fork_server(words)
         self._wait_ready()
 

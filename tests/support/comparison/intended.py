@@ -1,7 +1,7 @@
 """The one list of the outcomes that differ from those of an earlier release on purpose. Pure.
 
-Each entry quotes CHANGELOG.md, and has a condition that should be as narrow as the change. None excuses a build that
-stops serving.
+Each entry quotes CHANGELOG.md, names the issue that asks for its outcome, and has a condition that should be as
+narrow as the change. None excuses a build that stops serving, or anything that an outdated leader does.
 """
 
 from collections.abc import Callable
@@ -17,6 +17,7 @@ class Change:
     kind: Kind
     after: tuple[int, int]
     """The major and minor version of the last release without the change."""
+    issue: int
     changelog: str
     explains: Callable[[Difference], bool]
 
@@ -38,6 +39,8 @@ class Visit:
 def reason_for(difference: Difference, release_version: str) -> str:
     """Return the changelog's words for an intended difference, or "" for any other."""
     version = tuple(int(part) for part in release_version.split(".")[:2])
+    if difference.steps[-1].action is Action.OUTDATED_LEADER:
+        return ""
     for change in CHANGES:
         if change.kind is difference.kind and version <= change.after and change.explains(difference):
             return change.changelog
@@ -101,14 +104,6 @@ def _waits_for_listed_name(difference: Difference) -> bool:
     return any(_is_full_for(difference, name) for name in difference.settings.keep_for)
 
 
-def _waits_for_formerly_listed_name(difference: Difference) -> bool:
-    """Its durable stayed when it unsubscribed, or its jobs wait for the next durable because there is none."""
-    names = {name for index in range(difference.index) for name in difference.settings_at(index).keep_for}
-    if not _have_all_unsubscribed(difference):
-        names &= {visit.worker.name for visit in _visits(difference, difference.candidate) if visit.worker.unsubscribes}
-    return any(_is_full_for(difference, name) for name in names)
-
-
 def _waits_for_unsubscribed_service(difference: Difference) -> bool:
     for visit in _visits(difference, difference.candidate):
         worker = visit.worker
@@ -128,11 +123,6 @@ def _waits_for_jobs_given_to_new_durable(difference: Difference) -> bool:
     return had_names and bool(_blocking_with_more_jobs(difference))
 
 
-def _waits_for_replay_of_longer_history(difference: Difference) -> bool:
-    """Release 0.7.0 trimmed the history before its room was needed, so a replay had less to acknowledge."""
-    return any(worker.starts_at_first for worker in _blocking_with_more_jobs(difference))
-
-
 def _blocking_with_more_jobs(difference: Difference) -> list[Worker]:
     """Return the workers that keep the queue full with jobs that they received only on the candidate."""
     workers = []
@@ -146,8 +136,8 @@ def _blocking_with_more_jobs(difference: Difference) -> list[Worker]:
     return workers
 
 
-def _refuses_under_earlier_settings(difference: Difference) -> bool:
-    """Return whether the queue is full under settings that were replaced without a reload or the members' agreement."""
+def _earlier_settings(difference: Difference) -> set[Settings]:
+    """Return the settings that were replaced without a reload or the agreement of all members."""
     topology = difference.plan.topology
     recorded: set[Settings] = set()
     saved: set[Settings] = set()
@@ -160,8 +150,25 @@ def _refuses_under_earlier_settings(difference: Difference) -> bool:
         if is_agreed or step.action is Action.RELOAD:
             recorded.clear()
         recorded.add(difference.settings_at(index))
+    return recorded - {difference.settings}
+
+
+def _follows_settings_that_lose_no_job(difference: Difference) -> bool:
+    return bool(_earlier_settings(difference)) and _are_missing_finished(difference)
+
+
+def _refuses_where_release_ignored_limit(difference: Difference) -> bool:
+    settings, earlier = difference.settings, _earlier_settings(difference)
+    old, new = (
+        one.steps[difference.index][difference.channel].held for one in (difference.release, difference.candidate)
+    )
+    refuses = any(one.refuse_when_full for one in (settings, *earlier))
+    return bool(earlier) and refuses and 0 < settings.max_msgs <= len(new) < len(old)
+
+
+def _refuses_under_earlier_settings(difference: Difference) -> bool:
     count = len(difference.candidate.steps[difference.index][difference.channel].held)
-    earlier = recorded - {difference.settings}
+    earlier = _earlier_settings(difference)
     is_full = 0 < difference.settings.max_msgs <= count
     return is_full and any(one.refuse_when_full and one.max_msgs <= count for one in earlier)
 
@@ -220,41 +227,29 @@ def _keeps_job_that_ignored_reload_lost(difference: Difference) -> bool:
     return is_full and has_lost and _was_reloaded_with_member_down(difference)
 
 
-def _follows_first_limit(difference: Difference) -> bool:
-    was_unlimited = any(difference.settings_at(index) == Settings() for index in range(difference.index))
-    return was_unlimited and _is_at_limit(difference)
+def _follows_limit_of_quorum(difference: Difference) -> bool:
+    """The two running members of a cluster have restarted with a limit for an unlimited channel."""
+    is_cluster = difference.plan.topology is Topology.CLUSTER
+    return is_cluster and _earlier_settings(difference) == {Settings()} and _is_at_limit(difference)
 
 
+_REFUSALS: Final = (
+    ((0, 7), 69, "keeps every job, even before they subscribe", _waits_for_listed_name),
+    ((0, 7), 69, "a durable that unsubscribes with unfinished jobs goes offline", _waits_for_unsubscribed_service),
+    ((0, 7), 77, "a queue's earlier settings with its own", _refuses_under_earlier_settings),
+    ((0, 8), 77, "every new durable gets the waiting jobs", _waits_for_jobs_given_to_new_durable),
+    ((0, 8), 77, "A reload ends that while a member is down", _keeps_job_that_ignored_reload_lost),
+    ((0, 9), 86, "Two limits never combine to none", _refuses_where_release_ignored_limit),
+)
+_REMOVALS: Final = (
+    ((0, 7), 77, "removes finished jobs even while it has no durable", _were_removed_after_all_durables_left),
+    ((0, 8), 77, "does not get the jobs that were finished by then", _were_finished_before_new_name),
+    ((0, 8), 77, "An unsubscribe keeps only a service's last durable", _were_kept_for_unsubscribed_observer),
+    ((0, 8), 77, "A reload ends that while a member is down", _follows_reload_with_member_down),
+    ((0, 8), 86, "once a quorum of the members has the same limits", _follows_limit_of_quorum),
+    ((0, 9), 86, "settings that lose no job apply without a reload", _follows_settings_that_lose_no_job),
+)
 CHANGES: Final = (
-    Change(Kind.ACCEPTING, (0, 7), "keeps every job, even before they subscribe", _waits_for_listed_name),
-    Change(
-        Kind.ACCEPTING, (0, 7), "Taking a name out of `keep_for` deletes no durable", _waits_for_formerly_listed_name
-    ),
-    Change(
-        Kind.ACCEPTING,
-        (0, 7),
-        "a durable that unsubscribes with unfinished jobs goes offline",
-        _waits_for_unsubscribed_service,
-    ),
-    Change(Kind.ACCEPTING, (0, 7), "a queue's earlier settings with its own", _refuses_under_earlier_settings),
-    Change(Kind.ACCEPTING, (0, 7), "displaces acknowledged messages", _waits_for_replay_of_longer_history),
-    Change(Kind.ACCEPTING, (0, 8), "every new durable gets the waiting jobs", _waits_for_jobs_given_to_new_durable),
-    Change(Kind.ACCEPTING, (0, 8), "A reload ends that while a member is down", _keeps_job_that_ignored_reload_lost),
-    Change(
-        Kind.HOLDING,
-        (0, 7),
-        "removes finished jobs even while it has no durable",
-        _were_removed_after_all_durables_left,
-    ),
-    Change(
-        Kind.HOLDING,
-        (0, 8),
-        "A new name in `keep_for` does not get the jobs that were finished by then",
-        _were_finished_before_new_name,
-    ),
-    Change(
-        Kind.HOLDING, (0, 8), "An unsubscribe keeps only a service's last durable", _were_kept_for_unsubscribed_observer
-    ),
-    Change(Kind.HOLDING, (0, 8), "A reload ends that while a member is down", _follows_reload_with_member_down),
-    Change(Kind.HOLDING, (0, 8), "An unlimited channel ignored a new limit", _follows_first_limit),
+    *(Change(Kind.ACCEPTING, *entry) for entry in _REFUSALS),
+    *(Change(Kind.HOLDING, *entry) for entry in _REMOVALS),
 )

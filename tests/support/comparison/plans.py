@@ -41,6 +41,7 @@ class Action(StrEnum):
     LOSE_FOLLOWER = "lose a follower or standby"
     BRING_BACK = "bring the lost node back"
     REPLACE = "replace the leader with an empty node"
+    OUTDATED_LEADER = "let a node with outdated, low limits lead for a moment"
     BACK_UP = "back up"
     RESTORE = "restore the backup"
     COPY = "copy the directories"
@@ -138,7 +139,10 @@ def plan_of(seed: int) -> Plan:
     rewinds = _possible_rewinds(steps)
     if rewinds:  # a copy tests little unless it is used
         steps.append(Step(chance.choice(rewinds)))
-    steps += [_publish(chance), Step(Action.READ)]
+    steps.append(_publish(chance))
+    if topology is Topology.CLUSTER:
+        steps.append(Step(Action.OUTDATED_LEADER))
+    steps.append(Step(Action.READ))
     return Plan(topology, initial, tuple(steps))
 
 

@@ -88,6 +88,16 @@ def test_earlier_settings_may_refuse_only_until_a_reload_or_agreement(topology, 
     assert verdict.has_failed is (topology is Topology.CLUSTER or action is Action.RELOAD)
 
 
+@pytest.mark.parametrize("last", [Action.OUTDATED_LEADER, Action.ROLLING_RESTART, Action.KILL])
+@pytest.mark.parametrize("first", [Action.LOSE_FOLLOWER, Action.ABORT])
+def test_only_the_limit_of_a_quorum_excuses_trimming_an_unlimited_channel(first, last) -> None:
+    settings = {} if last is Action.KILL else {"jobs": Settings(max_msgs=1)}
+    plan = Plan(Topology.CLUSTER, {"jobs": Settings()}, (PUBLISH, Step(first), Step(last, settings=settings)))
+    whole = holds(1, 2)
+    verdict = judge(plan, outcome(whole, whole, whole), outcome(whole, whole, holds(2, 2)), "0.8.0")
+    assert verdict.has_failed is ((first, last) != (Action.LOSE_FOLLOWER, Action.ROLLING_RESTART))
+
+
 def test_every_intended_difference_is_in_the_changelog() -> None:
     changelog = " ".join((REPOSITORY / "CHANGELOG.md").read_text().split())
     assert [change.changelog for change in CHANGES if change.changelog not in changelog] == []
