@@ -5,7 +5,7 @@ from typing import Self
 from pydantic import Field, field_validator, model_validator
 
 from server.errors import OptionError
-from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_jetstream_name
+from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_inbox, is_jetstream_name
 from server.protocol.sublist import Sublist
 
 from .channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
@@ -29,7 +29,11 @@ class JetStreamOptions(Frozen):
     This is a separate option because in the list of channels to mirror, `channel=STREAM` would be a channel name.
     """
     source: tuple[str, ...] = default("jetstream.source")
-    """The streams to copy into channels, each written as `channel=STREAM`."""
+    """The streams to copy into channels, each written as `channel=STREAM` or `channel=STREAM/subject`.
+
+    Neither a channel nor a stream can have a slash in its name. Releases up to 0.9.0 therefore refuse an entry with a
+    subject, instead of copying all subjects.
+    """
     refuse_publishes: bool = default("jetstream.refuse_publishes")
     """Whether clients' publishes to a channel that has a source are refused, since they would not reach the stream."""
     url: tuple[str, ...] = Field(default=(), repr=False)
@@ -57,7 +61,14 @@ class JetStreamOptions(Frozen):
 
     def sources(self) -> dict[str, str]:
         """Return the name of each source's stream, by channel."""
-        return dict(entry.split("=", 1) for entry in self.source)
+        return dict(entry.split("=", 1) for entry in self.source_without_subjects())
+
+    def source_without_subjects(self) -> tuple[str, ...]:
+        return tuple(entry.partition("/")[0] for entry in self.source)
+
+    def source_subjects(self) -> dict[str, str]:
+        """Return the subject of each source that selects one, by channel."""
+        return {entry.partition("=")[0]: entry.partition("/")[2] for entry in self.source if "/" in entry}
 
     def stream_names(self) -> dict[str, str]:
         return dict(entry.rsplit("=", 1) for entry in self.streams)
@@ -72,12 +83,29 @@ class JetStreamOptions(Frozen):
         used = {f"{channel}={stream}" for channel, stream in self.sources().items()}
         found += (
             f"Entry {quote(entry)} of source is ignored, because a later entry names the same channel: remove one"
-            for entry in self.source
+            for entry in self.source_without_subjects()
             if entry not in used
         )
         if self.refuse_publishes and not self.source:
             found.append("Option refuse_publishes has no effect, because no channel has a source")
         return tuple(found)
+
+    def _check_subjects(self) -> None:
+        entries: dict[str, str] = {}
+        for entry in self.source:
+            channel, (_, slash, subject) = entry.partition("=")[0], entry.partition("/")
+            if slash and not _is_subject_filter(subject):
+                raise OptionError(
+                    f"invalid subject {quote(subject)} in source {quote(entry)}, allowed: one NATS subject without "
+                    "spaces or empty tokens; wildcards only as whole tokens, and > only as the last token",
+                    option="jetstream.source",
+                )
+            if (other := entries.setdefault(channel, entry)) != entry and (slash or "/" in other):
+                raise OptionError(
+                    f"channel {quote(channel)} has the sources {quote(other)} and {quote(entry)}, allowed: one. "
+                    "To select several subjects, use a wildcard",
+                    option="jetstream.source",
+                )
 
     def _check_streams(self) -> None:
         mirrored = Sublist(self.mirror)
@@ -110,10 +138,11 @@ class JetStreamOptions(Frozen):
                     f"invalid channel to mirror {quote(name)}, allowed: {PATTERN_ALLOWED}", option="jetstream.mirror"
                 )
         for entry in self.source:
-            channel, _, stream = entry.partition("=")
+            channel, _, stream = entry.partition("/")[0].partition("=")
             if not (is_pattern(channel) and is_literal(channel) and _is_stream(stream)):
                 raise OptionError(
-                    f'invalid source {quote(entry)}: expected a channel and a stream, such as "orders=ORDERS"',
+                    f'invalid source {quote(entry)}: expected a channel and a stream, such as "orders=ORDERS", '
+                    'or with a subject, "orders.new=ORDERS/orders.new"',
                     option="jetstream.source",
                 )
             if channel in self.mirror:
@@ -122,6 +151,7 @@ class JetStreamOptions(Frozen):
                     "messages would be copied to and from JetStream in a loop",
                     option="jetstream.source",
                 )
+        self._check_subjects()
         self._check_streams()
         if self.replicas is not None and not 1 <= self.replicas <= REPLICAS_MAX:
             raise OptionError(
@@ -132,6 +162,12 @@ class JetStreamOptions(Frozen):
         if self.domain:
             check_subject(self.domain, "JetStream domain", "jetstream.domain")
         return self
+
+
+def _is_subject_filter(subject: str) -> bool:
+    tokens = subject.split(".")
+    literal = ".".join("x" if token in ("*", ">") else token for token in tokens)
+    return subject.isprintable() and ">" not in tokens[:-1] and is_inbox(literal)
 
 
 def _is_stream(name: str) -> bool:

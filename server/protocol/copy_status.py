@@ -40,5 +40,7 @@ class CopyStatus(Reply):
 
     Nobody knows how many later messages the deleted stream had, so each recreation counts as 1 in `lost`.
     """
+    subject: str = ""
+    """The subject that a source selects, if any. `lag` and the removed messages in `lost` count all subjects."""
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""

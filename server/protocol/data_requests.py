@@ -530,7 +530,7 @@ class CompareMessages(Request[list[Annotated[tuple[str, int, int], Strict(False)
 
 
 class ConsumerInfo(Reply):
-    """A JetStream consumer, and the stream sequence at which it resumes."""
+    """A JetStream consumer, the stream sequence at which it resumes, and whether an application may declare it."""
 
     consumer: str
     stream: str
@@ -539,6 +539,7 @@ class ConsumerInfo(Reply):
     """Whether an earlier move of the same durable created the consumer, which is then left unchanged."""
     missing: int = 0
     """The number of unacknowledged messages that the channel has and the stream lacks."""
+    declarable: bool = False
 
 
 class ConsumerPlan(ConsumerInfo):

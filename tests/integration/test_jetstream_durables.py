@@ -12,8 +12,9 @@ import pytest_asyncio
 
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.consumer_plans import DurablePosition, start_settings
-from server.extensions.jetstream.consumers import BATCH_MAX, create_consumer
+from server.extensions.jetstream.consumers import BATCH_MAX, create_consumer, create_declarable
 from server.extensions.jetstream.reading import sequence_of
+from server.extensions.jetstream.streams import nats_version
 from server.nats.dial import Security
 from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
@@ -410,3 +411,81 @@ async def test_move_slower_than_the_ack_wait_repeats_no_message_and_uses_no_atte
     config = start_settings("d", position) | {"ack_wait": S // 100, "max_deliver": 2, "metadata": {}}
     await create_consumer(Slow(scene.jetstream.link), scene.stream, config, position)
     assert await scene.drain("d") == [1]
+
+
+async def declare(scene: Scene) -> None:
+    """Declare the consumer `d` with default settings, as `CreateOrUpdateConsumer` of nats.go does."""
+    config = {"durable_name": "d", "ack_policy": "explicit", "deliver_policy": "all"}
+    await scene.api("CONSUMER.CREATE", "d", stream_name=scene.stream, config=config)
+
+
+async def skip_without_reset(scene: Scene) -> None:
+    if nats_version((await scene.api("STREAM.INFO"))["config"]) < (2, 15):
+        pytest.skip("needs NATS 2.15")
+
+
+@pytest.mark.parametrize("acked", [0, 2, 4])
+async def test_application_may_declare_its_consumer(scene: Scene, acked: int) -> None:
+    """O747."""
+    await scene.publish(4)
+    await skip_without_reset(scene)
+    await scene.use("d", 4, range(1, acked + 1))
+    notes = [(await scene.move("d", option)).err for option in ("--dry-run", "--keep", "--keep")]
+    assert await scene.moved("d") == {"consumer": "d", "stream": scene.stream, "next": acked + 1, "existed": True}
+    await declare(scene)
+    assert await scene.drain("d") == list(range(acked + 1, 5))
+    assert all("or declare it" in note for note in notes)
+
+
+@pytest.mark.parametrize("reason", ["acks", "push", "missing"])
+async def test_move_says_when_the_application_must_bind(scene: Scene, reason: str) -> None:
+    """O747."""
+    await scene.publish(4)
+    await scene.use("d", 4, (1, 3) if reason == "acks" else (1,))
+    if reason == "missing":
+        await scene.api("STREAM.PURGE", seq=3)
+    words = ("--deliver-subject", "bound.{consumer}") if reason == "push" else ()
+    for option in ("--dry-run", "--yes"):
+        assert "must bind" in (await scene.move("--all", option, *words)).err
+    with pytest.raises(JetStreamError, match="deliver policy"):
+        await declare(scene)
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+async def test_interrupted_reset_repeats_no_message(scene: Scene, is_declared: bool) -> None:
+    """O740, O747: the application may even declare the consumer before the move is repeated."""
+    await scene.publish(4)
+    await skip_without_reset(scene)
+    await scene.use("d", 4, (1, 2))
+    await scene.moved("d", "--keep")
+    metadata = (await scene.api("CONSUMER.INFO", "d"))["config"]["metadata"]
+    config = start_settings("d", DurablePosition(3)) | {"metadata": metadata}
+    for count in range(1, 100):
+        await scene.api("CONSUMER.DELETE", "d")
+        with suppress(CrashError):
+            assert await create_declarable(Crashing(scene.jetstream.link, count), scene.stream, config)
+            break
+        if not is_declared:
+            await scene.moved("d", "--keep")
+        await declare(scene)
+        if (await scene.api("CONSUMER.INFO", "d")).get("paused"):
+            assert is_declared
+            assert "has delivered nothing: delete it" in await scene.refusal("d")
+        else:
+            assert await scene.drain("d") == [3, 4]
+    assert count > 4
+
+
+class WithoutReset(JetStream):
+    """Has no responder for a reset, as when an account imports only part of the API."""
+
+    def subject(self, verb: str) -> str:
+        return "nobody" if verb.startswith("CONSUMER.RESET") else super().subject(verb)
+
+
+async def test_failed_reset_leaves_no_consumer(scene: Scene) -> None:
+    """O747: the move can then create one with a start sequence."""
+    await scene.publish(2)
+    config = start_settings("d", DurablePosition(2)) | {"metadata": {}}
+    assert not await create_declarable(WithoutReset(scene.jetstream.link), scene.stream, config)
+    assert await scene.consumers() == []

@@ -25,6 +25,16 @@ OLD_SERVER: Final = (
     "the server is older than 0.4.0, and its move-durable can merge or delete consumers: upgrade it first"
 )
 
+MAY_DECLARE: Final = (
+    "the application can bind to it by name, or declare it with a create-or-update call and the default deliver policy,"
+    " which keeps its position but replaces its settings. A create-only call, such as consumers.add() in Node, fails"
+)
+MUST_BIND: Final = (
+    "the application must bind to it by name instead of declaring it, because JetStream refuses to change its deliver"
+    " policy and start sequence"
+)
+BIND_CALLS: Final = "To bind, call Consumer() in Go, consumers.get() in Node or pull_subscribe_bind() in Python"
+
 
 @with_connection_options
 def move_durable(  # noqa: PLR0913, PLR0917  options of a command
@@ -127,11 +137,12 @@ class _Move:
         if self.error:
             return document | {"error": self.error}
         if self.result is not None:
-            return document | self.result.document()
+            return document | self.result.document("declarable")
         assert self.plan is not None
         if not self.plan.existed:  # an offline durable still counts pending messages that the channel has removed
             document["unacked"] = min(self.durable.unacked, self.plan.pending + self.plan.missing)
-        return document | self.plan.document("unique_name") | {"keep": self.options.keep or bool(self.plan.missing)}
+        document |= self.plan.document("unique_name", "declarable")
+        return document | {"keep": self.options.keep or bool(self.plan.missing)}
 
 
 def move_one(
@@ -146,10 +157,12 @@ def move_one(
     move, plan = run_requests(address, prepare, needs_nats=True)
     _print_notes(plan)
     if dry_run:
+        _print_usage(plan, plan)
         finish_dry_run(_effect(move, plan), move.document(), as_json=as_json)
     confirm(f"{_effect(move, plan)}. Continue?", yes=yes or options.keep)
     result = run_requests(address, move.run, needs_nats=True)
-    show_result(result.document(), _outcome(result, plan), as_json=as_json)
+    _print_usage(result, plan)
+    show_result(result.document("declarable"), _outcome(result, plan), as_json=as_json)
 
 
 def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: bool, as_json: bool) -> None:
@@ -161,6 +174,8 @@ def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: b
             _print_error(move)
             continue
         _print_notes(move.plan)
+        if dry_run:
+            _print_usage(move.plan, move.plan)
         if (dry_run and not as_json) or not (dry_run or yes or options.keep):
             print(clean(_effect(move, move.plan)), file=sys.stdout if dry_run else sys.stderr)
     if planned and not dry_run:
@@ -202,6 +217,7 @@ async def _run_all(data: DataLink, planned: list[tuple[_Move, ConsumerPlan]], *,
             move.error = str(error)
             _print_error(move)
         else:
+            _print_usage(result, plan)
             if not is_quiet:
                 print(clean(f"{move.subject}: {_outcome(result, plan)}"), flush=True)
 
@@ -246,6 +262,12 @@ def _print_notes(plan: ConsumerPlan) -> None:
         )
     for note in notes:
         warn(f"consumer {quote(plan.consumer)}: {note}")
+
+
+def _print_usage(result: ConsumerInfo, plan: ConsumerPlan) -> None:
+    """Print how the new application must attach to its consumer."""
+    calls = "" if plan.deliver_subject else f". {BIND_CALLS}"
+    warn(f"consumer {quote(result.consumer)}: {MAY_DECLARE if result.declarable else MUST_BIND}{calls}")
 
 
 def _print_error(move: _Move) -> None:

@@ -252,6 +252,8 @@ def describe_losses(row: CopyStatus) -> str:
     )
     if (unlisted := row.lost - len(row.recreated_after) - sum(_count(ranges) for ranges, _, _ in kinds)) > 0:
         parts.append(f"only the log lists {counted(unlisted, 'earlier lost message')}")
+    if row.lost_sequences and row.subject not in ("", ">"):
+        parts.append(f"messages that the stream removed may have had other subjects than {quote(row.subject)}")
     return f"channel {quote(row.channel)}: {'; '.join(parts)}"
 
 
@@ -263,12 +265,16 @@ def _listed(ranges: Sequence[tuple[int, int]]) -> str:
     return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in ranges)
 
 
+def _stream_cell(row: CopyStatus) -> str:
+    return f"{row.direction} {row.stream or '-'}" + (f"/{row.subject}" if row.subject else "")
+
+
 def table(rows: Sequence[CopyStatus]) -> Columns:
     """Return a table of mirrors and sources. It has the columns GROUP, OFFSET and LOST only if a row needs them."""
     columns = [
         (Column("CHANNEL"), [row.channel for row in rows], True),
         (Column("GROUP", rank=2), [row.group for row in rows], any(row.group for row in rows)),
-        (Column("STREAM"), [f"{row.direction} {row.stream or '-'}" for row in rows], True),
+        (Column("STREAM"), [_stream_cell(row) for row in rows], True),
         (Column("LAG", is_number=True), ["-" if row.lag is None else short(row.lag) for row in rows], True),
         (Column("OFFSET", is_number=True, rank=1), [str(row.offset) for row in rows], any(row.offset for row in rows)),
         (Column("LOST", is_number=True), [short(row.lost) for row in rows], any(row.lost for row in rows)),

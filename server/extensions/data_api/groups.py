@@ -68,8 +68,10 @@ def _list_names(port: BrokerPort, request: ReadNames, done: Respond[NamePage]) -
     if request.kind == "channels":
         channels = dict(port.state.channels_by_id)
         numbered = ((number, channels[number].name) for number in sorted(channels))
+    elif request.kind == "source":  # stan-admin reads everything after the equals sign as the stream's name
+        numbered = enumerate(port.options.jetstream.source_without_subjects(), 1)
     else:
-        numbered = enumerate(getattr(port.options.jetstream, request.kind), 1)
+        numbered = enumerate(port.options.jetstream.mirror, 1)
     page, room = NamePage(names=[], after=0), port.max_payload // 2
     for number, name in numbered:
         if number > request.after and (request.kind != "channels" or _is_served(port, name)):

@@ -29,6 +29,9 @@ POSITION: Final = "stan_position"
 STATE: Final = "stan_state"
 FINISHED: Final = "finished"
 
+PAUSED_UNTIL: Final = "2200-01-01T00:00:07Z"
+"""The end of the pause of a consumer that awaits its reset. Unlike the metadata, this mark survives a declaration."""
+
 CONSUMER_PLACEHOLDER: Final = "{consumer}"
 
 # The defaults of the STAN clients, for a queue group whose last member an earlier release did not record.
@@ -119,6 +122,11 @@ def next_of(found: dict[str, Any]) -> int:
     return int(max(found["config"].get("opt_start_seq", 1), found["ack_floor"]["stream_seq"] + 1))
 
 
+def is_declarable(config: Config) -> bool:
+    """Return whether an application can declare the consumer with JetStream's default deliver policy."""
+    return config.get("deliver_policy") == "all"
+
+
 def choose(
     origin: Origin, position: DurablePosition, wanted: str | None, existing: Consumers
 ) -> tuple[str, bool, list[str]]:
@@ -140,9 +148,14 @@ def choose(
             if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
                 return name, False, leftovers
         elif Origin.read(existing[name]) is None:
+            if existing[name]["config"].get("pause_until") == PAUSED_UNTIL:
+                raise ServerError(
+                    f"an application declared consumer {quote(name)} before its move was finished. It is paused and"
+                    " has delivered nothing: delete it while the application is stopped, and run the command again"
+                )
             raise ServerError(
-                f"consumer {quote(name)} already exists, and does not record a durable: an application or a release"
-                " before 0.4.0 created it. If it already replaces this durable, remove the durable with"
+                f"consumer {quote(name)} already exists, and does not record a durable: an application declared it,"
+                " or a release before 0.4.0 created it. If it already replaces this durable, remove the durable with"
                 " `stan-admin durables rm`. Otherwise pass --consumer with a new name,"
                 f" such as {quote(origin.consumer_names()[-1])}"
             )

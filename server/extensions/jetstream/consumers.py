@@ -3,23 +3,50 @@
 JetStream cannot import acks. If a durable has acknowledged messages out of order, its consumer is therefore *prepared*:
 the server receives the messages up to the last acknowledged one, acknowledges those that the durable did, and hands the
 others back. Until that is confirmed, the metadata marks the consumer as unfinished, and nothing is redelivered.
+
+An application *declares* its consumer by sending the whole configuration, which JetStream refuses if the deliver policy
+differs. A *declarable* consumer therefore has the default policy, and gets its position from a reset (O747).
 """
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from server.config.units import quote
-from server.extensions.jetstream.api import POLL_INTERVAL_S, REQUEST_TIMEOUT_S, JetStream, JetStreamError, stream_info
-from server.extensions.jetstream.consumer_plans import STATE, Config, Consumers, DurablePosition, metadata_of
+from server.extensions.jetstream.api import (
+    POLL_INTERVAL_S,
+    REQUEST_TIMEOUT_S,
+    JetStream,
+    JetStreamError,
+    if_found,
+    stream_info,
+)
+from server.extensions.jetstream.consumer_plans import (
+    PAUSED_UNTIL,
+    STATE,
+    Config,
+    Consumers,
+    DurablePosition,
+    metadata_of,
+)
 from server.extensions.jetstream.reading import numbers_of, sequence_of
+from server.extensions.jetstream.streams import Info, nats_version
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from server.protocol.tokens import new_token
 from store.entries.ranges import Ranges
 
+logger = logging.getLogger(__name__)
+
 BATCH_MAX: Final = 500
+
+RESET_VERSION: Final = (2, 15)
+"""The first NATS version on which consumers are reset. NATS 2.14 has the request too, but is not tested with it."""
+
+_REFUSE_PULLS: Final = {"max_expires": 1_000_000}
+"""Client libraries set a longer expiry on their pulls, so this refuses an application that starts too early."""
 
 PREPARING_ACK_WAIT_NS: Final = 365 * 24 * 3600 * 1_000_000_000
 
@@ -64,6 +91,55 @@ async def create_consumer(jetstream: JetStream, stream: str, config: Config, pos
         raise JetStreamError(text, error.code) from error
 
 
+def can_reset(stream_config: Info, config: Config, position: DurablePosition) -> bool:
+    """Return whether `create_declarable` is safe for a consumer.
+
+    A declaration during the copying of acks would release acknowledged messages. A push consumer would deliver before
+    it is finished. Under another retention policy, a reset can remove messages from the stream.
+    """
+    is_supported = nats_version(stream_config) >= RESET_VERSION and stream_config["retention"] == "limits"
+    return is_supported and not position.acked and "deliver_subject" not in config
+
+
+async def create_declarable(jetstream: JetStream, stream: str, config: Config) -> bool:
+    """Create a declarable consumer at the start sequence of `config`, or return False. Raises JetStreamError.
+
+    Until its reset, the consumer is at the beginning of the stream. It is paused meanwhile, which a declaration cannot
+    undo, so it repeats no message even if the move is interrupted.
+    """
+    name, state = config["durable_name"], f"preparing {new_token()}"
+    final = config | {"deliver_policy": "all"}
+    first = final.pop("opt_start_seq")
+    paused = final | _REFUSE_PULLS | {"metadata": final["metadata"] | {STATE: state}, "pause_until": PAUSED_UNTIL}
+
+    async def request(verb: str, **fields: object) -> Any:
+        return await jetstream.request(f"CONSUMER.{verb}.{stream}.{name}", **fields)
+
+    async def wait_until_resumed() -> None:  # a NATS cluster confirms the request before it applies it
+        for _ in range(int(REQUEST_TIMEOUT_S / POLL_INTERVAL_S)):
+            if not (await request("INFO")).get("paused"):
+                return
+            await asyncio.sleep(POLL_INTERVAL_S)
+        raise JetStreamError("JetStream did not resume it")
+
+    try:
+        await request("CREATE", stream_name=stream, config=paused, action="create")
+        await request("RESET", seq=first)
+        await request("PAUSE")  # without a time, this resumes the consumer
+        await wait_until_resumed()
+    except JetStreamError as error:
+        if found := await if_found(request("INFO"), CONSUMER_NOT_FOUND):
+            if metadata_of(found, STATE) != state:
+                raise JetStreamError(f"cannot create consumer {quote(name)}: {error}", error.code) from error
+            logger.warning(
+                'Cannot reset consumer "%s" of stream "%s", so it gets a start sequence: %s', name, stream, error
+            )
+            await request("DELETE")
+        return False
+    await request("CREATE", stream_name=stream, config=final, action="update")
+    return True
+
+
 class _Creation:
     """One attempt to create a consumer and copy a durable's acks to it.
 
@@ -84,8 +160,7 @@ class _Creation:
             "backoff": None,
             "max_ack_pending": 1,
             "headers_only": True,
-            # Client libraries set an expiry on their pulls, so this refuses an application that starts too early.
-            **({"deliver_subject": self._inbox, "deliver_group": ""} if self._is_push else {"max_expires": 1_000_000}),
+            **({"deliver_subject": self._inbox, "deliver_group": ""} if self._is_push else _REFUSE_PULLS),
         }
         self._batch = BATCH_MAX
         self._arrived: asyncio.Queue[bytes] = asyncio.Queue()

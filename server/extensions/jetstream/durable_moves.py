@@ -16,7 +16,7 @@ from server.errors import RequestError, ServerError
 from server.extensions.jetstream import consumer_plans
 from server.extensions.jetstream.api import stream_info
 from server.extensions.jetstream.consumer_plans import Config, Consumers, DurablePosition, Origin, metadata_of, next_of
-from server.extensions.jetstream.consumers import create_consumer, list_consumers
+from server.extensions.jetstream.consumers import can_reset, create_consumer, create_declarable, list_consumers
 from server.extensions.jetstream.mirrors import Mirrors
 from server.protocol.data_api import InvalidValueError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, MoveDurable, PlanDurableMove
@@ -90,7 +90,10 @@ class Move:
                 and (origin.client, self._channel.channel_id, origin.durable) not in state.durables
                 and (self._channel.channel_id, origin.durable, origin.queue_group) not in state.groups_by_key
             ):
-                return ConsumerInfo(consumer=name, stream=stream, next=next_of(found), existed=True)
+                declarable = consumer_plans.is_declarable(found["config"])
+                return ConsumerInfo(
+                    consumer=name, stream=stream, next=next_of(found), existed=True, declarable=declarable
+                )
         raise RequestError(_VANISHED, field="id", value=request.id)
 
     async def _provide_consumer(self, first: int, *, dry_run: bool) -> ConsumerPlan:
@@ -99,7 +102,8 @@ class Move:
         if trouble := mirror.copy_status().trouble:
             raise ServerError(f"channel {quote(request.channel)} is not being mirrored: {trouble}")
         consumers = await list_consumers(self._jetstream, stream)
-        stream_first: int = (await stream_info(self._jetstream, stream))["state"]["first_seq"]
+        info = await stream_info(self._jetstream, stream)
+        stream_first: int = info["state"]["first_seq"]
         durable = self._durable()
         origin = Origin.of(port.options.cluster_id, request.channel, durable)
         whole = DurablePosition.of(durable, mirror.offset)
@@ -117,6 +121,7 @@ class Move:
             found = consumers[name]
             self._check_options(name, config, found["config"])
             config, notes, next_seq, pending = found["config"], [], next_of(found), found["num_ack_pending"]
+            declarable = consumer_plans.is_declarable(config)
             if whole.starting_at(max(next_seq, stream_first)).first < position.first:
                 raise consumer_plans.outdated(name, "it would deliver messages that the channel has removed")
         elif (unacked := DurablePosition.of(durable, 0).starting_at(first).first) < mirror.start:
@@ -129,18 +134,21 @@ class Move:
             next_seq, pending = position.first, position.unacked_before(last_sent + 1)
             config["metadata"] = consumer_plans.finished_metadata(origin, request.id, whole)
             config |= consumer_plans.start_settings(name, position)
+            # If the consumer skips stored messages, a repeated move needs its start sequence to keep the durable.
+            declarable = can_reset(info["config"], config, position) and not stored.unacked_before(position.first)
             if "deliver_subject" in config:
                 await self._check_unused_subject(config["deliver_subject"], consumers)
         if not dry_run:
             for leftover in leftovers:
                 await self._jetstream.request(f"CONSUMER.DELETE.{stream}.{leftover}")
             if not existed:
-                await create_consumer(self._jetstream, stream, config, position)
+                declarable = await self._create(stream, config, position, may_reset=declarable)
         return ConsumerPlan(
             consumer=name,
             stream=stream,
             next=next_seq,
             existed=existed,
+            declarable=declarable,
             missing=stored.unacked_outside(config.get("opt_start_seq", 1), mirror.copy_status().lost_sequences),
             unique_name=origin.consumer_names()[-1],
             pending=pending,
@@ -152,6 +160,13 @@ class Move:
             deliver_group=config.get("deliver_group", ""),
             notes=notes,
         )
+
+    async def _create(self, stream: str, config: Config, position: DurablePosition, *, may_reset: bool) -> bool:
+        """Create the consumer, and return whether it is declarable."""
+        if may_reset and await create_declarable(self._jetstream, stream, config):
+            return True
+        await create_consumer(self._jetstream, stream, config, position)
+        return False
 
     async def _check_unused_subject(self, subject: str, consumers: Consumers) -> None:
         """Raise RequestError if a stream captures the deliver subject `subject`, or one of `consumers` uses it."""

@@ -109,11 +109,14 @@ class Mirrors(Extension, FormerMirrors):
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
         self._deleted: dict[str, _Deleted] = {}
+        subjects = options.source_subjects()
         self._sources = {
-            name: Source(self._shared, name, stream, self._new_mirror) for name, stream in options.sources().items()
+            name: Source(self._shared, name, stream, subjects.get(name, ""), self._new_mirror)
+            for name, stream in options.sources().items()
         }
         for name, source in self._sources.items():
-            setting = f'jetstream source "{name}={source.stream}"'
+            selected = f"/{subjects[name]}" if name in subjects else ""
+            setting = f'jetstream source "{name}={source.stream}{selected}"'
             port.feeds[name] = Feed(setting, POSITION_KEY, options.refuse_publishes)
             port.unexpiring.add(POSITION_CHANNEL_PREFIX + name)
         port.set_copier(self)

@@ -179,16 +179,18 @@ def take(
     messages: Sequence[StreamMessage],
     max_bytes: int,
     is_mirrored: Callable[[StreamMessage], bool],
+    is_selected: Callable[[bytes], bool] | None = None,
 ) -> Step:
     """Return which of the stream's next `messages` to append to the channel, and the position after them.
 
     A payload above `max_bytes` counts as lost. Messages that came from the channel itself (`is_mirrored`) are skipped
-    wherever they are, because they can be interleaved with those of other publishers.
+    wherever they are, because they can be interleaved with those of other publishers. So are those whose subject fails
+    `is_selected`, which move the position as if they had been copied.
     """
     step, is_exact = Step(position), position.is_exact
     passed, highest, newest_ns = position.passed, position.highest, position.newest_ns
     for message in messages:
-        sequence, timestamp_ns, _, headers, payload = message
+        sequence, timestamp_ns, subject, headers, payload = message
         if (not is_exact and position.has_taken(message)) or (headers and is_mirrored(message)):
             passed = max(passed, sequence)
             continue
@@ -197,6 +199,8 @@ def take(
         if not payload and _is_delete_marker(headers):
             continue
         is_exact = True
+        if is_selected is not None and not is_selected(subject):
+            continue
         if not payload and header_value(headers, b"Stan-Lost") is not None:  # a mirror's placeholder
             step.removed.append((sequence, sequence))
             step.position = replace(step.position, losses=step.position.losses.plus(sequence, sequence))

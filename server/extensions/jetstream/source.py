@@ -43,6 +43,7 @@ from server.extensions.jetstream.position import (
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
 from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
+from server.extensions.jetstream.selection import Selection
 from server.extensions.jetstream.states import Event
 from server.extensions.jetstream.status import NOT_ATTACHED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.streams import Info
@@ -70,9 +71,12 @@ class Source(Runner):
 
     TABLE, VERB, UNCHECKED = states.SOURCE, "copy", NOT_ATTACHED
 
-    def __init__(self, shared: Shared, name: str, stream: str, new_mirror: Callable[[Channel, str], Mirror]) -> None:
+    def __init__(
+        self, shared: Shared, name: str, stream: str, subject: str, new_mirror: Callable[[Channel, str], Mirror]
+    ) -> None:
         super().__init__(shared, name)
         self.stream, self._new_mirror = stream, new_mirror
+        self._selection = Selection(name, subject)
         self._position: SourcePosition | None = None
         """The committed position as this source last read or wrote it. Only a channel move changes it otherwise."""
         self._seen: StreamState | None = None
@@ -99,6 +103,7 @@ class Source(Runner):
         if self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
         progress = {"direction": "from", "last_sequence": passed, "lag": lag, "trouble": self.trouble}
+        progress["subject"] = self._selection.subject
         binding = self._binding() if self._binding().stream == self.stream else Binding()
         return binding.status(values_of(self._port.state, self.name), self.name, self.stream, **progress)
 
@@ -134,6 +139,8 @@ class Source(Runner):
         self._position = before = self._stored_position()
         self._check_stream(info)
         self._seen = stream_view.state_of(info)
+        self._selection.warn_of_other_subjects(info)
+        await self._selection.check(self._jetstream, info)
         if before is None:
             read = partial(position_channel.read, self._shared, self.name, info, self.state.error)
             before = await until_loaded(self._port.shell, read)
@@ -259,7 +266,8 @@ class Source(Runner):
         assert self._position is not None
         if not self.is_checked:
             raise ConsumerLostError("the connection to NATS was interrupted")
-        self._seen = stream_view.state_of(await stream_info(self._jetstream, self.stream))
+        self._seen = stream_view.state_of(info := await stream_info(self._jetstream, self.stream))
+        self._selection.warn_of_other_subjects(info)
         if await stream_view.has_reused_sequences(self._jetstream, self._position, self._seen):
             raise ConsumerLostError("the stream has lost its last messages or was recreated")
         self._require_channel()
@@ -283,9 +291,8 @@ class Source(Runner):
                 heartbeats, self._was_behind = 0 if messages else heartbeats + 1, is_behind
                 if messages:
                     max_bytes = self._port.data_max_bytes(self.name, len(messages))
-                    taking = partial(
-                        positions.take, position, messages, max_bytes, partial(self._is_mirrored, position)
-                    )
+                    is_mirrored, is_selected = partial(self._is_mirrored, position), self._selection.matches
+                    taking = partial(positions.take, position, messages, max_bytes, is_mirrored, is_selected)
                     await self._commit(await read_loaded(self._port.shell, taking))
                     self._handle(Event.PROGRESS)
             if self._is_check_due:

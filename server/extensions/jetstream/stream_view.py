@@ -22,7 +22,7 @@ from server.extensions.jetstream.position import (
 from server.extensions.jetstream.reading import StreamMessage, probe, read_batches
 from server.extensions.jetstream.resume import StreamView
 from server.extensions.jetstream.runner import Shared
-from server.extensions.jetstream.streams import CLUSTER_KEY, Info, metadata_of
+from server.extensions.jetstream.streams import CLUSTER_KEY, Info, metadata_of, nats_version
 from store.entries.ranges import Ranges
 from store.machine.state import Channel
 from store.store import Store
@@ -106,8 +106,7 @@ async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[i
 def state_of(info: Info) -> StreamState:
     state, owner = info["state"], metadata_of(info["config"]).get(CLUSTER_KEY, "")
     last_ns, created_ns = time_ns(state["last_ts"]), time_ns(info["created"])
-    version = metadata_of(info["config"]).get("_nats.ver", "").split(".")[:2]  # absent before NATS 2.11
-    is_exact = tuple(int(part) for part in version if part.isdecimal()) >= EXACT_CREATED_VERSION
+    is_exact = nats_version(info["config"]) >= EXACT_CREATED_VERSION
     return StreamState(state["first_seq"], state["last_seq"], state["messages"], last_ns, created_ns, owner, is_exact)
 
 

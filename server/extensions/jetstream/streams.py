@@ -8,7 +8,7 @@ to names the cluster that owns it.
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -94,6 +94,11 @@ def metadata_of(config: Info) -> dict[str, str]:
     return config.get("metadata") or {}
 
 
+def nats_version(config: Info) -> tuple[int, ...]:
+    """Return the major and minor version of the NATS server that described a stream, or () before NATS 2.11."""
+    return tuple(int(part) for part in metadata_of(config).get("_nats.ver", "").split(".")[:2] if part.isdecimal())
+
+
 def channel_of(config: Info) -> str:
     """Return the channel for whose mirror a server created a stream, or ""."""
     return metadata_of(config).get(CHANNEL_KEY, "")
@@ -174,10 +179,23 @@ async def _create(jetstream: JetStream, destination: Destination, name: str, lim
         if error.code == SUBJECTS_OVERLAP:
             others = (await jetstream.request("STREAM.NAMES", subject=destination.subject))["streams"] or ()
             text = f"{error}: {', '.join(map(quote, others))}" if others else str(error)
-            raise _explained(JetStreamError(text, error.code), limits) from error
+            advice = await _overlap_advice(jetstream, destination, others)
+            raise JetStreamError(f"{text}. {advice}", error.code) from error
         raise _explained(error, limits) from error
     logger.info('Created stream "%s" for channel "%s"', name, destination.channel)
     return info
+
+
+async def _overlap_advice(jetstream: JetStream, destination: Destination, others: Sequence[str]) -> str:
+    """Return the remedy for a mirror whose subject the streams `others` already have."""
+    if others and others[0] not in destination.reserved:
+        info = await info_of(jetstream, others[0])
+        if info is not None and info["config"].get("subjects") == [destination.subject]:
+            return "To mirror to that stream, name it in jetstream.streams. Otherwise set jetstream.prefix"
+    return (
+        "Each mirrored channel needs a stream of its own: set jetstream.prefix, which changes the subjects of all "
+        f"mirrors, or change that stream's subjects to exclude {quote(destination.subject)}"
+    )
 
 
 async def _put(send: Callable[[Info], Awaitable[Info]], config: Info, limits: EffectiveLimits) -> Info:
@@ -192,7 +210,6 @@ async def _put(send: Callable[[Info], Awaitable[Info]], config: Info, limits: Ef
 
 def _explained(error: JetStreamError, limits: EffectiveLimits) -> JetStreamError:
     advice = {
-        SUBJECTS_OVERLAP: "To mirror to that stream, name it in jetstream.streams. Otherwise set jetstream.prefix",
         MAX_BYTES_REQUIRED: "Set the channel's max_bytes",
         INSUFFICIENT_STORAGE: f"JetStream reserves {limits.max_bytes} bytes for the stream, the channel's size limit: "
         "lower the channel's max_bytes, or raise JetStream's max_file",

@@ -16,6 +16,11 @@ from server.errors import OptionError
         ({"mirror": ("orders..eu",)}, 'invalid channel to mirror "orders..eu"'),
         ({"source": ("orders",)}, 'invalid source "orders": expected a channel and a stream'),
         ({"source": ("orders.*=ORDERS",)}, "invalid source"),
+        ({"source": ("a=A:a.b",)}, 'or with a subject, "orders.new=ORDERS/orders.new"'),
+        ({"source": ("a=A/",)}, 'invalid subject "" in source "a=A/", allowed: one NATS subject'),
+        *(({"source": (f"a=A/{one}",)}, "invalid subject") for one in ("a, b", "a..b", ">.a", "a*", "a\u200b")),
+        ({"source": ("a=A/x", "a=A/y")}, 'channel "a" has the sources "a=A/x" and "a=A/y", allowed: one'),
+        ({"source": ("a=A/x", "a=A")}, "allowed: one"),
         (
             {"mirror": ("orders.>", "orders.eu"), "source": ("orders.eu=X",)},
             'channel "orders.eu" cannot be mirrored and have a source',
@@ -88,6 +93,13 @@ def test_top_level_jetstream_mirror_key_is_refused_if_nats_is_embedded(tmp_path:
     flat = evaluated(tmp_path, text, flag, ns=external)
     assert (flat.options.jetstream.mirror, flat.warnings) == (("a",), ())
     assert "belongs in streaming" in evaluated(tmp_path, text + "streaming {}", flag, ns=external).warnings[0]
+
+
+def test_subject_of_a_source_follows_the_first_slash() -> None:
+    """O745."""
+    options = JetStreamOptions(source=("a=A=:1", "b=B/x/y=z.*.>"))
+    assert (options.sources(), options.source_subjects()) == ({"a": "A=:1", "b": "B"}, {"b": "x/y=z.*.>"})
+    assert options.warnings() == ()
 
 
 def test_a_source_that_a_later_entry_overrides_is_reported() -> None:

@@ -48,7 +48,7 @@ class SlowJetStream:
             self.created.append(fields["config"])
         elif verb.startswith("CONSUMER.DELETE."):
             self.created.pop()
-        return {"consumers": [], "limit": 256, "total": 0, "state": {"first_seq": 1}}
+        return {"consumers": [], "limit": 256, "total": 0, "config": {}, "state": {"first_seq": 1}}
 
 
 @pytest.fixture

@@ -1,0 +1,61 @@
+"""Tests sources and mirrors whose subjects are in a stream that has several."""
+
+from pathlib import Path
+
+from tests.support.jetstream import Application, configure, jetstream_in, trouble
+from tests.support.server_process import ServerProcess
+
+
+def test_sources_select_their_subjects_from_one_stream(tmp_path: Path) -> None:
+    """O745, O746: a restart adds, corrects, changes and removes subjects, and every source keeps its position."""
+    conf = tmp_path / "stan.conf"
+    sources = ["o.a=O", "o.b=O/o.b", "all=O/>", "typo=O/p.a", "changed=O/*.a", "removed=O/o.a", "one=js"]
+    options = (*configure(conf, sources), "-st", "FILE", "--dir", str(tmp_path / "data"))
+    with jetstream_in(tmp_path) as nats:
+        app = Application(nats.url)
+
+        def write(*texts: str) -> None:
+            for text in texts:
+                app.write(f"o.{text[0]}", text)
+
+        app.api("STREAM.CREATE.O", name="O", subjects=["o.*"])
+        app.create("js")
+        write("a1", "b2", "a3", "c" * (2**20 - 20))
+        with ServerProcess(nats_url=nats.url, options=options) as server:
+            assert app.copied("o.a", 4) == app.copied("all", 4) == (["a1", "b2", "a3"], [[4, 4]])
+            assert app.copied("o.b", 4) == (["b2"], [])
+            assert app.copied("changed", 4) == app.copied("removed", 4) == (["a1", "a3"], [])
+            trouble(app, "typo", 'subject "p.a" matches none of the stream\'s subjects, which are "o.*"')
+            assert (app.settled("o.b", 4)["subject"], "subject" in app.settled("one", 0)) == ("o.b", False)
+            server.wait_for_log('set its source to "o.a=O/o.a"')
+            assert server.log.count("set its source to") == 1
+            app.api("STREAM.UPDATE.js", name="js", subjects=["js", "more"])
+            app.statuses()
+            server.wait_for_log('set its source to "one=js/SUBJECT"')
+        write("b5", "a6", "b7", "c8")
+        for seq in (4, 5):
+            app.api("STREAM.MSG.DELETE.O", seq=seq)
+        app.api("STREAM.UPDATE.O", name="O", subjects=["o.a", "o.c"])  # it still has messages of o.b
+        configure(conf, ["o.a=O/o.a", "o.b=O/o.b", "typo=O/o.a", "changed=O/o.b", "removed=O"])
+        with ServerProcess(nats_url=nats.url, options=options):
+            assert app.copied("o.a", 8) == (["a1", "b2", "a3", "a6"], [[4, 5]])
+            assert app.copied("o.b", 8) == (["b2", "b7"], [[5, 5]])
+            assert app.copied("typo", 8) == (["a1", "a3", "a6"], [])
+            assert app.copied("changed", 8) == (["a1", "a3", "b7"], [[5, 5]])
+            assert app.copied("removed", 8) == (["a1", "a3", "a6", "b7", "c8"], [[5, 5]])
+            done = app.admin("jetstream", "status")
+            assert (done.status, "from O/o.b" in done.out, "other subjects" in done.err) == (0, True, True), done
+
+
+def test_mirror_is_not_advised_to_use_a_stream_with_other_subjects(tmp_path: Path) -> None:
+    """O724: the server does not start if `streams` names one stream for two channels."""
+    options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["o.*", "bills"]')
+    with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options):
+        app = Application(nats.url)
+        app.api("STREAM.CREATE.O", name="O", subjects=["o.*"])
+        app.api("STREAM.CREATE.B", name="B", subjects=["bills"])
+        for channel in ("o.a", "bills"):
+            app.publish(channel, "1")
+            trouble(app, channel, "set jetstream.prefix")
+        advised = [name for name, row in app.statuses().items() if "jetstream.streams" in row["trouble"]]
+        assert advised == ["bills"]
