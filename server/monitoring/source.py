@@ -16,6 +16,7 @@ from server.broker.channels import Channels
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
+from server.cluster.quorum_loss import QuorumLoss
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
@@ -122,6 +123,7 @@ class Internals:
     Until then, channel counts can be lower than those that the node reported before it restarted.
     """
     reachable: Collection[str] = ()
+    quorum_loss: QuorumLoss | None = None
 
 
 class MonitoringSource(Protocol):

@@ -16,6 +16,7 @@ from server.broker.channels import Channels, applicable_limits
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
+from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.config.model import Options
 from server.extensions.jetstream.former_mirrors import FormerMirrors
@@ -149,7 +150,12 @@ class NodeMonitoringSource:
             level=self.level,
             is_caught_up=self._has_caught_up(),
             reachable=() if self.raft is None else {member.node_id for member in self.raft.peer_infos()},
+            quorum_loss=self._quorum_loss(),
         )
+
+    def _quorum_loss(self) -> QuorumLoss | None:
+        raft = self.raft
+        return None if raft is None else find_quorum_loss(raft.member, raft.configuration, raft.peer_infos())
 
     def status(self) -> NodeStatus:
         raft = None if self.raft is None else self.raft.statistics()

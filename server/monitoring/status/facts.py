@@ -13,6 +13,7 @@ from typing import Annotated, Final
 from pydantic import BeforeValidator
 
 from server.cluster.copying.progress import CopyProgress
+from server.cluster.quorum_loss import QuorumLoss
 from server.monitoring.node_status import SnapshotSpace
 from server.protocol import local_socket
 from server.protocol.copy_status import CopyStatus
@@ -58,6 +59,8 @@ class NodeFacts:
     """False if the node was removed from its cluster, or has not finished joining it."""
     is_diverged: bool = False
     """Whether the node's history differs from the quorum's."""
+    quorum_loss: QuorumLoss | None = None
+    """Set if the node is a member, and too many of the others have returned without their data."""
     excessive_round_trip_s: float = 0.0
     """The time in which a quorum responds to the node, if it is the leader and that is too long for its lease."""
     snapshot_space: SnapshotSpace | None = None
@@ -194,6 +197,8 @@ class Facts:
     own: NodeFacts
     has_leader: bool = True
     """False if the node is in a cluster or an FT group, and is not in contact with a server that serves clients."""
+    quorum_loss: QuorumLoss | None = None
+    """The loss of the quorum that this node has detected, or that a member has reported to it."""
     awaits_takeover: bool = False
     """Whether this cluster node is waiting for more nodes of the original to be replaced."""
     is_standby: bool = False

@@ -187,7 +187,7 @@ def _worst(problems: Iterable[Problem]) -> list[Problem]:
     return listed[:PROBLEMS_MAX]
 
 
-def _no_leader(facts: Facts) -> Problem:
+def _no_leader(facts: Facts) -> Problem:  # noqa: PLR0911  one for each cause
     if facts.awaits_takeover:
         text = "this node has replaced the original server, and serves nothing until a quorum of the nodes has"
         return Problem("no_quorum", ERROR, CLUSTER, text, "Replace the other nodes; this node's log lists them")
@@ -197,6 +197,8 @@ def _no_leader(facts: Facts) -> Problem:
     if facts.own.damage:
         text = f"node {quote(facts.own.id)} is damaged and knows no leader"
         return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual damage if-it-does-not-heal`")
+    if facts.quorum_loss is not None:
+        return Problem("no_quorum", ERROR, CLUSTER, facts.quorum_loss.text, facts.quorum_loss.advice)
     longer = "set longer Raft timeouts on all nodes: see `stan-admin manual cluster timeouts`"
     round_trip_s = max(node.excessive_round_trip_s for node in (facts.own, *facts.peers.values()))
     if round_trip_s:

@@ -14,7 +14,7 @@ from pydantic import TypeAdapter
 
 from server.protocol.copy_status import CopyStatus
 
-from .facts import LeaderFacts, Report, copy_document
+from .facts import LeaderFacts, NodeFacts, Report, copy_document
 
 CURRENT_NS: Final = 10_000_000_000
 """The age at which a received report is discarded as outdated, in nanoseconds."""
@@ -66,6 +66,8 @@ class Reports:
 
 
 def _document(facts: object) -> dict[str, object]:
+    if isinstance(facts, NodeFacts) and facts.quorum_loss is None:  # leaves room for findings in a small max_payload
+        return {name: value for name, value in vars(facts).items() if name != "quorum_loss"}
     return copy_document(facts) if isinstance(facts, CopyStatus) else vars(facts)
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from raft.node.statistics import NodeStatistics
 from server.cluster.limits import digest_of
+from server.cluster.quorum_loss import QuorumLoss
 from server.config.units import SECOND_NS
 from server.monitoring.commands import connection_options
 from server.monitoring.node_status import NodeStatus, damage, ready
@@ -57,6 +58,18 @@ class StatusView:
         """Return what this node and the others have recently reported about themselves, by node ID."""
         received = {} if self.reports is None else self.reports.current(self._monotonic_ns())
         return {report.node.id: report.node for report in (*received.values(), self.report())}
+
+    def quorum_loss(self) -> QuorumLoss | None:
+        """Return which members have lost their data, if that is why this node has no leader (O654)."""
+        status = self._source.status()
+        if status.is_leader_known or self.reports is None:
+            return None
+        internals = self._source.internals()
+        if status.is_member:
+            return internals.quorum_loss
+        received = self.reports.current(self._monotonic_ns())  # an empty node does not know the members
+        reported = (received[name].node.quorum_loss for name in sorted(received) if name in internals.reachable)
+        return next(filter(None, reported), None)
 
     def document(self, *, is_fresh: bool = True) -> Generator[Fragment, None, dict[str, object]]:
         """Return the fields of `/streaming/statusz`. A leader runs a survey first if `is_fresh`, or if it has none."""
@@ -118,6 +131,7 @@ class StatusView:
             max_fds=max_fds,
             is_member=status.is_member,
             is_diverged=status.is_diverged,
+            quorum_loss=internals.quorum_loss,
             excessive_round_trip_s=0.0 if internals.raft is None else round(internals.raft.excessive_round_trip_s, 3),
             snapshot_space=self._source.snapshot_space() if has_peers else None,
             copies_messages=self._source.options().store == "FILE",
@@ -148,6 +162,7 @@ class StatusView:
             own=own.node,
             connection=connection_options(self._source.options(), self._source.cluster_tag()),
             has_leader=status.is_leader_known or not (status.is_clustered or status.is_standby),
+            quorum_loss=self.quorum_loss(),
             awaits_takeover=status.is_standby and status.is_clustered,
             is_standby=status.is_standby,
             leader_id=leader_id,

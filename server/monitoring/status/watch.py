@@ -1,15 +1,19 @@
 """Keeps a node's status current in the background: repeats the leader's survey, and exchanges reports (O350, O352)."""
 
 import asyncio
+import logging
 from typing import Final
 
 from server.clock import monotonic_ns
 from server.cluster.connection import RaftConnection
+from server.cluster.quorum_loss import QuorumLoss
 from server.monitoring.periodic import Periodic, run_in_slices
 from server.monitoring.source import MonitoringSource
 
 from .reports import Reports
 from .view import StatusView
+
+logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 2.0
 """The interval between two reports, and the minimum interval between two surveys, in seconds."""
@@ -27,6 +31,7 @@ class StatusWatch:
     def __init__(self, source: MonitoringSource) -> None:
         self.view = StatusView(source, monotonic_ns)
         self._connection: RaftConnection | None = None
+        self._logged_loss: QuorumLoss | None = None
         self._surveys = Periodic("status survey", self._survey)
         self._reports = Periodic("status report", self._send_report)
 
@@ -65,4 +70,11 @@ class StatusWatch:
         report = self.view.report()
         if (message := reports.encode(report, connection.max_bytes)) is not None:
             connection.publish(connection.subjects.reports, message)
+        self._log_quorum_loss()
         return UNREADY_INTERVAL_S if report.node.unready else INTERVAL_S
+
+    def _log_quorum_loss(self) -> None:
+        loss = self.view.quorum_loss()
+        if loss is not None and loss != self._logged_loss:
+            logger.error("%s. %s", loss.text, loss.advice)
+        self._logged_loss = loss

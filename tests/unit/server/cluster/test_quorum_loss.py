@@ -1,0 +1,35 @@
+"""When a member concludes that empty nodes have cost the cluster its quorum."""
+
+import pytest
+
+from raft.membership import Configuration, Member
+from raft.peers.frame import NodeInfo
+from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
+
+ME = Member("a", "old")
+
+
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        ("empty empty", QuorumLoss(["b", "c"], ["a"])),
+        ("empty empty empty intact", QuorumLoss(["b", "c", "d"], ["a", "e"])),
+        ("empty empty empty down", QuorumLoss(["b", "c", "d"], ["a"])),
+        ("empty intact", None),
+        ("empty down", None),
+        ("empty empty down down", None),
+        ("forming forming", None),
+        ("awaited awaited", None),
+        ("restored restored", None),
+    ],
+)
+def test_quorum_is_lost_only_if_the_members_that_may_have_data_are_too_few(others, expected):
+    """O654."""
+    states = dict(zip("bcde", others.split(), strict=False))
+    members = [Member(name, "" if state == "awaited" else "old") for name, state in states.items()]
+    infos = {}
+    for name, state in states.items():
+        if state != "down":
+            peer = Member(name, "old" if state in ("intact", "forming") else "new")
+            infos[peer] = NodeInfo(is_fresh=state not in ("intact", "restored"))
+    assert find_quorum_loss(ME, Configuration.of(b"genesis", [ME, *members]), infos) == expected
