@@ -97,6 +97,8 @@ class PublishGate:
         existing = self.channels.by_name.get(name)
         size = stored_bytes(message, existing.seq + 1 if existing is not None else 1)
         if size > self.parser.max_payload:
+            if size > self.channels.store.message_max_bytes:
+                self.refusal_log.exceeds_column(size, self.channels.store.message_max_bytes)
             raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
         channel = self.channels.find_or_create(name)
         if channel.room >= 0 and not self.room.take(channel, count, size - REDELIVERY_FIELDS_BYTES):

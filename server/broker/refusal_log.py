@@ -112,6 +112,15 @@ class RefusalLog(Observer):
             description = f'Error processing message for subject "{subject.decode(errors="replace")}"'
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
 
+    def exceeds_column(self, size: int, max_bytes: int) -> None:
+        """Log how to raise the store's limit on the size of a message. Only MySQL's can be below that of NATS."""
+        if self._admit("column", "") is not None:
+            logger.error(
+                "A message of %d bytes exceeds the limit of %d that the database had at startup: run `ALTER TABLE"
+                " Messages MODIFY data LONGBLOB` or raise max_allowed_packet, and then restart the server",
+                size, max_bytes,
+            )  # fmt: skip
+
     def dead_letters_lost(self, name: str, count: int) -> None:
         self.lost_dead_letters += count
         self.publishes.count(RefusedWrite("dead_letters_lost", name, ""), self._monotonic_ns(), count)

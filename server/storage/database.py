@@ -7,6 +7,7 @@ last entry in the database. A clustered node keeps its log on disk and writes to
 import logging
 import secrets
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +29,7 @@ from store.sql.backend import SqlBackend
 from store.sql.database import Database
 from store.sql.keys import wrapped_keys
 from store.sql.lock_keeper import LockKeeper
+from store.sql.lock_row import BLOCKED_SESSIONS
 from store.sql.opening import StoredInfo, find
 from store.sql.outage import repeat_if_lost
 from store.store import Callbacks, Store, open_store
@@ -230,6 +232,14 @@ class DatabaseLock:
     def renew(self) -> None:
         assert self.held is not None
         self.held.keeper.lock_row.renew()
+
+    def is_blocked(self) -> bool:
+        source = self._options.data_source()
+        if source.driver != "mysql":  # pg_dump does not block writes
+            return False
+        # This needs its own connection, because all those of the pool may be waiting.
+        with closing(Database(source)) as database, database.transaction() as connection:
+            return bool(connection.rows(BLOCKED_SESSIONS))
 
     def release(self) -> None:
         assert self.held is not None

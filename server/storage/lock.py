@@ -38,6 +38,9 @@ class StoreLock(Protocol):
         unknown.
         """
 
+    def is_blocked(self) -> bool:
+        """Return whether the store responds, but makes every server's writes wait, as during a dump. May raise."""
+
     def release(self) -> None: ...
 
     def store_id(self) -> str | None:
@@ -72,6 +75,9 @@ class FileLock:
     def renew(self) -> None:
         assert self.held is not None
         self.held.confirm()
+
+    def is_blocked(self) -> bool:
+        return False
 
     def release(self) -> None:
         assert self.held is not None

@@ -38,6 +38,17 @@ STALLED_SESSIONS: Final = (
 )
 """SQL that lists the MySQL sessions of streaming servers that have begun no statement for most of the lock's polls."""
 
+BLOCKED_SESSIONS: Final = (
+    "SELECT id FROM information_schema.PROCESSLIST WHERE db=DATABASE() AND state IN"  # noqa: S608  only constants
+    " ('Waiting for table metadata lock', 'Waiting for table level lock', 'Waiting for table flush',"
+    " 'Waiting for global read lock', 'Waiting for commit lock', 'Waiting for backup lock')"
+    f" AND (info LIKE 'UPDATE StoreLock %' OR IS_USED_LOCK({SESSION_LOCK.format('id')})=id)"
+)
+"""SQL that lists the MySQL sessions of streaming servers that wait for LOCK TABLES or FLUSH TABLES WITH READ LOCK.
+
+It omits waits for row locks, which a standby can resolve by killing the session that holds them.
+"""
+
 
 class LockRow:
     """The lock of `database`, as used by the server named `owner`. All methods block.

@@ -1,6 +1,7 @@
 """Implements `dialect.Session` for MySQL and MariaDB, using PyMySQL."""
 
 import contextlib
+import math
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, cast
@@ -85,6 +86,8 @@ class MysqlSession:
                 if "MariaDB" in str(version)
                 else "wait_timeout=60"
             )
+            if source.read_timeout_s:
+                self._limit_table_waits(math.ceil(source.read_timeout_s) + 1)
             source_settings = [f"SET {name}={value}" for name, value in source.variables.items()]
             for statement in (f"SET SESSION {limit}", *source_settings, *_SETTINGS):
                 self.execute(statement, ())
@@ -93,6 +96,14 @@ class MysqlSession:
         except BaseException:
             self.close()
             raise
+
+    def _limit_table_waits(self, timeout_s: int) -> None:
+        """Keep the retries during a long dump from using up max_connections.
+
+        MySQL can continue to wait for a table lock after the client has timed out and disconnected.
+        """
+        with contextlib.suppress(pymysql.err.DatabaseError):  # a proxy may refuse the variable
+            self.execute("SET SESSION lock_wait_timeout=%s", (timeout_s,))
 
     @property
     def is_lost(self) -> bool:

@@ -1,6 +1,8 @@
 """Runs the active server of an FT group: sends heartbeats and renews the store lock (O452, O456, O457, O566).
 
-The server exits if it loses the lock or has to yield to another active server.
+The server exits if it loses the lock or has to yield to another active server. It also exits if it cannot renew the
+lock, so that a standby can take over, unless the database's tables are locked and would block the standby too. Safety
+does not depend on that exit: every database write confirms the lock, and only a renewal extends `is_certain`.
 """
 
 import asyncio
@@ -11,6 +13,7 @@ from typing import Final, Protocol
 
 from server.clock import Clock
 from server.cluster.ft.election import (
+    BLOCKED_GRACE_NS,
     CERTAIN_NS,
     HEARTBEAT_NS,
     RENEWAL_FAILURES_MAX,
@@ -70,6 +73,9 @@ class Active:
         """The system uptime at which the latest renewal of the store lock began."""
         self._certain_ns = 0
         """The system uptime until which no other server can have acquired the store lock."""
+        self._blocked_ns = 0
+        """The system uptime until which failed renewals are attributed to locked tables."""
+        self._blocked_log = LogBackoff()
         self._unsent_log = LogBackoff()
         self._claims_log = LogBackoff()
         self._timer: asyncio.TimerHandle | None = None
@@ -136,7 +142,8 @@ class Active:
             return  # the lock was released in the meantime
         error = renewal.exception()
         if error is None:
-            self._failures = 0
+            self._failures = self._blocked_ns = 0
+            self._blocked_log.reset()
             self._certain_ns = self._renewal_ns + CERTAIN_NS
         elif isinstance(error, LockLostError):
             logger.error("%s", error)
@@ -145,7 +152,22 @@ class Active:
             self._failed(str(error))
 
     def _failed(self, reason: str) -> None:
+        if self._lock.expires:
+            asyncio.wrap_future(start_in_thread(self._lock.is_blocked)).add_done_callback(self._checked_blocking)
+        if self._clock.uptime_ns() < self._blocked_ns:
+            return
         self._failures += 1
         logger.error("Unable to update store lock (failed=%d err=%s)", self._failures, reason)
         if self._failures >= RENEWAL_FAILURES_MAX:
             self._group.abort(FtGroupError(LOST_TEXT))
+
+    def _checked_blocking(self, check: asyncio.Future[bool]) -> None:
+        if check.exception() is not None or not check.result() or self._timer is None:
+            return
+        self._failures = 0
+        self._blocked_ns = self._clock.uptime_ns() + BLOCKED_GRACE_NS
+        if self._blocked_log.admit("blocked", self._clock.monotonic_ns()):
+            logger.warning(
+                "ft: clients must wait until the database's tables are unlocked: run mysqldump with"
+                " --single-transaction"
+            )

@@ -21,6 +21,9 @@ JITTER: Final = 0.1
 RENEWAL_FAILURES_MAX: Final = 3
 """Number of consecutive failed renewals at which the store lock counts as lost (O566)."""
 
+BLOCKED_GRACE_NS: Final = 3 * SECOND_NS
+"""Time for which failed renewals are not counted after the database has reported that its tables are locked (O566)."""
+
 CERTAIN_NS: Final = 4 * SECOND_NS
 """Nanoseconds from the start of a successful store lock renewal during which no other server can take the lock.
 

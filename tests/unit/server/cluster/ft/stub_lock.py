@@ -11,6 +11,7 @@ class StubLock:
     def __init__(self, answer=False, store_id=None):
         self.answer = answer
         self.renewal = None
+        self.blocked = False
         self.data = store_id
         self.tries = 0
         self.releases = 0
@@ -24,6 +25,11 @@ class StubLock:
     def renew(self):
         if self.renewal is not None:
             raise self.renewal
+
+    def is_blocked(self):
+        if isinstance(self.blocked, Exception):
+            raise self.blocked
+        return self.blocked
 
     def release(self):
         self.releases += 1

@@ -163,6 +163,20 @@ def test_hanging_lock_renewal_stops_the_server_only_if_the_lock_can_expire(servi
     serving.loop.run()
 
 
+@pytest.mark.parametrize("then", ["unlocked", "taken", "failing", "unreachable", "hung"])
+def test_server_waits_without_serving_only_while_the_database_reports_locked_tables(serving, then):
+    """O566."""
+    lock = serving.lock
+    lock.expires, lock.blocked, lock.renewal = True, True, OSError("timed out")
+    serving.loop.move(600)
+    assert (serving.lost, serving.active.is_certain) == ([], False)
+    lock.renewal = {"unlocked": None, "taken": LockLostError("/d")}.get(then, lock.renewal)
+    lock.blocked = {"failing": False, "unreachable": OSError("refused")}.get(then, True)
+    serving.threads.hangs = then == "hung"
+    serving.loop.move(1 if then in ("unlocked", "taken") else 5)
+    assert (serving.lost, serving.active.is_certain) == (([], True) if then == "unlocked" else ([LOST], False))
+
+
 def test_renewal_that_finished_while_the_loop_was_busy_is_not_a_failure(serving, caplog):
     serving.lock.expires = True
     serving.threads.hangs = True

@@ -1,15 +1,20 @@
 """The database lock as an FT group uses it, on real database servers of both kinds."""
 
 from collections.abc import Iterator
+from concurrent.futures import wait
+from contextlib import closing
 
 import pytest
 
 from server.config.sql import SqlOptions
+from server.runtime.background import start_in_thread
 from server.storage.database import DatabaseLock, connect
 from store.errors import DatabaseError, LockLostError
 from store.sql.database import Database
 from store.sql.lock_row import LockRow
+from store.sql.mysql import MysqlSession
 from tests.support.databases import DRIVERS, created
+from tests.support.lock_conflicts import wait_until
 from tests.support.ports import free_port
 
 
@@ -42,6 +47,30 @@ def test_renewal_fails_after_another_server_has_taken_the_lock(options: SqlOptio
     assert lock.acquire()
     lock.release()
     locked.database.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("statement", "is_blocked"),
+    [
+        ("LOCK TABLES StoreLock READ LOCAL", True),
+        ("FLUSH TABLES WITH READ LOCK", True),
+        ("SELECT * FROM StoreLock FOR UPDATE", False),
+    ],
+)
+def test_only_a_table_lock_counts_as_blocking_every_server(statement: str, is_blocked: bool) -> None:
+    """O566: a session whose client has timed out also stops waiting for the table, and frees its connection."""
+    options = SqlOptions.model_validate({"driver": "mysql", "source": f"{created('mysql')}?readTimeout=500ms"})
+    with closing(connect(options)) as database, closing(MysqlSession(options.data_source())) as other:
+        row, lock = LockRow(database, "owner"), DatabaseLock(options)
+        assert row.acquire()
+        other.begin(is_snapshot=False)
+        other.execute(statement, ())
+        renewal, was_blocked = start_in_thread(row.renew), False
+        while not wait([renewal], 0.05).done:
+            was_blocked |= lock.is_blocked()
+        assert was_blocked == is_blocked
+        wait_until(lambda: not lock.is_blocked())
 
 
 def test_every_attempt_to_lock_raises_while_the_database_is_down() -> None:
