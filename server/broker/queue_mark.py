@@ -5,12 +5,13 @@ stored only when durables or `keep_for` change. A mark that is too low is safe, 
 """
 
 import json
+import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 MARK_KEY: Final = "queue.mark"
 """A JSON array of `seq`, `unchecked_to`, `checked_id`, `epoch` and `sent_by_name`. Later releases may append."""
@@ -25,16 +26,86 @@ POSITION_KEY: Final = "queue.position"
 """`seq` and `sent_to` in decimal, for releases up to 0.8.0. They write the ack floor of any durable that they delete
 here, which is a valid mark only if no durable remains and no name is listed."""
 
+DEPARTURES_KEY: Final = "queue.departures"
+"""The encoded `Departures`. Releases up to 0.9.0 replicate this value, but neither read nor update it."""
+
 # These limits keep each value within the 1024 bytes that the store allows.
 NAMES_MAX: Final = 20
 UNSUBSCRIBED_MAX: Final = 75
+POSITIONS_MAX: Final = 40
 
 _ANY_NAME: Final = ""
+
+_COUNTS: Final = struct.Struct(">BB")
+_POSITION: Final = struct.Struct(">6sQI")
+_LAST_FLOOR: Final = struct.Struct(">6sQ")
 
 
 @lru_cache(maxsize=2048)
 def digest(text: str) -> str:
     return blake2b(text.encode(), digest_size=6).hexdigest()
+
+
+def position_key(name: str, client_id: str) -> str:
+    return digest(f"{client_id} {name}")  # a client ID contains no space
+
+
+class Position(NamedTuple):
+    """The ack floor at which a durable unsubscribed, and to which it returns."""
+
+    floor: int
+    held_until_s: int
+    """The Unix time until which it delays `remove_acked`. The leader then sets it to 0, so readers need no clock."""
+    owner: str = "a durable"
+    """Describes the durable in log messages. Not persisted."""
+
+
+@dataclass(slots=True)
+class Departures:
+    """What remains of the durables that have unsubscribed (B473, B477). Both tables have their oldest entry first.
+
+    The encoding is the sizes of both tables, followed by their entries. Later releases may append to it.
+    """
+
+    positions: dict[str, Position] = field(default_factory=dict)
+    """At most POSITIONS_MAX positions, by `position_key`."""
+    last_floors: dict[str, int] = field(default_factory=dict)
+    """The ack floor of the last durable to unsubscribe, by the digest of a name that still has others.
+
+    There are at most NAMES_MAX. Losing one only repeats jobs.
+    """
+
+    @classmethod
+    def decode(cls, value: bytes) -> Self:
+        if not value:
+            return cls()
+        position_count, floor_count = _COUNTS.unpack_from(value)
+        middle = _COUNTS.size + position_count * _POSITION.size
+        positions = _POSITION.iter_unpack(value[_COUNTS.size : middle])
+        floors = _LAST_FLOOR.iter_unpack(value[middle : middle + floor_count * _LAST_FLOOR.size])
+        return cls(
+            {key.hex(): Position(floor, until_s) for key, floor, until_s in positions},
+            {key.hex(): floor for key, floor in floors},
+        )
+
+    def encode(self) -> bytes:
+        entries = [
+            _POSITION.pack(bytes.fromhex(key), one.floor, one.held_until_s) for key, one in self.positions.items()
+        ]
+        entries += [_LAST_FLOOR.pack(bytes.fromhex(key), floor) for key, floor in self.last_floors.items()]
+        return _COUNTS.pack(len(self.positions), len(self.last_floors)) + b"".join(entries) if entries else b""
+
+    def note_last_floor(self, name: str, floor: int) -> None:
+        self.last_floors.pop(digest(name), None)
+        self.last_floors[digest(name)] = floor
+        if len(self.last_floors) > NAMES_MAX:
+            del self.last_floors[next(iter(self.last_floors))]
+
+    def limited_to(self, last_seq: int) -> "Departures":
+        return Departures(
+            {key: one._replace(floor=min(one.floor, last_seq)) for key, one in self.positions.items()},
+            {key: min(floor, last_seq) for key, floor in self.last_floors.items()},
+        )
 
 
 @dataclass(slots=True)
@@ -44,7 +115,7 @@ class QueueMark:
     seq: int = 0
     """Messages up to this sequence are history, and later ones are jobs."""
     sent_to: int = 0
-    """The last sequence that was sent to any deleted durable of a service."""
+    """The last sequence that was sent to any deleted durable of a present or former service."""
     sent_by_name: dict[str, int] = field(default_factory=dict)
     """The last sequence that was sent to a deleted durable, by the digest of its name."""
     unsubscribed: list[str] = field(default_factory=list)
@@ -54,6 +125,7 @@ class QueueMark:
 
     Losing an entry is safe, because a new leader then assumes that the name was a service until now.
     """
+    departures: Departures = field(default_factory=Departures)
     unchecked_to: int = 0
     """Up to this sequence, a durable that an earlier release created may have skipped jobs of another with its name."""
     checked_id: int = 0
@@ -81,6 +153,7 @@ class QueueMark:
             mark.seq = max(mark.seq, position)
         mark.unsubscribed = values.get(UNSUBSCRIBED_KEY, b"").decode().split()
         mark.last_jobs = json.loads(values.get(LAST_JOBS_KEY, b"{}"))
+        mark.departures = Departures.decode(values.get(DEPARTURES_KEY, b""))
         mark.proposed = {key: values.get(key, default) for key, default in cls().encode().items()}
         return mark
 
@@ -92,6 +165,7 @@ class QueueMark:
             UNSUBSCRIBED_KEY: " ".join(self.unsubscribed[-UNSUBSCRIBED_MAX:]).encode(),
             LAST_JOBS_KEY: json.dumps(dict(islice(self.last_jobs.items(), NAMES_MAX))).encode(),
             POSITION_KEY: b"%d %d" % (self.seq, self.sent_to),
+            DEPARTURES_KEY: self.departures.encode(),
         }
 
     def is_unsubscribed(self, ack_inbox: str) -> bool:
@@ -101,7 +175,8 @@ class QueueMark:
         """Remember how far a deleted durable had received. Beyond NAMES_MAX, the oldest entries count for all names."""
         key = digest(name)
         self.sent_by_name[key] = max(last_sent, self.sent_by_name.get(key, 0))
-        sent = {key: seq for key, seq in self.sent_by_name.items() if seq > self.seq}
+        finished_to = self._finished_to()
+        sent = {key: seq for key, seq in self.sent_by_name.items() if seq > finished_to}
         while len(sent) > NAMES_MAX:
             oldest = next(key for key in sent if key != _ANY_NAME)
             sent[_ANY_NAME] = max(sent.pop(oldest), sent.get(_ANY_NAME, 0))
@@ -112,4 +187,8 @@ class QueueMark:
         sent = max(self.sent_by_name.get(digest(name), 0), self.sent_by_name.get(_ANY_NAME, 0))
         if to_any_service:
             sent = max(sent, self.sent_to)
-        return sent if sent > self.seq else 0
+        return sent if sent > self._finished_to() else 0
+
+    def _finished_to(self) -> int:
+        """Return the sequence up to which messages are history for the durables that may return, too."""
+        return min([self.seq, *(one.floor for one in self.departures.positions.values())])

@@ -132,7 +132,7 @@ async def test_jobs_survive_leaders_of_both_releases_in_turn(former: Release, tm
             await third.unsubscribe(await work(third, [6], [6]))
             await publish_numbered(first, "jobs", 1)
             await lead(nodes, nats, "a")
-            await work(first, [7], [7])
+            await work(await clients.connect(), [7], [7])
         await end_alike(nodes, tmp_path / "copies")
 
 
@@ -157,3 +157,28 @@ async def test_an_awaited_service_keeps_its_jobs_through_an_upgrade_and_a_rollba
                     await admin(nats.url, "durables", "rm", "jobs", name, "--yes")
                     server.fork_host = next_host
                     await restart(server, "kill", client)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("former", ["92c9f53"], indirect=True)
+async def test_a_position_survives_a_leader_that_does_not_know_it(former: Release, tmp_path: Path) -> None:
+    """B477: 0.9.0 replicates the positions, and leaves them alone when it updates the mark."""
+    options = configure(tmp_path / "stan.conf", "jobs { refuse_when_full: true }", PATIENT)
+    nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
+    nodes["b"].fork_host = nodes["c"].fork_host = former.host
+    with nodes:
+        async with Clients(nodes.url) as clients:
+            nats = await clients.nats()
+            await lead(nodes, nats, "a")
+            billing, mail = [await clients.connect() for _ in range(2)]
+            unfinished = await billing.subscribe("jobs", durable_name="d", auto_ack=False)
+            finished = await mail.subscribe("jobs", durable_name="d")
+            await publish_numbered(mail, "jobs", 2)
+            await finished.take(2)
+            assert (await billing.unsubscribe(unfinished)).error == ""
+            await lead(nodes, nats, "b")
+            assert (await mail.unsubscribe(finished)).error == ""
+            await lead(nodes, nats, "a")
+            jobs = await billing.subscribe("jobs", durable_name="d")
+            assert [job.sequence for job in await jobs.take(2)] == [1, 2]
+        await end_alike(nodes, tmp_path / "copies")

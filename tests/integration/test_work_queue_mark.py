@@ -1,4 +1,4 @@
-"""A work queue's mark and its unsubscribed durables survive restarts, backups and channel moves (B476, B477)."""
+"""A work queue's mark, positions and unsubscribed durables survive restarts, backups and channel moves (B476, B477)."""
 
 import asyncio
 import shutil
@@ -27,6 +27,26 @@ async def leave(client):
         await publish_numbered(client, channel, 1)
 
 
+async def leave_position(clients, **options):
+    """Leave a job in `shared` that only the position of the client "billing" leads back to."""
+    billing = await clients.connect("billing", **options)
+    mail = await clients.connect(**options)
+    unfinished = await billing.subscribe("shared", durable_name="d", auto_ack=False)
+    finished = await mail.subscribe("shared", durable_name="d")
+    await publish_numbered(mail, "shared", 1)
+    await unfinished.take(1)
+    await finished.take(1)
+    assert (await billing.unsubscribe(unfinished)).error == ""
+    await billing.close()
+    await mail.close()
+
+
+async def check_position(clients, **options):
+    billing = await clients.connect("billing", **options)
+    (job,) = await (await billing.subscribe("shared", durable_name="d")).take(1)
+    assert (job.sequence, job.redelivered) == (1, True)
+
+
 async def check_return(client):
     for channel, expected in (("idle", [(4, False)]), ("busy", [(2, True), (4, False)])):
         jobs = await client.subscribe(channel, durable_name="d")
@@ -40,8 +60,10 @@ async def test_a_service_returns_under_a_new_client_id_after_a_kill(store, tmp_p
         async with Clients(server.url) as clients:
             old = await clients.connect()
             await leave(old)
+            await leave_position(clients)
             await restart(server, "kill", old)
             await check_return(await clients.connect())
+            await check_position(clients)
 
 
 async def test_a_service_returns_under_a_new_client_id_after_a_restore(tmp_path):
@@ -50,12 +72,14 @@ async def test_a_service_returns_under_a_new_client_id_after_a_restore(tmp_path)
     with served(tmp_path, f'"*" {{ {QUEUE} }}') as server:
         async with Clients(server.url) as clients:
             await leave(await clients.connect())
+            await leave_position(clients)
             server.stop()
             assert in_process("backup", "--dir", str(server.directory), backup).status == 0
             shutil.rmtree(server.directory)
             assert in_process("restore", backup, "--dir", str(server.directory)).status == 0
             server.start()
             await check_return(await clients.connect())
+            await check_position(clients)
 
 
 async def test_a_service_returns_under_a_new_client_id_after_a_channel_move(tmp_path):
@@ -63,5 +87,7 @@ async def test_a_service_returns_under_a_new_client_id_after_a_channel_move(tmp_
     with two_groups(tmp_path, QUEUE) as (one, _):
         async with Clients(one.url) as clients:
             await leave(await clients.connect(cluster_id=CLUSTER_ID))
-            await asyncio.to_thread(move, one.url, "idle", "busy", to="two")
+            await leave_position(clients, cluster_id=CLUSTER_ID)
+            await asyncio.to_thread(move, one.url, "idle", "busy", "shared", to="two")
             await check_return(await clients.connect(cluster_id=CLUSTER_ID))
+            await check_position(clients, cluster_id=CLUSTER_ID)

@@ -32,20 +32,45 @@ def begin(place: Place, asked: int, others: list[Place], rules: Rules) -> None:
     _move_mark(others, rules)
     namesakes = _namesakes(place, others)
     predecessors = namesakes + _namesakes(place, channel.deleted)
-    if namesakes:
-        place.next_seq = min(asked, *(one.oldest_unacked for one in namesakes))
-    elif is_waiting(others, rules):
-        place.next_seq = min(asked, channel.mark + 1)
+    own = channel.positions.pop(_identity(place), None)
+    if own is not None:
+        place.next_seq = min(asked, own)
+    elif namesakes:
+        furthest = max(channel.left_at.get(full_name(place), 0), *(one.oldest_unacked for one in namesakes))
+        place.next_seq = min(asked, furthest, *(one.oldest_unacked for one in namesakes if one.is_online))
+    if not namesakes and is_waiting(others, rules):
+        place.next_seq = min(place.next_seq, channel.mark + 1)
         if _is_service(place, rules):
             predecessors += [one for one in channel.deleted if _is_service(one, rules)]
     place.next_seq = max(place.next_seq, channel.first)
     _inherit_flags(place, predecessors)
 
 
+def replace(former: Subscription, place: Subscription, consumers: list[Place], rules: Rules) -> bool:
+    """Start `place` instead of resuming another client's durable, if it has a position of its own (B477)."""
+    if former.client_id == place.client_id or _identity(place) not in place.channel.positions:
+        return False
+    begin(place, former.oldest_unacked, consumers, rules)
+    _leave_position(former, is_expected=True)
+    place.channel.deleted.append(former)
+    return True
+
+
+def _identity(place: Place) -> tuple[str, str]:
+    return full_name(place), "" if isinstance(place, Group) else place.client_id
+
+
+def _leave_position(place: Place, *, is_expected: bool) -> None:
+    first = max(place.oldest_unacked, place.channel.first)
+    if is_expected or first <= place.channel.last:
+        place.channel.positions[_identity(place)] = first
+
+
 def pass_on(place: Subscription, client_id: str, consumers: list[Place], rules: Rules) -> None:
     """Give a resumed durable to its client. For another client it is flagged like a new durable (B477)."""
     if client_id != place.client_id:
         _move_mark(consumers, rules)
+        _leave_position(place, is_expected=False)
         _inherit_flags(place, _namesakes(place, place.channel.deleted))
     place.client_id = client_id
     place.is_unsubscribed = False
@@ -67,6 +92,8 @@ def unsubscribe(place: Place, consumers: list[Place], rules: Rules) -> bool:
     is_needed = full_name(place) in rules.keep_for or first_unfinished(place) <= place.channel.last
     if is_needed and _is_service(place, rules) and not _namesakes(place, consumers):
         return False
+    _leave_position(place, is_expected=full_name(place) in rules.keep_for)
+    place.channel.left_at[full_name(place)] = place.oldest_unacked if _namesakes(place, consumers) else 0
     place.channel.deleted.append(place)
     return True
 

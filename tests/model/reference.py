@@ -250,6 +250,10 @@ class Model:
             self.subscriptions.append(request)
             self.attempts.created(request.key)
             return request
+        if durables.replace(resumed, request, self.consumers(request.channel), self.rules):
+            self.subscriptions = [*(one for one in self.subscriptions if one is not resumed), request]
+            self.attempts.created(request.key)
+            return request
         resumed.inbox, resumed.max_in_flight, resumed.ack_wait_ns = (
             request.inbox, request.max_in_flight, request.ack_wait_ns
         )  # fmt: skip

@@ -58,6 +58,8 @@ def expired(model: Model, name: str, first: int) -> None:
                 raise DisagreementError(f"B470 {shown}: it is needed by {place}")
         if not rules.remove_acked or age_ns < rules.min_age_ns:
             raise DisagreementError(f"B472 B475 {shown}: it is history, and the channel has room")
+        if any(seq >= position for position in channel.positions.values()):
+            raise DisagreementError(f"B477 {shown}: it is kept for a durable that may return: {channel.positions}")
         channel.done.add(seq)
     if first > channel.first:
         channel.expired = (model.now_ns, channel.first)
@@ -101,6 +103,7 @@ def _first_kept(model: Model, channel: Channel) -> int:
     """Return the sequence below which the server must remove all messages."""
     rules, held = model.rules, _first_held(model, channel, is_certain=True)
     floor, first = min([held, *(place.oldest_unacked for place in model.consumers(channel))]), channel.first
+    floor = min([floor, *channel.positions.values()])
     while rules.remove_acked and first < floor and model.now_ns - channel.timestamps[first] >= rules.min_age_ns:
         first += 1
     return max(first, min(_first_fitting(channel, rules), held))

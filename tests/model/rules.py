@@ -212,6 +212,10 @@ class Channel:
     """The last sequence of a work queue's history, as of the latest change of its durables (B476)."""
     deleted: list = field(default_factory=list, repr=False, compare=False)
     """The deleted durables and durable queue groups of a work queue."""
+    positions: dict[tuple[str, str], int] = field(default_factory=dict)
+    """The first unfinished job of each durable that may return, by name and client ID (B477). No run lasts an hour."""
+    left_at: dict[str, int] = field(default_factory=dict)
+    """The first unfinished job of the last durable to unsubscribe, for each name that still has others (B473)."""
 
     @property
     def count(self) -> int:

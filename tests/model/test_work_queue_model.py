@@ -16,7 +16,19 @@ from tests.support.effort import seeds
 from tests.support.leader_harness import Leader
 
 STEPS = 150
-WEIGHTS = {"publish": 6, "ack": 8, "subscribe": 4, "unsubscribe": 3, "keep_for": 1.5, "durables": 1, "remove_acked": 1}
+WEIGHTS = {
+    "publish": 6, "ack": 8, "subscribe": 4, "unsubscribe": 3, "keep_for": 1.5, "durables": 1, "remove_acked": 1,
+    "hour": 0.5,
+}  # fmt: skip
+
+A1, A2, A3, B1 = model.SUBSCRIBERS
+SCOPES = {
+    "two clients": ((A1, A2), [(), ("a",), ("b",)]),
+    "three clients": ((A1, A2, A3), [()]),
+    "two names": ((A1, B1), [(), ("a",), ("a", "typo")]),
+    "two listed names": ((A1, B1), [("a", "b"), ("b",)]),
+}
+"""The subscribers and the values of `keep_for` that are explored together. The random walks combine all of them."""
 
 
 class Broker:
@@ -28,7 +40,7 @@ class Broker:
         self.leader = Leader(limits=self.limits(keep_for), hb_interval_ns=10**15)
         self.leader.is_clustered = True  # a standalone server's start takes time
         self.leader.begin()
-        self.clients = {number: self.leader.client(number) for number in "12"}
+        self.clients = {number: self.leader.client(number) for number in "123"}
         self.clients["1"].subscribe("jobs", "creates")
         self.clients["1"].end("unsub", "jobs", "creates")
         self.online = {}
@@ -55,18 +67,18 @@ class Broker:
                 assert self.publish()
             case ["remove_acked"]:
                 leader.loop.move(1.3)
+            case ["hour"]:
+                leader.wall_offset_ns += work_queues.POSITION_HOLD_S * 10**9
+                leader.loop.move(1.3)
             case ["keep_for", *_]:
                 leader.options = leader.options.model_copy(update={"limits": self.limits(after.keep_for)})
                 if self.chance.random() < 0.5:
                     leader.leadership.adopt_limits(leader.options.limits)
                 else:
                     self.change_leader()
-            case ["subscribe", who, position]:
-                start = pb.First if position == "all" else pb.NewOnly
+            case ["subscribe", who, position, *closed]:
                 self.repeats_to[who] = self.last_sent[who[0]]
-                self.online[who] = self.clients[who[-1]].subscribe(
-                    "jobs", who, durable=who[0], group=self.group_of.get(who[0], ""), start=start, ack_wait_s=10**5
-                )
+                self.subscribe_beside([word.removeprefix("closed:") for word in closed], who, position)
             case ["unsubscribe", who]:
                 self.end("unsub", who)
             case ["durables", "rm", who]:
@@ -78,6 +90,16 @@ class Broker:
                 self.clients[who[-1]].ack(self.online[who], holds.ack_floor(self.durables()[who]) + 1)
         leader.leadership.components.batches.want_progress(at_once=True)
         leader.loop.run()
+
+    def subscribe_beside(self, closed, who, position):
+        """Subscribe while the durables in `closed` are offline."""
+        for other in closed:
+            self.end("subclose", other)
+        start = pb.First if position == "all" else pb.NewOnly
+        for one in (who, *closed):
+            self.online[one] = self.clients[one[-1]].subscribe(
+                "jobs", one, durable=one[0], group=self.group_of.get(one[0], ""), start=start, ack_wait_s=10**6
+            )
 
     def publish(self):
         self.clients["1"].publish("jobs")
@@ -99,8 +121,9 @@ class Broker:
         assert (channel.first_seq, channel.last_seq) == (queue.first, queue.last)
         floors = {who: holds.ack_floor(record) for who, record in self.durables().items()}
         assert floors == {f"{one.name}/{one.client}": one.floor for one in queue.durables}
-        seen_by_follower = holds.oldest_hold(self.leader.store.state, channel, self.leader.options.limits, None)
-        assert max(seen_by_follower.seq, queue.first) == max(model.first_needed(queue), queue.first)
+        seen_by_follower = holds.holds(self.leader.store.state, channel, self.leader.options.limits, None)
+        first_needed = min(hold.seq for hold in seen_by_follower)
+        assert max(first_needed, queue.first) == max(model.first_needed(queue), queue.first)
         if model.publish(queue) is None:
             assert not self.publish()
         for who in self.online:
@@ -123,8 +146,10 @@ def check_walk(seed):
     world = model.World(model.Queue(chance.choice(model.LISTS)))
     with closing(Broker(chance, world.queue.keep_for)) as broker:
         for _ in range(STEPS):
-            event, world = choose(chance, world)
+            before = model.noting_services(world)
+            event, world = choose(chance, before)
             print(event, world.queue)  # shown after a failure
+            assert not list(model.broken_promises(before, event, world))
             broker.perform(event, world.queue)
             broker.compare(world.queue)
             if chance.random() < 0.15:
@@ -132,12 +157,39 @@ def check_walk(seed):
                 broker.compare(world.queue)
 
 
+def explore(scope, **options):
+    subscribers, lists = SCOPES[scope]
+    return model.explore(subscribers, list(map(frozenset, lists)), **options)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_rules_keep_their_promises_in_every_state():
-    count, broken = model.explore()
+@pytest.mark.parametrize("scope", SCOPES)
+def test_the_rules_keep_their_promises_in_every_state(scope):
+    count, broken = explore(scope)
     assert broken == {}
-    assert count > 10_000
+    assert count > 1000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("rule", "replacement", "promise"),
+    [
+        ("own_floors", lambda *_: [], "6"),
+        ("first_kept", model.first_needed, "6"),
+        ("passed_on", lambda queue, *_: queue, "6"),
+        ("leaves_position", lambda queue, one: one.floor < queue.last, "6"),
+        ("leaves_position", lambda queue, one: one.name in queue.keep_for, "6"),
+        ("furthest", lambda _queue, same: max(one.floor for one in same), "7"),
+        ("furthest", lambda queue, same: dict(queue.last_floors).get(same[0].name, 0), "7"),
+        ("online_floors", lambda *_: [], "8"),
+        ("an_hour_later", model.remove_acked, "9"),
+    ],
+)
+def test_a_promise_is_broken_without_each_rule_about_positions(rule, replacement, promise, monkeypatch):
+    monkeypatch.setattr(model, rule, replacement)
+    _, broken = explore("three clients" if promise == "8" else "two clients", stops_early=True)
+    assert [text[0] for text in broken] == [promise]
 
 
 @seeds(quick=4, slow=80)
@@ -160,6 +212,10 @@ def test_the_broker_follows_the_work_queue_model(seed, monkeypatch):
         (work_queues.WorkQueues, "_save", lambda *_: None),
         (work_queues, "_update_last_jobs", lambda *_: None),
         (work_queues, "_note_deletion", lambda *_: None),
+        (work_queues, "_is_closed", lambda _: True),
+        (work_queues, "_is_closed", lambda _: False),
+        (work_queues.WorkQueues, "_leave_position", lambda *_, **__: None),
+        (work_queues.WorkQueues, "review_positions", lambda *_: None),
     ],
 )
 def test_the_comparison_finds_a_removed_rule(owner, rule, replacement, monkeypatch):

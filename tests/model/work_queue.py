@@ -1,17 +1,19 @@
 """A model of which jobs a work queue keeps, and for whom (B473, B476, B477).
 
-`explore` tries every order of events in a small queue, and checks five promises. Change a rule here before the server.
+`explore` tries every order of events in a small queue, and checks the promises. Change a rule here before the server.
 
-Jobs are acknowledged in order, and every event is atomic. A closed durable is one that does not acknowledge. Elections,
-mirrors, moves and subscriptions that are not durable are left out.
+Jobs are acknowledged in order, and every event is atomic. A closed durable is one that does not acknowledge, so closing
+needs no state: each subscribe is tried with every choice of closed namesakes. Elections, mirrors, moves, the bound on
+positions and subscriptions that are not durable are left out.
 """
 
 from collections import deque
 from functools import cache
+from itertools import combinations
 from typing import NamedTuple
 
 LIMIT = 2
-SUBSCRIBERS = ("a", 1), ("a", 2), ("b", 1)
+SUBSCRIBERS = ("a", 1), ("a", 2), ("a", 3), ("b", 1)
 LISTS = [frozenset(names) for names in ((), ("a",), ("b",), ("a", "b"), ("typo",), ("a", "typo"))]
 
 
@@ -22,6 +24,13 @@ class Durable(NamedTuple):
     state: str  # subscribed or unsubscribed
 
 
+class Position(NamedTuple):
+    name: str
+    client: int
+    floor: int
+    is_recent: bool = True  # less than an hour old
+
+
 class Queue(NamedTuple):
     keep_for: frozenset
     first: int = 1
@@ -29,6 +38,8 @@ class Queue(NamedTuple):
     mark: int = 0  # messages up to here are history, and later ones are jobs
     durables: frozenset = frozenset()
     retired: frozenset = frozenset()  # (name, the last sequence when it stopped being a service)
+    positions: frozenset = frozenset()
+    last_floors: frozenset = frozenset()  # (name, the floor of its last durable to unsubscribe), while others remain
 
 
 # ---- the rules
@@ -65,8 +76,19 @@ def publish(queue):
     )
 
 
+def first_kept(queue):
+    return min([first_needed(queue), *(one.floor + 1 for one in queue.positions if one.is_recent)])
+
+
 def remove_acked(queue):
-    return queue._replace(first=max(queue.first, first_needed(queue)))
+    """A position that is no longer recent ends once its first job has been removed."""
+    first = max(queue.first, first_kept(queue))
+    positions = frozenset(one for one in queue.positions if one.is_recent or one.floor + 1 >= first)
+    return queue._replace(first=first, positions=positions)
+
+
+def an_hour_later(queue):
+    return remove_acked(queue._replace(positions=frozenset(one._replace(is_recent=False) for one in queue.positions)))
 
 
 @cache
@@ -78,25 +100,61 @@ def relist(queue, keep_for):
     return after._replace(retired=frozenset(kept))
 
 
-@cache
-def subscribe(queue, name, client, start_after):
-    """A new durable skips no job that waits for its name, or for a service that has yet to come."""
+def subscribe(queue, name, client, start_after, closed):
+    """A new durable skips no job that waits for its client, for its name, or for a service that has yet to come."""
     same = [one for one in queue.durables if one.name == name]
-    for one in same:  # it resumes for its own client, and after an unsubscribe for any
-        if one.client == client or one.state == "unsubscribed":
-            return changed(queue, one, one._replace(client=client, state="subscribed"))
-    if same:
-        start_after = min(start_after, *(one.floor for one in same))
-    elif is_waiting(queue):
+    own = own_floors(queue, name, client)
+    if own:
+        queue = queue._replace(positions=without(queue.positions, name, client))
+    for one in same:
+        if one.state == "unsubscribed":  # it resumes for any client
+            if one.client != client:
+                queue = passed_on(queue, one, own)
+            return changed(queue, one, Durable(name, client, min([one.floor, *own]), "subscribed"))
+    if same and not own:
+        start_after = min(start_after, furthest(queue, same), *online_floors(same, closed))
+    elif not same and is_waiting(queue):
         start_after = min(start_after, queue.mark)
-    return changed(queue, None, Durable(name, client, max(start_after, queue.first - 1), "subscribed"))
+    return changed(queue, None, Durable(name, client, max(min([start_after, *own]), queue.first - 1), "subscribed"))
+
+
+def own_floors(queue, name, client):
+    return [max(one.floor, queue.first - 1) for one in queue.positions if one[:2] == (name, client)]
+
+
+def furthest(queue, same):
+    return max(dict(queue.last_floors).get(same[0].name, 0), *(one.floor for one in same))
+
+
+def online_floors(same, closed):
+    return [one.floor for one in same if one.client not in closed]
+
+
+def passed_on(queue, one, own):
+    """A client that returns shows that the name has fixed client IDs, so the previous owner may return too."""
+    return remembered(queue, one) if own or one.floor < queue.last else queue
+
+
+def leaves_position(queue, one):
+    return one.floor < queue.last or one.name in queue.keep_for
+
+
+def remembered(queue, one):
+    return queue._replace(positions=queue.positions | {Position(*one[:3])})
+
+
+def without(items, *key):
+    return frozenset(item for item in items if item[: len(key)] != key)
 
 
 def unsubscribe(queue, one):
     """The last durable of a name stays if it is listed or has unfinished jobs. Any other is deleted."""
     last_job = queue.last if is_service(queue, one.name) else dict(queue.retired).get(one.name, 0)
     stays = is_last(queue, one) and (one.name in queue.keep_for or one.floor < last_job)
-    return changed(queue, one, one._replace(state="unsubscribed")) if stays else delete(queue, one)
+    if stays:
+        return changed(queue, one, one._replace(state="unsubscribed"))
+    queue = queue._replace(last_floors=without(queue.last_floors, one.name) | {(one.name, one.floor)})
+    return delete(remembered(queue, one) if leaves_position(queue, one) else queue, one)
 
 
 def is_last(queue, one):
@@ -105,7 +163,9 @@ def is_last(queue, one):
 
 def delete(queue, one):
     if is_last(queue, one):
-        queue = queue._replace(retired=frozenset(item for item in queue.retired if item[0] != one.name))
+        queue = queue._replace(
+            retired=without(queue.retired, one.name), last_floors=without(queue.last_floors, one.name)
+        )
     return changed(queue, one, None)
 
 
@@ -124,6 +184,10 @@ class World(NamedTuple):
     """The sequences that a durable has acknowledged, or that an operator has given up for one."""
     served: frozenset = frozenset()
     """(name, sequence): the message was stored while the name was a service, and it has had a durable ever since."""
+    expected: frozenset = frozenset()
+    """(name, client, floor): it unsubscribed within the hour, with unfinished jobs or beside a listed namesake."""
+    finished: frozenset = frozenset()
+    """(name, floor): the last durable to unsubscribe beside a namesake. The name has had a durable ever since."""
 
 
 def services(queue):
@@ -135,28 +199,49 @@ def discarding(world, durables):
     return world._replace(owed=world.owed - jobs, settled=world.settled | {seq for _, seq in jobs})
 
 
-def events(world):
+def subscribes(world, name, client):
+    queue = world.queue
+    others = sorted(one.client for one in queue.durables if one.name == name and one.state == "subscribed")
+    if client in others:
+        return
+    world = world._replace(expected=without(world.expected, name, client))
+    yield f"subscribe {name}/{client} all", world._replace(queue=subscribe(queue, name, client, 0, ()))
+    for count in range(len(others) + 1):
+        for closed in combinations(others, count):
+            event = f"subscribe {name}/{client} new" + "".join(f" closed:{name}/{other}" for other in closed)
+            yield event, world._replace(queue=subscribe(queue, name, client, queue.last, closed))
+
+
+def leaving(world, one):
+    queue = world.queue
+    has_namesake = not is_last(queue, one)
+    if one.floor < queue.last or (has_namesake and one.name in queue.keep_for):
+        world = world._replace(expected=world.expected | {one[:3]})
+    if has_namesake:
+        world = world._replace(finished=without(world.finished, one.name) | {(one.name, one.floor)})
+    return world._replace(queue=unsubscribe(queue, one))
+
+
+def events(world, subscribers=SUBSCRIBERS, lists=LISTS):
     queue = world.queue
     if after := publish(queue):
         yield "publish", world._replace(queue=after, owed=world.owed | {(name, after.last) for name in services(queue)})
     yield "remove_acked", world._replace(queue=remove_acked(queue))
-    for keep_for in LISTS:
+    if queue.positions:
+        yield "hour", world._replace(queue=an_hour_later(queue), expected=frozenset())
+    for keep_for in lists:
         names = keep_for | {one.name for one in queue.durables}
         owed = frozenset(job for job in world.owed if job[0] in names)
         yield f"keep_for {sorted(keep_for)}", world._replace(queue=relist(queue, keep_for), owed=owed)
-    for name, client in SUBSCRIBERS:
-        if not any(one[:2] == (name, client) and one.state == "subscribed" for one in queue.durables):
-            for word, start_after in (("new", queue.last), ("all", 0)):
-                yield (
-                    f"subscribe {name}/{client} {word}",
-                    world._replace(queue=subscribe(queue, name, client, start_after)),
-                )
+    for name, client in subscribers:
+        yield from subscribes(world, name, client)
     for one in queue.durables:
         who = f"{one.name}/{one.client}"
-        yield f"durables rm {who}", discarding(world, [one])._replace(queue=delete(queue, one))
+        expected = without(world.expected, one.name, one.client)
+        yield f"durables rm {who}", discarding(world, [one])._replace(queue=delete(queue, one), expected=expected)
         if one.state == "unsubscribed":
             continue
-        yield f"unsubscribe {who}", world._replace(queue=unsubscribe(queue, one))
+        yield f"unsubscribe {who}", leaving(world, one)
         if one.floor < queue.last:
             job = one.name, one.floor + 1
             after = changed(queue, one, one._replace(floor=one.floor + 1))
@@ -186,6 +271,29 @@ def broken_promises(before, event, world):
         (one,) = new.durables - old.durables
         if not is_service(old, one.name) and (one.name, one.floor + 1) not in before.served:
             yield "5. A durable that keep_for omits is gone when it unsubscribes, unless it has jobs from before that."
+    if event == "remove_acked" and any(max(floor + 1, old.first) < new.first for *_, floor in world.expected):
+        yield RETURN_PROMISE
+    if event.startswith("subscribe"):
+        yield from broken_by_start(before, event, *(new.durables - old.durables))
+    if event == "hour" and new.first < first_needed(old):
+        yield "9. A position delays remove_acked by at most an hour."
+
+
+RETURN_PROMISE = "6. A client that returns in time gets its own unfinished jobs, unless a full queue needed their room."
+
+
+def broken_by_start(before, event, one):
+    queue = before.queue
+    if any(item[:2] == one[:2] and one.floor > max(item[2], queue.first - 1) for item in before.expected):
+        yield RETURN_PROMISE
+    same = [other for other in queue.durables if other.name == one.name]
+    if not same or event.endswith("all") or any(item[:2] == one[:2] for item in queue.positions):
+        return
+    online = [other for other in same if f"closed:{other.name}/{other.client}" not in event]
+    if not online and one.floor < max(dict(before.finished).get(one.name, 0), *(other.floor for other in same)):
+        yield "7. A closed durable does not make a new client repeat the jobs that its predecessor has finished."
+    if any(one.floor > other.floor for other in online):
+        yield "8. A new client gets the unfinished jobs of every online namesake, because it may replace any of them."
 
 
 def noting_services(world):
@@ -193,15 +301,16 @@ def noting_services(world):
     queue = world.queue
     names = {one.name for one in queue.durables}
     served = {(name, seq) for name in names if is_service(queue, name) for seq in range(queue.first, queue.last + 1)}
-    return world._replace(served=frozenset(job for job in world.served | served if job[0] in names))
+    return world._replace(
+        served=frozenset(job for job in world.served | served if job[0] in names),
+        finished=frozenset(item for item in world.finished if item[0] in names),
+    )
 
 
 def renumbered(world):
     """Numbers the stored messages from 1, which makes the states finite for any number of jobs."""
     queue = world.queue
     gone = queue.first - 1
-    if not gone:
-        return world
 
     def shifted(jobs):
         return frozenset((name, seq - gone) for name, seq in jobs if seq > gone)
@@ -209,17 +318,25 @@ def renumbered(world):
     durables = frozenset(one._replace(floor=one.floor - gone) for one in queue.durables)
     settled = frozenset(seq - gone for seq in world.settled if seq > gone)
     queue = Queue(queue.keep_for, 1, queue.last - gone, max(queue.mark - gone, 0), durables, shifted(queue.retired))
-    return World(queue, shifted(world.owed), settled, shifted(world.served))
+    # Whether a position has lost jobs only decides when it ends. Here it ends when it loses one after its hour.
+    positions = frozenset(
+        one._replace(floor=max(one.floor - gone, 0))
+        for one in world.queue.positions
+        if one.is_recent or one.floor >= gone
+    )
+    queue = queue._replace(positions=positions, last_floors=shifted(world.queue.last_floors))
+    expected = frozenset((name, client, max(floor - gone, 0)) for name, client, floor in world.expected)
+    return World(queue, shifted(world.owed), settled, shifted(world.served), expected, shifted(world.finished))
 
 
-def explore():
+def explore(subscribers, lists, *, stops_early=False):
     """Returns the number of states, and a shortest sequence of events for each broken promise."""
-    paths = {World(Queue(keep_for)): (None, f"keep_for {sorted(keep_for)}") for keep_for in LISTS}
+    paths = {World(Queue(keep_for)): (None, f"keep_for {sorted(keep_for)}") for keep_for in lists}
     waiting, broken = deque(paths), {}
     normalised = cache(lambda world: renumbered(noting_services(world)))
-    while waiting:
+    while waiting and not (stops_early and broken):
         before = waiting.popleft()
-        for event, world in events(before):
+        for event, world in events(before, subscribers, lists):
             world = world._replace(queue=marked(world.queue))
             for promise in set(broken_promises(before, event, world)) - broken.keys():
                 steps, at = [event], before
@@ -232,3 +349,7 @@ def explore():
                 paths[world] = before, event
                 waiting.append(world)
     return len(paths), broken
+
+
+if __name__ == "__main__":  # the tests explore smaller scopes, because this one takes many minutes
+    print(explore((("a", 1), ("a", 2), ("b", 1)), LISTS))

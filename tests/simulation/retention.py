@@ -3,6 +3,7 @@
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from server.broker.queue_mark import DEPARTURES_KEY, Departures
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
@@ -41,6 +42,12 @@ class Removal(NamedTuple):
 def _consumers_of(state: State, channel: Channel) -> tuple[list[Record], list[Group]]:
     subscriptions = (state.subscriptions[one] for one in channel.subscription_ids)
     return [one for one in subscriptions if not one.group_id], [state.groups[one] for one in channel.group_ids]
+
+
+def _first_remembered(channel: Channel) -> int:
+    """Return the oldest sequence that is kept for a durable that may return (B477). No run lasts that hour."""
+    positions = Departures.decode(channel.extension_state.get(DEPARTURES_KEY, b"")).positions
+    return min([channel.last_seq, *(one.floor for one in positions.values())]) + 1
 
 
 class Retention:
@@ -183,5 +190,6 @@ class Retention:
         self._world.settle(unacked)
 
     def _leftovers(self) -> str:
-        left = [name for name in JUDGED for _, channel in self._world.stored(name) if channel.count]
+        channels = [channel for name in JUDGED for _, channel in self._world.stored(name)]
+        left = [one.name for one in channels if one.count and one.first_seq < _first_remembered(one)]
         return f"{left} still hold acknowledged messages" if left else ""

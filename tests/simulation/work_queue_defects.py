@@ -74,8 +74,11 @@ DEFECTS |= {
         ("B474",),
     ),
     "unsubscribe_discards": Defect(
-        "an unsubscribe deletes a durable that has unfinished jobs",
-        lambda: [(work_queues, "stays", lambda *_: False)],
+        "an unsubscribe deletes a durable that has unfinished jobs, and remembers no position",
+        lambda: [
+            (work_queues, "stays", lambda *_: False),
+            (work_queues.WorkQueues, "_leave_position", lambda *_, **__: None),
+        ],
         "unsubscribe_beside_another_service",
         ("lost job",),
     ),

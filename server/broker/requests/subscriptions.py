@@ -177,7 +177,9 @@ class Subscriptions:
         subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
         maybe_sent_to = 0
         if is_new and request.durableName and self.channels.limits_of(channel.name).is_work_queue:
-            last_sent, maybe_sent_to = self.work_queues.begin(channel, key, subscription_id, last_sent)
+            last_sent, maybe_sent_to = self.work_queues.begin(
+                channel, key, request.clientID, subscription_id, last_sent
+            )
         operation = self._operation(request, channel, subscription_id, last_sent, maybe_sent_to)
         self._register(request, message, channel, operation, is_resumed=durable is not None)
 
@@ -197,8 +199,11 @@ class Subscriptions:
             self.batches.add(Progress(former.subscription_id, 0, 0, ()), lambda _: self.batches.shell.call_soon(retry))
             return True
         subscription_id = self.unapplied.new_subscription_id()
-        _, sent_to = self.work_queues.begin(channel, group_key(former), subscription_id, former.floor)
-        operation = self._operation(request, channel, subscription_id, former.floor, sent_to)
+        is_returning = self.work_queues.pass_on(channel, former, request.clientID)
+        start, sent_to = self.work_queues.begin(
+            channel, group_key(former), request.clientID, subscription_id, former.floor
+        )
+        operation = self._operation(request, channel, subscription_id, start if is_returning else former.floor, sent_to)
         self._register(request, message, channel, operation, is_resumed=True)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
             return True  # it was refused at once
@@ -206,8 +211,9 @@ class Subscriptions:
         counts = self.channels.offline_counts
         counts[subscription_id] = counts.pop(former.subscription_id, {})
         *copies, removal = succession(former, subscription_id)
-        for copy in copies:
-            self.batches.add(copy)
+        if not is_returning:  # otherwise the other client's acks would hide this one's unfinished jobs
+            for copy in copies:
+                self.batches.add(copy)
         self.unapplied.end(former.ack_inbox, is_removed=True)
         self.batches.add(removal, lambda _: self.unapplied.ended(former.ack_inbox))
         return True

@@ -76,11 +76,14 @@ class AckedRemoval:
         """Propose one step, up to the sequence `most`. Without that bound, new acks could outrun every load."""
         self._busy.discard(channel_id)
         channel = self.state.channels_by_id.get(channel_id)
-        if channel is None or self.shell.is_stopping or not channel.count:
+        # A reload may have turned the work queue into a plain channel.
+        if channel is None or self.shell.is_stopping or not self.channels.limits_of(channel.name).is_work_queue:
             return
-        if not self.channels.limits_of(channel.name).is_work_queue:  # a reload has changed that
+        if (live := self.channels.get(channel.name)) is not None:
+            self.work_queues.review_positions(live)  # also after the removal of the last message
+        if not channel.count:
             return
-        if (live := self.channels.get(channel.name)) is None:
+        if live is None:
             self.check(channel_id, POLL_NS)
             return
         self.channels.record_settings(live)  # an earlier attempt may have had to wait for the feature level

@@ -17,7 +17,7 @@ class Hold(NamedTuple):
     """The messages from `seq` on are needed: by the consumer `record`, or by the awaited durable `name`, if given."""
 
     seq: int
-    kind: Literal["consumer", "awaited", "no_durable", "mirror", "move"]
+    kind: Literal["consumer", "awaited", "no_durable", "mirror", "move", "position"]
     record: Record | None = None
     name: str = ""
 
@@ -74,6 +74,9 @@ def holds(
 
 
 def oldest_hold(state: State, channel: Channel, limits: EffectiveLimits, channels: Channels | None) -> Hold:
-    """Return the hold with the lowest sequence while the channel has room, when every subscription counts."""
+    """Return the oldest hold while the channel has room, when all subscriptions and positions count."""
     others = [Hold(ack_floor(one) + 1, "consumer", one) for one in state.consumers_of(channel) if not one.durable_name]
+    if limits.remove_acked:
+        positions = mark_of(state, channel, channels).departures.positions.values()
+        others += [Hold(one.floor + 1, "position") for one in positions if one.held_until_s]
     return min([*holds(state, channel, limits, channels), *others], key=lambda hold: hold.seq)

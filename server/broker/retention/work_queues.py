@@ -4,9 +4,12 @@ A *service* is a durable's name, whatever its client ID. With `keep_for`, only t
 *waits* while a listed name has no durable, or there is no durable at all. `tests/model/work_queue.py` checks the rules:
 
 1. The mark follows the slowest service. It never goes back, and does not move while the queue waits.
-2. A new durable starts no later than the others of its name or, if there are none and the queue waits, than the mark.
+2. A new durable starts no later than the furthest position of its name, and than its online namesakes. If the name has
+   no durable and the queue waits, it starts no later than the mark.
 3. An unsubscribe deletes a durable, unless it is a service's last one and is listed or has unfinished jobs. A name
    that has stopped being a service keeps the jobs that it had by then.
+4. A deleted durable that was listed or had unfinished jobs leaves its position, which takes the place of its namesakes
+   in rule 2 if it returns. The position delays `remove_acked` for an hour, but never a publish.
 
 The mark is brought up to date before each change of the durables or of `keep_for`, and precedes it in the log.
 """
@@ -21,7 +24,7 @@ from typing import Final, NamedTuple
 from server.broker.channels import Channels
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.protection import recorded_fields
-from server.broker.queue_mark import UNSUBSCRIBED_MAX, QueueMark, digest
+from server.broker.queue_mark import POSITIONS_MAX, UNSUBSCRIBED_MAX, Position, QueueMark, digest, position_key
 from server.broker.retention.holds import (
     Record,
     ack_floor,
@@ -39,6 +42,9 @@ from store.machine.state import Channel, Group, GroupKey, State, Subscription
 logger = logging.getLogger(__name__)
 
 SEARCHED_PER_WORK: Final = 20
+
+POSITION_HOLD_S: Final = 3600
+"""The time for which the position of a durable that has unsubscribed delays `remove_acked`."""
 
 
 class Durable(NamedTuple):
@@ -59,6 +65,10 @@ def is_service(name: str, mark: QueueMark) -> bool:
     return name in mark.keep_for or not mark.keep_for or mark.keeps_for_all
 
 
+def was_service(name: str, mark: QueueMark) -> bool:
+    return bool(mark.last_jobs.get(digest(name)))
+
+
 def is_waiting(durables: Sequence[Durable], keep_for: Sequence[str]) -> bool:
     present = {one.name for one in durables if one.is_certain}
     return not present or not present.issuperset(keep_for)
@@ -71,18 +81,25 @@ def advanced(mark: QueueMark, durables: Sequence[Durable]) -> int:
     return max(mark.seq, min(one.floor for one in durables if is_service(one.name, mark)))
 
 
-def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[Durable]) -> int:
-    """Rule 2: return the sequence after which a new durable starts."""
-    floors = [one.floor for one in durables if one.name == name]
-    if floors:
-        return min(requested, *floors)
-    return min(requested, mark.seq) if is_waiting(durables, mark.keep_for) else requested
+def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[Durable], own: Position | None) -> int:
+    """Rules 2 and 4: return the sequence after which a new durable starts."""
+    namesakes = [one for one in durables if one.name == name]
+    bounds = [requested, *(one.floor for one in namesakes if one.floor < mark.unchecked_to)]
+    if own is not None:
+        bounds.append(own.floor)
+    elif namesakes:
+        bounds.append(max(mark.departures.last_floors.get(digest(name), 0), *(one.floor for one in namesakes)))
+        # A closed durable keeps its jobs, but an online one may unsubscribe and leave them to the new one.
+        bounds += [one.floor for one in namesakes if not _is_closed(one.latest)]
+    if not namesakes and is_waiting(durables, mark.keep_for):
+        bounds.append(mark.seq)
+    return min(bounds)
 
 
 def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_seq: int) -> bool:
     """Rule 3: return whether a durable that unsubscribes only goes offline."""
     last_job = last_seq if is_service(leaving.name, mark) else mark.last_jobs.get(digest(leaving.name), last_seq)
-    if namesakes:  # by rule 2 they get all its jobs, unless an earlier release created them
+    if namesakes:  # by rule 2 the name skips none of its jobs, unless an earlier release created them
         return leaving.floor < min(last_job, mark.unchecked_to, *(one.floor for one in namesakes))
     return leaving.name in mark.keep_for or leaving.floor < min(last_job, last_seq)
 
@@ -111,6 +128,29 @@ class WorkQueues:
         oldest = oldest_hold(self.state, channel, self.channels.limits_of(channel.name), self.channels)
         return min([oldest.seq, *(one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))])
 
+    def review_positions(self, live: LiveChannel) -> None:
+        """End the holds that have lasted an hour, and forget the positions that are no longer of use.
+
+        A position outlasts its durable's subscribe request until that is applied, because the log may still refuse it.
+        """
+        if live.mark is None or not live.mark.departures.positions:
+            return
+        positions = live.mark.departures.positions
+        before = dict(positions)
+        for one in self._consumers(live):
+            if self._latest(one) is one and self._is_certain(one):
+                positions.pop(position_key(*_identity(one)), None)
+        now_s = self._now_s()
+        for key, position in list(positions.items()):
+            if position.held_until_s > now_s + POSITION_HOLD_S:  # this clock is behind the one that set the time
+                positions[key] = position._replace(held_until_s=now_s + POSITION_HOLD_S)
+            elif position.held_until_s <= now_s:
+                positions[key] = position._replace(held_until_s=0)
+                if position.floor < self._removed_to(live):
+                    _log_missed(live, positions.pop(key), live.seq, "it has not returned within an hour")
+        if positions != before:
+            self._save(live)
+
     # ---- events
 
     def adopt_settings(self, live: LiveChannel) -> None:
@@ -123,7 +163,7 @@ class WorkQueues:
             self._advance(live)
             present = self._names(live)
             for name in sorted(set(mark.keep_for).difference(limits.keep_for, present)):
-                self._log_given_up(live, name, mark.seq, "was removed from keep_for")
+                self._log_unlisted(live, name, mark.seq)
             mark.keep_for = limits.keep_for
             mark.keeps_for_all = limits.keeps_for_all
             _update_last_jobs(mark, present, live.seq)
@@ -133,7 +173,9 @@ class WorkQueues:
         if not limits.is_work_queue:
             live.mark = None  # rule 2 does not apply, so `_load` must check the durables if it becomes a queue again
 
-    def begin(self, live: LiveChannel, key: GroupKey, subscription_id: int, requested: int) -> tuple[int, int]:
+    def begin(
+        self, live: LiveChannel, key: GroupKey, client_id: str, subscription_id: int, requested: int
+    ) -> tuple[int, int]:
         """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
         founder = self.unapplied.founder(key)
         if founder is not None:  # examining the durables again for each member would make a burst quadratic
@@ -155,7 +197,26 @@ class WorkQueues:
             )  # fmt: skip
         self._save(live)
         sent.append(mark.last_job_sent(name, to_any_service=is_awaited))
-        return max(start_after(requested, name, mark, durables), self._removed_to(live)), max(sent)
+        if is_awaited:  # it may be a former service under a new name
+            sent += [self._sent_to(one, live) for one in self._consumers(live) if was_service(full_name(one), mark)]
+        own = mark.departures.positions.get(position_key(name, "" if key[2] else client_id))
+        if own is not None:
+            _log_missed(live, own, self._removed_to(live), "they were removed before it returned")
+        return max(start_after(requested, name, mark, durables, own), self._removed_to(live)), max(sent)
+
+    def pass_on(self, live: LiveChannel, former: Subscription, client_id: str) -> bool:
+        """Prepare for `begin` by a client that resumes another's durable. Return whether it has its own position.
+
+        If it has, the name is used with fixed client IDs, so even a previous owner without jobs is expected back.
+        """
+        positions = self._mark(live).departures.positions
+        key = position_key(former.durable_name, client_id)
+        is_returning = key in positions
+        if is_returning:
+            positions[key] = positions.pop(key)  # as the newest, it is not the one that makes room
+        leaving = self._describe(former, former, live)
+        self._leave_position(live, leaving, is_expected=is_returning)
+        return is_returning
 
     def unsubscribed(self, live: LiveChannel, name: str) -> AnySubscription | None:
         """Return the durable subscription with this name that any client may resume, if there is one."""
@@ -183,12 +244,13 @@ class WorkQueues:
         namesakes = [one for one in plain if one.name == leaving.name and one is not leaving]
         is_deleted = not stays(leaving, namesakes, mark, live.seq)
         if is_deleted:
+            self._leave_position(live, leaving, is_expected=leaving.name in mark.keep_for)
             _note_deletion(mark, leaving, durables)
-            heir = min(namesakes, key=lambda one: one.floor, default=None)
-            if heir is None:
-                self._log_given_up(live, leaving.name, leaving.floor, "has unsubscribed and is not in keep_for")
-            elif isinstance(heir.latest, Subscribe):
-                self.channels.batches.keep(heir.latest)
+            if namesakes:
+                mark.departures.note_last_floor(leaving.name, leaving.floor)
+                heir = min(namesakes, key=lambda one: one.floor)
+                if isinstance(heir.latest, Subscribe):
+                    self.channels.batches.keep(heir.latest)
         elif not subscription.queue_group:
             self._note_unsubscribed(live, subscription.ack_inbox)
         self._save(live)
@@ -201,10 +263,13 @@ class WorkQueues:
             return
         mark = self._mark(live)
         durables = self._advance(live, *_identity(record))
+        mark.departures.positions.pop(position_key(*_identity(record)), None)
         if successor is None:
             _note_deletion(mark, _find(durables, record), durables)
-        elif isinstance(record, Subscription) and mark.is_unsubscribed(record.ack_inbox):
-            self._note_unsubscribed(live, successor.ack_inbox)
+        else:
+            mark.departures.last_floors.pop(digest(full_name(record)), None)  # the next client would skip a replay
+            if isinstance(record, Subscription) and mark.is_unsubscribed(record.ack_inbox):
+                self._note_unsubscribed(live, successor.ack_inbox)
         self._save(live)
 
     # ---- the mark
@@ -225,6 +290,9 @@ class WorkQueues:
         mark.keeps_for_all = recorded_fields(channel).get("keeps_for_all", False)
         if mark.seq > channel.last_seq:  # a repair has dropped the newest messages, so their sequences are used again
             mark.seq = channel.last_seq
+            mark.is_unsaved = True
+        if (departures := mark.departures.limited_to(channel.last_seq)) != mark.departures:
+            mark.departures = departures
             mark.is_unsaved = True
         if mark.epoch != epoch:  # a channel move renumbers the subscriptions
             mark.epoch = epoch
@@ -256,6 +324,25 @@ class WorkQueues:
             current = {digest(one.ack_inbox) for one in known if isinstance(one, AnySubscription)}
             mark.unsubscribed = [one for one in mark.unsubscribed if one in current]
         mark.unsubscribed.append(digest(ack_inbox))
+
+    def _leave_position(self, live: LiveChannel, leaving: Durable, *, is_expected: bool) -> None:
+        """Rule 4: remember where a durable was, if it has unfinished jobs or is expected back for later ones."""
+        positions = self._mark(live).departures.positions
+        key = position_key(leaving.name, leaving.client_id)
+        positions.pop(key, None)
+        if leaving.floor >= live.seq and not is_expected:
+            return
+        if len(positions) >= POSITIONS_MAX:
+            self.review_positions(live)
+        if len(positions) >= POSITIONS_MAX:
+            oldest = positions.pop(next(iter(positions)))
+            _log_missed(live, oldest, live.seq, f"a channel remembers at most {POSITIONS_MAX} positions")
+        owner = quote(leaving.name) + (f" of client {quote(leaving.client_id)}" if leaving.client_id else "")
+        positions[key] = Position(leaving.floor, self._now_s() + POSITION_HOLD_S, owner)
+        logger.info('Channel "%s" remembers that %s unsubscribed after sequence %d', live.name, owner, leaving.floor)
+
+    def _now_s(self) -> int:
+        return self.channels.batches.shell.wall_ns() // 1_000_000_000
 
     def _save(self, live: LiveChannel) -> None:
         mark = self._mark(live)
@@ -295,10 +382,27 @@ class WorkQueues:
                 self._collect(live, [one], found)
         for durable_name, same in namesakes.items():
             self._collect(live, same, found, needs_sent=durable_name == name and not client_id)
+        if name in namesakes and not client_id:
+            self._collect_for_start(live, namesakes[name], found)
         if not mark.keep_for or mark.keeps_for_all:
             self._collect(live, consumers, found, low_enough=mark.seq)
         self.channels.parser.charge(len(found) // 4)
         return list(found.values())
+
+    def _collect_for_start(
+        self, live: LiveChannel, namesakes: Sequence[Record | Subscribe], found: dict[tuple[str, str], Durable]
+    ) -> None:
+        """Add the slowest online namesake and the furthest closed one to `found`."""
+        online: list[Record | Subscribe] = []
+        closed: list[Subscription] = []
+        for one in namesakes:
+            if isinstance(one, Subscription) and not one.is_online and self._latest(one) is one:
+                closed.append(one)
+            else:
+                online.append(one)
+        self._collect(live, online, found)
+        if closed:
+            self._collect(live, [max(closed, key=ack_floor)], found)
 
     def _collect(
         self,
@@ -333,15 +437,11 @@ class WorkQueues:
                 return
 
     def _describe(self, one: Record | Subscribe, latest: AnySubscription | Group, live: LiveChannel) -> Durable:
-        if isinstance(one, Subscribe):
-            floor = one.last_sent
-            is_certain = False
-        else:
-            floor = self.flush_acks(one)
-            is_certain = not isinstance(one, Group) or self.unapplied.lasts(one)
-        return Durable(
-            *_identity(one), max(floor, self._removed_to(live)), self._sent_to(one, live), is_certain, latest
-        )
+        floor = max(one.last_sent if isinstance(one, Subscribe) else self.flush_acks(one), self._removed_to(live))
+        return Durable(*_identity(one), floor, self._sent_to(one, live), self._is_certain(one), latest)
+
+    def _is_certain(self, one: Record | Subscribe) -> bool:
+        return self.unapplied.lasts(one) if isinstance(one, Group) else isinstance(one, Subscription)
 
     def _latest(self, one: Record | Subscribe) -> AnySubscription | Group | None:
         """Return a durable's record or its unapplied subscribe. Return None if it is not durable or being deleted."""
@@ -364,12 +464,25 @@ class WorkQueues:
         unexpired = self.channels.expired.get(live.channel_id, 0)
         return max(live.kept_from, unexpired, 1 if channel is None else channel.first_seq) - 1
 
-    def _log_given_up(self, live: LiveChannel, name: str, floor: int, reason: str) -> None:
+    def _log_unlisted(self, live: LiveChannel, name: str, floor: int) -> None:
         count = live.seq - max(floor, self._removed_to(live))
         if count > 0:
             logger.warning(
-                'Channel "%s" stops keeping %d job(s) for %s, which %s', live.name, count, quote(name), reason
-            )
+                'Channel "%s" stops keeping %d job(s) for %s, which was removed from keep_for',
+                live.name, count, quote(name),
+            )  # fmt: skip
+
+
+def _log_missed(live: LiveChannel, position: Position, last_missed: int, reason: str) -> None:
+    if last_missed > position.floor:
+        logger.warning(
+            'Channel "%s" gave up %d job(s) for %s, which unsubscribed after sequence %d: %s',
+            live.name, last_missed - position.floor, position.owner, position.floor, reason,
+        )  # fmt: skip
+
+
+def _is_closed(latest: AnySubscription | Group) -> bool:
+    return isinstance(latest, Subscription) and not latest.is_online
 
 
 def _identity(one: Record | Subscribe) -> tuple[str, str]:
@@ -387,8 +500,9 @@ def _update_last_jobs(mark: QueueMark, names: set[str], last_seq: int) -> None:
 
 
 def _note_deletion(mark: QueueMark, durable: Durable, durables: Sequence[Durable]) -> None:
+    mark.note_sent(durable.name, durable.sent_to)
+    if is_service(durable.name, mark) or was_service(durable.name, mark):
+        mark.sent_to = max(mark.sent_to, durable.sent_to)
     if not any(one.name == durable.name and one is not durable for one in durables):
         mark.last_jobs.pop(digest(durable.name), None)
-    mark.note_sent(durable.name, durable.sent_to)
-    if is_service(durable.name, mark):
-        mark.sent_to = max(mark.sent_to, durable.sent_to)
+        mark.departures.last_floors.pop(digest(durable.name), None)

@@ -226,7 +226,6 @@ def test_a_misspelled_name_and_the_jobs_that_are_given_up_are_logged(caplog):
         leader.loop.run()
         assert [record.message for record in caplog.records if record.levelname == "WARNING"] == [
             'Durable "d" is not in keep_for of channel "foo", which still waits for "typo": is a name misspelled?',
-            'Channel "foo" stops keeping 3 job(s) for "d", which has unsubscribed and is not in keep_for',
             'Channel "foo" stops keeping 5 job(s) for "typo", which was removed from keep_for',
         ]
 
