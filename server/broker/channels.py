@@ -363,6 +363,8 @@ class Channels:
             raise self._refused(name, refusal)
         channel = LiveChannel(name, self._next_id, last_seq)
         self._next_id += 1
+        if not self.may_tighten() and not self._own_limits(name).is_work_queue:
+            self.looser[name] = protection.DEFAULT_LIMITS
         self._remember(channel)
         return channel
 

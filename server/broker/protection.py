@@ -7,7 +7,8 @@ from functools import lru_cache
 from typing import Any, Final
 
 from server.config.channel_limits import EffectiveLimits
-from store.entries.operations import Limits
+from server.config.model import StoreLimits
+from store.entries.operations import LeaderLimits, Limits
 from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.state import Channel
 
@@ -23,6 +24,9 @@ OMITTED_NAMES: Final = "(too many names to record)"
 
 KEEP_HISTORY_NS: Final = 10**18
 """The `min_age` that suspends `remove_acked`, while the channel already keeps its jobs like any work queue."""
+
+DEFAULT_LIMITS: Final = Limits(StoreLimits().max_msgs, StoreLimits().max_bytes, 0, LeaderLimits(0, 0, 0))
+"""What counts as the earlier limits of a new channel. The leader knows only checksums of the other members' limits."""
 
 _FIELDS: Final = (
     "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns", "remove_acked", "min_age_ns", "refuse_when_full",

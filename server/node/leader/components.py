@@ -176,9 +176,8 @@ class Components:
         if is_settled or has_quorum or (channels.awaits_confirmation and channels.is_confirmed()):
             channels.awaits_confirmation = channels.awaits_quorum = False
             self.shell.schedule_in_slices(self._adopt_limits())
-        if (
-            channels.inherited or channels.disputed or channels.looser or channels.group
-        ):  # a channel move can bring some
+        # A new or moved channel can start to wait at any time.
+        if self._is_clustered or channels.group or channels.inherited or channels.disputed or channels.looser:
             self.shell.call_later(CONFIRMATION_POLL_S, self.await_confirmation)
 
     def _flush_acks(self, record: Record) -> int:

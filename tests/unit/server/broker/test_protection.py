@@ -89,6 +89,20 @@ def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
         assert sum(channel.count for channel in leader.store.state.channels.values()) <= 1
 
 
+def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum():
+    """O984."""
+    with leading() as leader:
+        leader.is_clustered, leader.may_tighten_limits = True, False
+        elect(leader, StoreLimits(max_msgs=2))
+        leader.loop.move(3)
+        leader.client().publish("foo", 5)
+        assert (leader.channel("foo").count, leader.channel("foo").limits.max_msgs) == (5, StoreLimits().max_msgs)
+        assert leader.leadership.components.channels.waiting_limit("foo") == "max_msgs"
+        leader.may_tighten_limits = True
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 2
+
+
 def test_a_looser_limit_applies_while_a_tighter_one_waits():
     """O984."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
