@@ -50,6 +50,7 @@ class Raft:
     """A fake Raft node that only provides statistics."""
 
     figures: NodeStatistics = FOLLOWER
+    member = configuration = None
 
     @property
     def role(self) -> Role:
