@@ -186,7 +186,7 @@ class Deployment:
         server.stop()
         self._start([server])
         if not self._serves(server):
-            self._run_admin("cluster", "transfer", server.name)
+            self._run_admin("cluster", "transfer", server.name, "--yes")
         self.wait(lambda: server.has_logged(READY_TEXT), "the outdated node leads")
         self._configuration.write_text(current)
         server.stop()
