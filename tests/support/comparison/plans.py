@@ -18,6 +18,8 @@ LIMITS: Final = (0, 4, 8, 8, 100)
 
 Release 0.7.0 trims a crowded queue by quarters in the background. Above 8, what remains would depend on timing.
 """
+PLAIN_EVERY: Final = 7
+"""One seed in this many has no work queue, because a single queue changes how a cluster treats its plain channels."""
 ROUNDS: Final = 3
 """The number of operator actions that are followed by traffic."""
 
@@ -143,7 +145,13 @@ def plan_of(seed: int) -> Plan:
     if topology is Topology.CLUSTER:
         steps.append(Step(Action.OUTDATED_LEADER))
     steps.append(Step(Action.READ))
+    if seed % PLAIN_EVERY == 0:
+        initial, steps = _plain(initial), [replace(step, settings=_plain(step.settings)) for step in steps]
     return Plan(topology, initial, tuple(steps))
+
+
+def _plain(settings: Mapping[str, Settings]) -> dict[str, Settings]:
+    return {channel: Settings(max_msgs=one.max_msgs) for channel, one in settings.items()}
 
 
 def is_node_down(steps: Sequence[Step]) -> bool:
