@@ -157,7 +157,9 @@ class StatusView:
         reports = {name: received[name] for name in sorted({*others, *outsiders}) if name in received}
         leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
         awaited = [] if internals.level is None else internals.level.awaited(SetActiveMember.level)
-        outdated = [name for name in awaited if name in internals.reachable]  # a node that is down announces no level
+        loss = internals.quorum_loss
+        # A member announces no level while its node is down or empty.
+        outdated = [name for name in awaited if name in internals.reachable and not (loss and name in loss.empty)]
         return Facts(
             own=own.node,
             connection=connection_options(self._source.options(), self._source.cluster_tag()),

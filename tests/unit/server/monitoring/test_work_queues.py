@@ -10,6 +10,7 @@ from raft.membership import Member
 from server.admin.listings import consumers_of, subscriptions_of, subscriptions_table
 from server.broker.channels import Copier, Uncopied
 from server.cluster.feature_level import FeatureLevel
+from server.cluster.quorum_loss import QuorumLoss
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
 from server.monitoring.console.details import DETAILS
@@ -250,6 +251,14 @@ def test_node_too_old_for_the_settings_is_named(leader_id, words):
     assert problem["advice"].startswith('Upgrade "a": ')
     announced.update(dict.fromkeys([one for one in announced if one.node_id == "a"], 6))
     assert found() == []
+
+
+def test_an_empty_node_is_not_called_outdated():
+    """O654: the member that it replaces announces no level."""
+    node, level = Node(), FeatureLevel(int, lambda: {Mock(spec=Member, node_id="a"): 0})
+    node.source.rest = replace(node.source.rest, level=level, reachable={"a"}, quorum_loss=QuorumLoss(["a"], ["b"]))
+    node.source.current = Options(limits=StoreLimits(remove_acked=True))
+    assert "settings_ignored" not in [one["kind"] for one in node.event()["problems"]]
 
 
 def test_retention_is_reported_after_a_refusal_far_below_the_limit():
