@@ -363,7 +363,7 @@ class Channels:
             raise self._refused(name, refusal)
         channel = LiveChannel(name, self._next_id, last_seq)
         self._next_id += 1
-        if not self.may_tighten() and not self._own_limits(name).is_work_queue:
+        if not self.may_tighten() and not self._own_limits(name).refuse_when_full:
             self.looser[name] = protection.DEFAULT_LIMITS
         self._remember(channel)
         return channel

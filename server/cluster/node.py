@@ -113,13 +113,17 @@ class ClusterNode:
         self._has_work_queues = limits.rules().has_work_queues()
 
     def are_limits_confirmed(self, *, was_reloaded: bool) -> bool:
-        others = self._other_digests()
-        if not others and self._data.store.state.restored_ns and set(self._options.peers) - {self._data.node_id}:
-            return was_reloaded  # a restored node is alone until its peers join, so nobody has agreed yet
-        return are_confirmed(self._limits_digest, others, was_reloaded=was_reloaded)
+        if self._is_alone_after_restore():
+            return was_reloaded
+        return are_confirmed(self._limits_digest, self._other_digests(), was_reloaded=was_reloaded)
 
     def have_limits_quorum(self) -> bool:
-        return have_quorum(self._limits_digest, self._other_digests())
+        return not self._is_alone_after_restore() and have_quorum(self._limits_digest, self._other_digests())
+
+    def _is_alone_after_restore(self) -> bool:
+        """Return whether the node is the only member until its peers join, so that nobody has agreed to its limits."""
+        has_peers = any(peer != self._data.node_id for peer in self._options.peers)
+        return has_peers and bool(self._data.store.state.restored_ns) and not self._other_members()
 
     def are_limits_disputed(self) -> bool:
         return are_disputed(self._limits_digest, self._other_members())

@@ -327,13 +327,15 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
 
 
 async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(tmp_path: Path) -> None:
-    """B478: the restored node is the only member at first, but has peers."""
+    """B478, O984: so does a plain channel. The restored node is the only member at first, but has peers."""
     path, backup = tmp_path / "stan.conf", tmp_path / "backup"
     options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT)
     with ThreeNodes(cluster_id="test-cluster", options=options) as nodes:
         async with Clients(nodes.url) as clients:
             node = nodes.wait_leader()
-            await publish_numbered(await clients.connect(), "jobs", 3)
+            client = await clients.connect()
+            await publish_numbered(client, "jobs", 3)
+            await publish_numbered(client, "plain", 3)
         for one in nodes.nodes.values():
             one.stop()
         assert in_process("backup", "--survivor", "--dir", str(node.directory), str(backup)).status == 0
@@ -347,8 +349,10 @@ async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(t
         node.wait_for_log("keeping the earlier settings")
         await wait_problem(node, "settings_inherited")
         await wait_stored(node, "jobs", 3, last=3)
+        await wait_stored(node, "plain", 3, last=3)
         await reload(node)
         await wait_stored(node, "jobs", 1, last=3)
+        await wait_stored(node, "plain", 1, last=3)
 
 
 async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:

@@ -89,11 +89,12 @@ def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
         assert sum(channel.count for channel in leader.store.state.channels.values()) <= 1
 
 
-def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum():
+@pytest.mark.parametrize("remove_acked", [False, True])
+def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum(remove_acked):
     """O984."""
     with leading() as leader:
         leader.is_clustered, leader.may_tighten_limits = True, False
-        elect(leader, StoreLimits(max_msgs=2))
+        elect(leader, StoreLimits(max_msgs=2, remove_acked=remove_acked))
         leader.loop.move(3)
         leader.client().publish("foo", 5)
         assert (leader.channel("foo").count, leader.channel("foo").limits.max_msgs) == (5, StoreLimits().max_msgs)
