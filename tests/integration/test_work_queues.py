@@ -381,8 +381,8 @@ async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_queue", [True, False])
-async def test_only_a_member_with_a_work_queue_keeps_a_channel_unlimited(tmp_path: Path, is_queue: bool) -> None:
-    """B478: the queue cannot be recorded, because a node has been down since before it was configured."""
+async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_path: Path, is_queue: bool) -> None:
+    """B478, O984: the queue cannot be recorded, because a node has been down since before it was configured."""
     path = tmp_path / "stan.conf"
     options = configure(path, "", PATIENT, "max_msgs: 1")
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
@@ -400,12 +400,11 @@ async def test_only_a_member_with_a_work_queue_keeps_a_channel_unlimited(tmp_pat
             client = await clients.connect()
             await publish_numbered(client, "jobs", 3)
             await admin(nodes.url, "cluster", "transfer", outdated.node_id, "--yes")
-            if is_queue:
-                await wait_problem(outdated, "settings_inherited")
-                assert "feature level 4 is not in effect" in first.log
-                await wait_stored(outdated, "jobs", 3, last=3)
-                configure(path, "", PATIENT, "max_msgs: 1")
-                await reload(first)
+            await wait_problem(outdated, "settings_inherited")
+            assert ("feature level 4 is not in effect" in first.log) == is_queue
+            await wait_stored(outdated, "jobs", 3, last=3)
+            configure(path, "", PATIENT, "max_msgs: 1")
+            await reload(first)
             await wait_stored(outdated, "jobs", 1, last=3)
 
 
