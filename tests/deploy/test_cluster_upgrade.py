@@ -505,7 +505,8 @@ async def test_jetstream_mirror_and_source_copy_each_message_once_during_a_rolli
                 ]
                 assert {one["channel"] for one in status} == {"feed", "orders.eu", "orders.new"}
                 assert verified == {"channel": "orders.eu", "equal": len(orders), "differences": []}
-                assert moved == {"consumer": "billing", "stream": "orders-eu", "next": 2}
+                # That release prints the server's whole reply, including newer fields.
+                assert moved == {"consumer": "billing", "stream": "orders-eu", "next": 2, "declarable": True}
                 assert await pull(client.nats, "orders-eu.billing", orders[2][1]) == orders[1:3]
             assert (
                 bad_lines(nodes.nodes.values(), allowed=(*ALLOWED, *RETRIED, "feature level 4 is not in effect")) == []
