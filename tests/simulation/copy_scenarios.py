@@ -124,7 +124,7 @@ class Copies(Scenario):
 
 
 class RottingCopies(Copies, Rot):
-    """The same steps in a cluster that scrubs and heals."""
+    """Runs the copy scenarios in a cluster that scrubs and heals."""
 
     healing_s = 20.0
 
