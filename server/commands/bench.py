@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from server.cli.flags import Flag
 from server.cli.printing import print_output
-from server.commands.client.errors import ClientError
+from server.client.errors import ClientError
 from server.config.option import FlagKind
 from server.config.units import quote
 

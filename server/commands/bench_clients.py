@@ -6,10 +6,10 @@ from collections.abc import Coroutine, Iterable, Sequence
 from operator import attrgetter
 from typing import Final, TypeVar
 
+from server.client.client import StanClient
+from server.client.errors import ClientError
+from server.client.subscription import SubscriptionOptions
 from server.clock import monotonic_ns
-from server.commands.client.client import StanClient
-from server.commands.client.errors import ClientError
-from server.commands.client.subscription import SubscriptionOptions
 from server.config.units import quote
 from server.protocol.stan_pb2 import First, MsgProto, NewOnly
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from server.cli.flags import Flag
-from server.commands.client.errors import CONNECT_TIMEOUT, ClientError
+from server.client.errors import CONNECT_TIMEOUT, ClientError
 from server.config.option import FlagKind
 from server.config.units import quote
 from server.errors import OptionError, ServerError
@@ -17,7 +17,7 @@ from server.errors import OptionError, ServerError
 from .command_line import UsageError, Values
 
 if TYPE_CHECKING:
-    from server.commands.client.client import StanClient
+    from server.client.client import StanClient
     from server.nats.dial import Security
 
 DEFAULT_URL: Final = "nats://127.0.0.1:4222"
@@ -60,7 +60,7 @@ class Connector:
 
     async def connect(self, client_id: str, failure: str = "Can't connect") -> "StanClient":
         """Return a connected client. Raises ClientError with a message that begins with `failure`."""
-        from server.commands.client.client import ClientOptions, StanClient  # noqa: PLC0415  keeps --help fast
+        from server.client.client import ClientOptions, StanClient  # noqa: PLC0415  keeps --help fast
         from server.nats.address import ALLOWED, AddressError  # noqa: PLC0415
 
         options = ClientOptions(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from server.cli.flags import Flag
-from server.commands.client.errors import ClientError
+from server.client.errors import ClientError
 from server.config.option import FlagKind
 
 from .command_line import Command, Values, print_stderr, run

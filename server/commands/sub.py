@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from server.cli.flags import Flag
 from server.cli.printing import print_output
+from server.client.errors import ClientError
 from server.clock import now_ns
-from server.commands.client.errors import ClientError
 from server.config.option import FlagKind
 from server.config.units import parse_duration
 from server.protocol.stan_pb2 import First, LastReceived, MsgProto, NewOnly, SequenceStart, TimeDeltaStart
@@ -19,7 +19,7 @@ from .command_line import Command, UsageError, Values, print_stderr, run
 from .connecting import Connector, connection_flags, disconnect
 
 if TYPE_CHECKING:
-    from server.commands.client.subscription import SubscriptionOptions
+    from server.client.subscription import SubscriptionOptions
 
 _SECTION: Final = "Subscription options"
 
@@ -147,7 +147,7 @@ class _Signals:
 
 def _options(values: Values) -> "SubscriptionOptions":
     """Return the subscription options, or raise UsageError. Precedence is as in Go: -seq, -last, -all, -since."""
-    from server.commands.client.subscription import SubscriptionOptions  # noqa: PLC0415  keeps --help fast
+    from server.client.subscription import SubscriptionOptions  # noqa: PLC0415  keeps --help fast
 
     start, sequence, ago_ns = NewOnly, values.number("sequence"), 0
     if not 0 <= sequence < 1 << 64:

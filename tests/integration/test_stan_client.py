@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from server.commands.client.client import ClientOptions, StanClient
-from server.commands.client.errors import NO_RESPONDERS, ClientError
-from server.commands.client.subscription import SubscriptionOptions
+from server.client.client import ClientOptions, StanClient
+from server.client.errors import NO_RESPONDERS, ClientError
+from server.client.subscription import SubscriptionOptions
 from server.protocol.stan_pb2 import First, LastReceived, MsgProto, PingResponse, SequenceStart, TimeDeltaStart
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
