@@ -29,8 +29,8 @@ from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted_range
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import ProbeTarget, ReadDeadLetterSettings, ReplayDeadLetters
 from server.protocol.dead_letter import DeadLetter
+from server.protocol.republishing_requests import ProbeTarget, ReadDeadLetterSettings, ReplayDeadLetters
 from server.protocol.stan_pb2 import MsgProto
 
 Channel = Annotated[

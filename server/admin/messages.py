@@ -35,8 +35,9 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.json_text import rfc3339
 from server.protocol import responses
-from server.protocol.data_requests import CopyMessages, MessagePage, ReadMessages, ReplayDeadLetters, Republished
+from server.protocol.data_requests import MessagePage, ReadMessages
 from server.protocol.names import NAME_MAX_BYTES, is_channel
+from server.protocol.republishing_requests import CopyMessages, ReplayDeadLetters, Republished
 from server.protocol.stan_pb2 import MsgProto
 
 DEFAULT_COUNT: Final = 20

@@ -27,9 +27,10 @@ from server.admin.retries import RETRY_INTERVAL_S
 from server.config.units import SECOND_NS, format_duration, quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import DeadLetterSettings, MoveChannel, MoveStatus, ReadDeadLetterSettings
+from server.protocol.data_requests import MoveChannel, MoveStatus
 from server.protocol.group_requests import CheckMoveOffer, ReadGroup, ReadMoveOffer
 from server.protocol.names import NAME_MAX_BYTES
+from server.protocol.republishing_requests import DeadLetterSettings, ReadDeadLetterSettings
 from server.protocol.subjects import OUTBOX_PREFIX
 from server.protocol.sublist import Sublist
 from stan_common.rate_limit import RateLimit

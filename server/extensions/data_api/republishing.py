@@ -18,7 +18,8 @@ from server.errors import RequestError
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
-from server.protocol.data_requests import (
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.republishing_requests import (
     CopyMessages,
     DeadLetterSettings,
     ProbeTarget,
@@ -26,7 +27,6 @@ from server.protocol.data_requests import (
     ReplayDeadLetters,
     Republished,
 )
-from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.errors import CorruptionError, Load, NotLoadedError, UnreadableError

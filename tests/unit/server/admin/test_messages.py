@@ -13,7 +13,8 @@ from server.admin.output import fail
 from server.admin.retries import UnknownOutcomeError
 from server.errors import ServerError
 from server.protocol import responses
-from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters
+from server.protocol.data_requests import ReadMessages
+from server.protocol.republishing_requests import CopyMessages, ReplayDeadLetters
 
 
 def answer(count: int, behind: int, last: int, **more: object) -> dict[str, object]:

@@ -4,7 +4,8 @@ import pytest
 
 from server.admin.channels import moves
 from server.admin.channels.moves import differences
-from server.protocol.data_requests import DeadLetterSettings, MoveStatus
+from server.protocol.data_requests import MoveStatus
+from server.protocol.republishing_requests import DeadLetterSettings
 
 NAME = "[/red]{x}\x1b[2J"
 STATUS = MoveStatus(state="moving", first=1001, last=5000, copied=2000, trouble="[/b]\x1b[2J")
