@@ -81,6 +81,7 @@ nav:
   - Operate:
       - docs/operate/monitor.md
       - docs/operate/admin.md
+      - docs/operate/messages.md
       - docs/operate/backup.md
       - docs/operate/archive.md
       - docs/operate/upgrade.md

@@ -10,25 +10,15 @@ import typer
 
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, run_requests
-from server.admin.messages import (
-    AsHex,
-    Begin,
-    Count,
-    Gap,
-    Last,
-    MessageRange,
-    document,
-    fetch,
-    fetch_range,
-    line_text,
-    print_list,
-    republish,
-    stored_range,
-)
+from server.admin.fetching import Cursor, Gap, fetch
+from server.admin.messages import AsHex, document, line_text, print_list, republish
 from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted_range, fail, finish_dry_run, show_result
+from server.admin.ranges import From, To, stored_range
+from server.admin.selection import DEFAULT_COUNT, Contains, ContainsHex, Count, Last, Selection, searched_bytes
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import ReadMessages
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.republishing_requests import ProbeTarget, ReadDeadLetterSettings, ReplayDeadLetters
 from server.protocol.stan_pb2 import MsgProto
@@ -43,18 +33,21 @@ PROBES_MAX: Final = 3
 
 
 @with_connection_options
-def list_dead_letters(
+def list_dead_letters(  # noqa: PLR0913, PLR0917  options of a command
     address: ClusterAddress,
     channel: Channel,
-    begin: Begin = "",
+    begin: From = None,
+    end: To = None,
     count: Count = None,
     last: Last = None,
+    contains: Contains = None,
+    contains_hex: ContainsHex = None,
     as_hex: AsHex = False,
     as_json: AsJson = False,
 ) -> None:
     """List dead letters. Each row shows the original channel, and the subscription that did not acknowledge it."""
-    selection = MessageRange(channel, begin, count, last)
-    _refuse_ordinary(address, selection)
+    selection = Selection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
+    _refuse_ordinary(address, selection.request)
 
     def as_document(message: MsgProto) -> object:
         letter = DeadLetter.decode(message.reply)
@@ -70,17 +63,14 @@ def list_dead_letters(
         return f"{clean(source):<20}  {clean(receiver):<16}  {deliveries:>5}  {data}"
 
     heading = f"{'FROM':<20}  {'NOT ACKED BY':<16}  TIMES  DATA"
-    print_list(address, selection, as_document if as_json else None, heading, line)
+    print_list(selection, as_document if as_json else None, heading, line)
 
 
 @with_connection_options
 def replay(
     address: ClusterAddress,
     channel: Channel,
-    last: Annotated[
-        int | None,
-        typer.Option("--to", min=1, metavar="SEQ", help="Last dead letter to replay. Defaults to the current newest."),
-    ] = None,
+    end: To = None,
     yes: IgnoredYes = False,  # noqa: ARG001
     dry_run: DryRun = False,
     as_json: AsJson = False,
@@ -88,13 +78,13 @@ def replay(
     """Republish dead letters to their original channels.
 
     They are replayed oldest first, and removed from the dead-letter channel. The command waits while a work queue is
-    full.
+    full. There is no --from, because only a channel's oldest messages can be removed.
     """
 
     def describe_progress(count: int, _next_sequence: int, *, is_certain: bool) -> str:
         return f"{count} sent back{'' if is_certain else ', possibly more'}, the rest remain in the dead-letter channel"
 
-    first, last = stored_range(address, channel, None, last)
+    first, last = stored_range(address, channel, None, end)
     effect = f'Replaying channel "{channel}" republishes and removes {counted_range(first, last, "dead letter")}'
     if dry_run:
         _check_replayable(address, channel, first, last)
@@ -105,10 +95,12 @@ def replay(
     show_result({"sent_back": count}, f"{count} sent back", as_json=as_json)
 
 
-def _refuse_ordinary(address: ClusterAddress, selection: MessageRange) -> None:
+def _refuse_ordinary(address: ClusterAddress, request: ReadMessages) -> None:
     """Exit with an error that names the right channel if only ordinary messages are selected (O873)."""
-    channel, has_messages = selection.channel, False
-    for found in fetch_range(address, selection):
+    channel, has_messages = request.channel, False
+    if request.contains:  # the search should not run twice
+        request = request.model_copy(update={"contains": None, "count": DEFAULT_COUNT})
+    for found in Cursor(address, request):
         if not isinstance(found, Gap):
             if DeadLetter.decode(found.reply) is not None:
                 return

@@ -3,10 +3,9 @@
 import re
 import signal
 import sys
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from datetime import UTC
 from typing import Annotated, Final
 
@@ -14,12 +13,14 @@ import typer
 
 from server.admin.arguments import Channel
 from server.admin.connection import ClusterAddress, with_connection_options
-from server.admin.data_requests import DataLink, run_requests, send_request
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.fetching import Gap, fetch
 from server.admin.output import (
     AsJson,
     DryRun,
     IgnoredYes,
     clean,
+    counted,
     counted_range,
     fail,
     finish_dry_run,
@@ -29,29 +30,20 @@ from server.admin.output import (
     show_result,
     warn,
 )
+from server.admin.ranges import From, To, stored_range
 from server.admin.retries import UnknownOutcomeError
-from server.admin.times import past_time_ns
+from server.admin.selection import Contains, ContainsHex, Count, Last, Selection, searched_bytes
 from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.json_text import rfc3339
 from server.protocol import responses
-from server.protocol.data_requests import MessagePage, ReadMessages
+from server.protocol.data_requests import ReadMessages
 from server.protocol.names import NAME_MAX_BYTES, is_channel
 from server.protocol.republishing_requests import CopyMessages, ReplayDeadLetters, Republished
 from server.protocol.stan_pb2 import MsgProto
 
-DEFAULT_COUNT: Final = 20
-
 TERMINAL_CHARS_MAX: Final = 1000
 
-Begin = Annotated[
-    str, typer.Option("--from", metavar="SEQ|TIME", help="Start at a sequence, a time, or a duration ago, such as 10m.")
-]
-Count = Annotated[int | None, typer.Option(min=1, metavar="N", help="Show at most N messages.")]
-Last = Annotated[
-    int | None,
-    typer.Option(min=1, metavar="N", help="Show the newest N messages. Defaults to 20 without --from or --count."),
-]
 AsHex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
 
 HEX_LINE_BYTES: Final = 16
@@ -60,78 +52,54 @@ _BINARY: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f]")
 """Control characters that mark a payload as binary. ESC is not among them, because coloured log lines contain it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Gap:
-    """A range of unavailable messages. `damage` describes their corruption, or is empty if they were removed."""
-
-    first: int
-    last: int
-    damage: str
-
-    def __str__(self) -> str:
-        which = f"message {self.first} is" if self.first == self.last else f"messages {self.first} to {self.last} are"
-        return f"{which} {f'unreadable: {self.damage}' if self.damage else 'no longer stored'}"
-
-
-@dataclass(frozen=True, slots=True)
-class MessageRange:
-    """The messages to list: a channel, and the values of --from, --count and --last."""
-
-    channel: str
-    begin: str
-    count: int | None
-    last: int | None
-
-
 @with_connection_options
-def list_messages(
+def list_messages(  # noqa: PLR0913, PLR0917  options of a command
     address: ClusterAddress,
     channel: Channel,
-    begin: Begin = "",
+    begin: From = None,
+    end: To = None,
     count: Count = None,
     last: Last = None,
+    contains: Contains = None,
+    contains_hex: ContainsHex = None,
     as_hex: AsHex = False,
     as_json: AsJson = False,
 ) -> None:
-    """List the messages of a channel in sequence order."""
+    """List or search the messages of a channel in sequence order.
+
+    A search runs on the server, and covers the whole channel unless you limit it. The exit status is 1 if a selected
+    message is unreadable, or is removed before the listing reaches it.
+    """
 
     def line(message: MsgProto) -> str:
         return f"{len(message.data):>7}  {line_text(message.data, as_hex=as_hex)}"
 
-    print_list(
-        address, MessageRange(channel, begin, count, last), document if as_json else None, f"{'SIZE':>7}  DATA", line
-    )
+    selection = Selection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
+    print_list(selection, document if as_json else None, f"{'SIZE':>7}  DATA", line)
 
 
 def print_list(
-    address: ClusterAddress,
-    selection: MessageRange,
-    document: Callable[[MsgProto], object] | None,
-    heading: str,
-    line: Callable[[MsgProto], str],
+    selection: Selection, document: Callable[[MsgProto], object] | None, heading: str, line: Callable[[MsgProto], str]
 ) -> None:
-    """Print the selected messages as they are fetched. Exit with status 1 if any is corrupted.
+    """Print the selected messages as they are fetched. Exit with an error if any cannot be read.
 
     If `document` is given, it converts each message to JSON. Otherwise each row has the sequence, the time and the text
     that `line` returns for the message.
     """
-    damaged: list[Gap] = []
-    messages = _skip_gaps(fetch_range(address, selection), damaged)
-    if document is not None:
-        show_each(map(document, messages))
-    else:
-        shown_max = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize
-        number = 0
-        for number, message in enumerate(messages, 1):
-            if number == 1:
+    with selection.listing(as_json=document is not None) as messages:
+        if document is not None:
+            show_each(map(document, messages))
+            return
+        shown_max, shortened = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize, 0
+        for number, message in enumerate(messages):
+            if not number:
                 print(f"{'SEQ':>9}  {'TIME':<30}  {heading}")
             text = line(message)
-            shown = text if len(text) <= shown_max else f"{text[:shown_max]}…"
-            print(f"{message.sequence:>9}  {time_text(message):<30}  {shown}".rstrip())
-        if not number:
-            warn("no messages")
-    if damaged:
-        raise typer.Exit(1)
+            if len(text) > shown_max:
+                text, shortened = f"{text[:shown_max]}…", shortened + 1
+            print(f"{message.sequence:>9}  {time_text(message):<30}  {text}".rstrip())
+        if shortened:
+            warn(f"{counted(shortened, 'payload')} shortened; `messages get` and --json show whole payloads")
 
 
 @with_connection_options
@@ -172,18 +140,16 @@ def copy_messages(
     address: ClusterAddress,
     source: Annotated[str, typer.Argument(metavar="FROM", help="Channel to copy from.")],
     target: Annotated[str, typer.Argument(metavar="TO", help="Channel to copy to. It may be the same as FROM.")],
-    first: Annotated[
-        int | None, typer.Option("--from", min=1, metavar="SEQ", help="First message to copy. Defaults to the oldest.")
-    ] = None,
-    last: Annotated[
-        int | None,
-        typer.Option("--to", min=1, metavar="SEQ", help="Last message to copy. Defaults to the current newest."),
-    ] = None,
+    begin: From = None,
+    end: To = None,
     yes: IgnoredYes = False,  # noqa: ARG001
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Copy stored messages to a channel. The copies keep their order, but get new sequences and timestamps."""
+    """Copy stored messages to a channel. The copies keep their order, but get new sequences and timestamps.
+
+    Without --from and --to, all messages are copied.
+    """
 
     def describe_progress(count: int, next_sequence: int, *, is_certain: bool) -> str:
         if is_certain:
@@ -193,7 +159,7 @@ def copy_messages(
             f" then continue with --from {next_sequence} or later"
         )
 
-    first, last = stored_range(address, source, first, last)
+    first, last = stored_range(address, source, begin, end)
     _check_target(address, target)
     effect = f'Copying channel "{source}" to "{target}" publishes {counted_range(first, last)}'
     if dry_run:
@@ -225,69 +191,7 @@ def _check_target(address: ClusterAddress, target: str) -> None:
         run_requests(address, check_exists)
 
 
-def _start(address: ClusterAddress, channel: str, begin: str) -> dict[str, int]:
-    """Convert the value of --from to the start fields of a `read.messages` request. Empty means the oldest message."""
-    if not begin:
-        return {}
-    if begin.isascii() and begin.isdigit():
-        return {"first": int(begin[:20])}
-    return {"since": past_time_ns(address, channel, "--from", begin, "a sequence, ", is_strict=False)}
-
-
-def _skip_gaps(found: Iterator[MsgProto | Gap], damaged: list[Gap]) -> Iterator[MsgProto]:
-    """Yield only the messages. Report each gap on stderr, and append gaps caused by corruption to `damaged`."""
-    for item in found:
-        if not isinstance(item, Gap):
-            yield item
-            continue
-        warn(str(item))
-        if item.damage:
-            damaged.append(item)
-
-
-# ---- fetching and formatting
-
-
-def fetch_range(address: ClusterAddress, selection: MessageRange) -> Iterator[MsgProto | Gap]:
-    if selection.last is not None and (selection.begin or selection.count is not None):
-        fail("--last cannot be used with --from or --count")
-    newest = selection.last or (0 if selection.begin or selection.count else DEFAULT_COUNT)
-    start = {"last": newest} if newest else _start(address, selection.channel, selection.begin)
-    return fetch(address, selection.channel, count=selection.count, **start)
-
-
-def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
-    """Yield at most `count` messages, and the gaps between them, up to the current end of the channel.
-
-    `start` says where to begin: at the sequence `first`, at the time `since`, or with the newest `last` messages.
-    """
-    expected = start.get("first", 0)
-    while True:
-        reply = send_request(address, ReadMessages.model_validate({"channel": channel, "count": count} | start))
-        first, next_sequence = reply.first, reply.next
-        if 0 < expected < first:
-            yield Gap(expected, first - 1, "")
-        if reply.damage is not None:
-            yield Gap(first, next_sequence - 1, reply.damage)
-        for message in _complete_messages(address, channel, reply):
-            yield MsgProto.FromString(message)
-        if count is not None:
-            count -= len(reply.messages)
-        if next_sequence > reply.end or count == 0:
-            return
-        expected, start = next_sequence, {"first": next_sequence, "to": reply.end}
-
-
-def _complete_messages(address: ClusterAddress, channel: str, reply: MessagePage) -> list[bytes]:
-    """Return the serialised messages in a reply. If it holds only part of a large message, fetch the remainder."""
-    messages = [b64decode(encoded) for encoded in reply.messages]
-    while messages and len(messages[0]) < reply.size:
-        sequence = reply.first
-        more = send_request(address, ReadMessages(channel=channel, first=sequence, count=1, offset=len(messages[0])))
-        if more.first != sequence or not more.messages:
-            fail(f"message {sequence} was removed from the channel while it was being read")
-        messages[0] += b64decode(more.messages[0])
-    return messages
+# ---- formatting
 
 
 def document(message: MsgProto) -> dict[str, object]:
@@ -339,13 +243,6 @@ def _readable(data: bytes) -> str | None:
 
 
 # ---- republishing
-
-
-def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
-    """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
-    found = send_request(address, ReadMessages(channel=channel, count=0))
-    begin = max(first or 0, found.first)
-    return begin, max(min(last or found.end, found.end), begin - 1)
 
 
 def republish(

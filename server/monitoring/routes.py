@@ -14,6 +14,7 @@ from urllib.parse import parse_qs, quote, unquote
 
 STREAMING: Final = "/streaming"
 CONSOLE: Final = "/streaming/console"
+SEARCH: Final = "/streaming/console/search"
 EVENTS: Final = "/streaming/events"
 METRICS: Final = "/metrics"
 HEALTH: Final = "/healthz"
@@ -31,6 +32,7 @@ class Responder(Enum):
 
     STREAMING = auto()
     CONSOLE = auto()
+    SEARCH = auto()
     EVENTS = auto()
     METRICS = auto()
     HEALTH = auto()
@@ -41,7 +43,12 @@ class Responder(Enum):
     """The path would belong to the NATS server, but that server is external and is not proxied (O304)."""
 
 
-_EXACT_PATHS: Final = {CONSOLE: Responder.CONSOLE, EVENTS: Responder.EVENTS, METRICS: Responder.METRICS}
+_EXACT_PATHS: Final = {
+    CONSOLE: Responder.CONSOLE,
+    SEARCH: Responder.SEARCH,
+    EVENTS: Responder.EVENTS,
+    METRICS: Responder.METRICS,
+}
 
 
 @dataclass(frozen=True, slots=True)

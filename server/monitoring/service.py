@@ -13,6 +13,7 @@ from server.nats.embedded.supervisor import Supervisor
 from server.runtime import descriptors
 
 from .console import details
+from .console.search import Searches
 from .console.statistics import HISTORY_INTERVAL_S, History, Overview
 from .endpoints.streaming import StreamingEndpoints
 from .http.limits import HttpLimits
@@ -46,6 +47,7 @@ class Monitoring:
         self._sampler = Periodic("sampling of rates", self._sample)
         self._streaming = StreamingEndpoints(source, self._descriptors, status=status, history=self._history)
         self._overview = Overview(source, status, monotonic_ns)
+        self._searches = Searches(source)
         self._server: MonitoringServer | None = None
 
     def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:
@@ -70,6 +72,9 @@ class Monitoring:
             base_path = normalize_base_path(self._options.http_base_path)
             varz = await fetch_varz(LOOPBACK, self._child.http_port, base_path, **self.usage())
         return metrics(self._source, query, read_process(child_pid=self._child_pid()), varz)
+
+    async def search(self, query: str, text_hex: str) -> EndpointResponse:
+        return await self._searches.respond(query, text_hex)
 
     def usage(self) -> Mapping[str, float]:
         return self._usage.fields()

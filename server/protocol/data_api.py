@@ -28,6 +28,8 @@ VALUE_MAX_CHARS: Final = 200
 
 INTEGER_MAX: Final = 2**63 - 1
 
+SEARCH_MAX_BYTES: Final = 1024
+
 Result = TypeVar("Result")
 
 
@@ -86,6 +88,11 @@ def _not_empty(value: str) -> str:
 Text: TypeAlias = Annotated[str, allowed("a string"), AfterValidator(_not_empty)]
 Number: TypeAlias = Annotated[int, Field(ge=0, le=INTEGER_MAX), allowed("a non-negative integer")]
 Flag: TypeAlias = Annotated[bool, allowed("true, false")]
+SearchedHex: TypeAlias = Annotated[
+    str,
+    Field(pattern="^(?:[0-9a-fA-F]{2})+$", max_length=2 * SEARCH_MAX_BYTES),
+    allowed(f"1 to {SEARCH_MAX_BYTES} bytes in hexadecimal"),
+]
 
 
 class Reply(BaseModel):

@@ -11,7 +11,7 @@ from typing import Annotated, Literal, get_args
 from pydantic import BeforeValidator, Field, Strict, StrictInt
 
 from server.protocol.copy_status import CopyStatus
-from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, Text, allowed
+from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, SearchedHex, Text, allowed
 
 # ---- the server
 
@@ -221,6 +221,8 @@ class MessagePage(Reply):
     """The stored encoding of each message, in base64."""
     damage: str | None = None
     """The error, if the messages are corrupted and therefore missing."""
+    is_filtered: bool = False
+    """Whether `messages` has only the matches of `contains`. Up to release 0.9.0, servers ignore that field."""
 
 
 class ReadMessages(Request[MessagePage]):
@@ -239,6 +241,8 @@ class ReadMessages(Request[MessagePage]):
     count: Number | None = None
     offset: Number = 0
     """The byte offset at which to continue reading a message that is too large for one reply."""
+    contains: SearchedHex | None = None
+    """The bytes to find in the payloads. A search has no verb of its own, so that it needs the same permission."""
 
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:

@@ -74,6 +74,17 @@ def subject(message: bytes) -> str:
     return message[begin : begin + length].decode(errors="replace")
 
 
+def payload(message: bytes) -> bytes:
+    """Return the message's payload, or b"" if the field is absent. Raises CorruptionError."""
+    position = _varint(message, 1)[1] if message and message[0] == SEQUENCE_TAG else 0
+    while position < len(message) and message[position] in BYTES_TAGS:
+        length, begin = _varint(message, position + 1)
+        if message[position] == DATA_TAG:
+            return message[begin : begin + length]
+        position = begin + length
+    return b""
+
+
 def with_data(message: bytes, change: Callable[[bytes], bytes]) -> bytes:
     """Return `message` with its payload replaced by `change(payload)`.
 

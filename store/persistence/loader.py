@@ -35,6 +35,8 @@ VALID_S: Final = 0.5
 
 T = TypeVar("T")
 
+ReceiveBlocks = Callable[[list[tuple[int, bytes]] | Exception], None]
+
 
 class SlowReader(Protocol):
     """The queries that a `Loader` runs on its threads, which `FileReader` and `TableReader` implement.
@@ -186,6 +188,10 @@ class Loader:
         load = _Load()
         threads.submit(partial(self._run, load, query, done))
         return load
+
+    def load_uncached(self, channel_id: int, seq: int, done: ReceiveBlocks) -> Load:
+        query = partial(self._reader.blocks_from, channel_id, seq, self._reader.read_ahead_bytes)
+        return self.start(self._threads, query, done)
 
     def close(self) -> None:
         """Stop the threads after the queued reads, without waiting for them."""

@@ -14,7 +14,7 @@ from store.machine.limits import lengths_at
 from store.machine.reading import ChannelReader
 from store.machine.state import Channel, State
 from store.persistence.backend import Backend
-from store.persistence.loader import Loader, SlowReader
+from store.persistence.loader import Loader, ReceiveBlocks, SlowReader
 from store.persistence.measurer import Measurer, SizeReader
 
 LENGTHS_MAX: Final = 512
@@ -115,6 +115,10 @@ class Reads:
     def read_block(self, channel: Channel, seq: int, last: int) -> bytes:
         """Return a block of the messages or placeholders from `seq`, up to `last` at most. Raises StoreError."""
         return self._reading.block_from(channel, seq, last)
+
+    def load_uncached(self, channel: Channel, seq: int, done: ReceiveBlocks) -> Load | None:
+        """Start reading some stored blocks from `seq`, for `done` alone. Return None if this store's reads block."""
+        return None if self._loader is None else self._loader.load_uncached(channel.channel_id, seq, done)
 
     def measure_for(self, operation: Operation) -> Load | None:
         """Read the sizes of the messages that `operation` would remove. Call it again after the load that it returns.

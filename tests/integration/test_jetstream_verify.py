@@ -96,12 +96,16 @@ def check_verify(admin: Callable[..., Done], stan_url: str, url: str) -> None:
 
     request(url, "m.6")
     assert differences(admin, "m.6") == [("extra", 11, 11)]
+    found = admin("jetstream", "verify", "m.8", "--from", "24h", "--to", "1", "--json").document
+    assert (found["first"], found["last"], found["equal"]) == (1, 1, 1)
 
     for words, error in (
         (["in"], 'channel "in" has a source: only a mirrored channel can be compared'),
         (["other"], 'channel "other" is not mirrored'),
         (["größe"], 'there is no channel "größe"'),
         (["m.1", "--from", "11"], "cannot be 11, allowed: 1 to 10"),
+        (["m.1", "--from", "0s"], "nothing was compared"),
+        (["m.1", "--to", "24h"], "nothing was compared"),
     ):
         done = admin("jetstream", "verify", *words)
         assert (done.status, error in done.err) == (1, True), done

@@ -104,3 +104,42 @@ async def test_messages_get_refuses_to_write_a_raw_payload_to_a_terminal(server,
             return terminal.wait_end()
 
     assert await asyncio.to_thread(look) == 1
+
+
+async def sequences(server, *arguments):
+    done = await run(server, "ls", *arguments, "--json")
+    return [one["sequence"] for one in done.document], done.err.removeprefix("stan-admin: ").strip()
+
+
+async def test_search_covers_the_whole_channel_and_returns_whole_messages(server, client):
+    """O993."""
+    expected = [number + 1 for number in range(COUNT) if "1" in str(number)]
+    assert await sequences(server, "many", "--contains", "1") == (expected, "")
+    assert await sequences(server, "orders", "--contains", "\u00f6lf\n") == ([2], "")
+    assert await sequences(server, "orders", "--contains", "orders") == ([], "no match in 4 messages, sequences 1 to 4")
+    large = await run(server, "ls", "orders", "--contains-hex", "fe ff 00", "--json")
+    assert large.document == [(await run(server, "get", "orders", "4", "--json")).document]
+    for option, value in (("--contains", ""), ("--contains-hex", EVIL), ("--to", "0"), ("--to", "")):
+        done = await run(server, "ls", "orders", option, value)
+        assert (done.status, f"{option} cannot be " in done.err, done.err.strip().isprintable()) == (1, True, True)
+
+
+async def test_listing_that_is_cut_short_says_so(server, client):
+    """O996."""
+    older = "1 older message not listed; to start at the oldest, use --from 1"
+    later = "3 later messages not searched because of --count; continue with --from 2 --to 4"
+    assert (await sequences(server, "many"))[1].startswith("29,980 older messages not listed")
+    assert await sequences(server, "orders", "--last", "2", "--to", "3") == ([2, 3], older)
+    assert await sequences(server, "orders", "--contains", "e", "--count", "1") == ([1], later)
+    assert await sequences(server, "orders", "--count", "4") == ([1, 2, 3, 4], "")
+
+
+async def test_commands_select_the_same_range_by_sequence_and_by_time(server, client):
+    """O995."""
+    second, third = (one["time"] for one in (await run(server, "ls", "orders", "--to", "3", "--json")).document[1:])
+    for begin, end, expected in (("2", "3", [2, 3]), (second, third, [2, 3]), ("2", "24h", [])):
+        assert await sequences(server, "orders", "--from", begin, "--to", end) == (expected, "")
+        copy = await run(server, "copy", "orders", "copy", "--from", begin, "--to", end, "--json", how=stan_admin)
+        assert copy.document == {"copied": len(expected)}
+        words = ("channels", "purge", "orders", "--to", end, "--dry-run", "--json", "--server", server.url)
+        assert [one["last"] for one in (await asyncio.to_thread(in_process, *words)).document] == expected[-1:]

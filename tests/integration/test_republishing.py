@@ -60,6 +60,10 @@ def test_dead_letters_are_listed_and_replayed(client: ClientWorker, server: Serv
     assert listed.out.splitlines()[1].split()[2:] == [f"{names}:1", "billing", str(DELIVERIES), "poison"]
     (one,) = in_process("dead-letters", "ls", dead, "--json", STAN_SERVER=server.url).document
     assert one["source"]["channel"] == names
+    for text, found in (("pois", [one]), ("billing", [])):
+        search = ("ls", dead, "--contains", text, "--to", one["time"], "--json")
+        assert in_process("dead-letters", *search, STAN_SERVER=server.url).document == found
+    assert in_process("dead-letters", "replay", dead, "--to", "24h", STAN_SERVER=server.url).out == "0 sent back\n"
     assert in_process("dead-letters", "replay", dead, STAN_SERVER=server.url) == (0, "1 sent back\n", "")
     again = client.wait_messages("billing", DELIVERIES + 1)[-1]
     assert (again["data"], again["sequence"], again["redelivered"]) == ("poison", 2, False)
@@ -102,3 +106,5 @@ def test_republished_messages_in_an_sql_store_survive_a_kill() -> None:
         for channel, count in (("copies", WINDOW), ("orders", WINDOW), ("dead", 0)):
             found = in_process("messages", "ls", channel, "--from", "24h", "--json", "--server", server.url).document
             assert [one["data"] for one in found] == [str(number) for number in range(count)]
+        found = in_process("messages", "ls", "orders", "--contains", "471", "--json", "--server", server.url).document
+        assert [one["sequence"] for one in found] == [472]

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from server.admin.connection import ClusterAddress
-from server.admin.messages import fetch
+from server.admin.fetching import fetch
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.reading import read_batches
 from server.nats.dial import Security

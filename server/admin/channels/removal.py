@@ -24,6 +24,7 @@ from server.admin.output import (
     show_result,
     warn,
 )
+from server.admin.ranges import To, parse_range
 from server.admin.retries import UnknownOutcomeError
 from server.admin.times import past_time_ns
 from server.config.units import quote
@@ -68,9 +69,10 @@ def delete_channels(
 
 
 @with_connection_options
-def purge_channels(
+def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
     address: ClusterAddress,
     names: Names,
+    end: To = None,
     keep: Annotated[int | None, typer.Option(min=0, metavar="N", help="Keep the newest N messages.")] = None,
     before: Annotated[
         str | None,
@@ -85,12 +87,17 @@ def purge_channels(
 ) -> None:
     """Remove old messages from channels.
 
-    Without --keep, --before or --to-seq, all messages are removed. Subscriptions are kept, and continue with the next
-    remaining message.
+    Without --to, --keep, --before or --to-seq, all messages are removed. Subscriptions are kept, and continue with the
+    next remaining message. There is no --from, because only a channel's oldest messages can be removed.
     """
     before_ns = None if before is None else past_time_ns(address, names[0], "--before", before)
     if sum(option is not None for option in (keep, before, to_seq)) > 1:
         fail("--keep, --before and --to-seq are mutually exclusive: pass only one")
+    if end is not None:
+        if (keep, before, to_seq) != (None, None, None):
+            fail("--to cannot be used with --keep, --before or --to-seq")
+        _, last = parse_range(address, names[0], None, end, is_strict=True)
+        to_seq, before_ns = last.sequence, None if last.time_ns is None else last.time_ns + 1
     found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
         for channel in found.channels:

@@ -6,7 +6,7 @@ the two sides compare. A finding is either a difference, or harmless.
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import typer
 from rich.text import Text
@@ -15,13 +15,16 @@ from server.admin.arguments import Channel
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, if_unsupported, run_requests
 from server.admin.jetstream.status import describe_losses
-from server.admin.output import AsJson, clean, counted, counted_range, progress, show, warn
+from server.admin.output import AsJson, clean, counted, counted_range, fail, progress, show, warn
+from server.admin.ranges import From, To, parse_range, stored_range
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
 
 DIFFERENCES_MAX: Final = 100
+
+EMPTY_RANGE: Final = "nothing was compared, because the channel has no messages between --from and --to"
 
 AGREEMENTS: Final = {
     "removed": "removed from both during the comparison",
@@ -49,21 +52,25 @@ DIFFERENCES: Final = {
 def verify(
     address: ClusterAddress,
     channel: Channel,
-    first: Annotated[
-        int | None,
-        typer.Option("--from", min=1, metavar="SEQ", help="First message to compare. Defaults to the oldest."),
-    ] = None,
+    begin: From = None,
+    end: To = None,
     as_json: AsJson = False,
 ) -> None:
     """Compare a channel with its stream, message by message.
 
-    The comparison ends at the message that is the channel's last when the command starts. The exit status is 0 if both
-    sides are equal up to that sequence, apart from older messages that are listed as not compared: those that the
+    By default, the comparison covers all messages up to the channel's last when the command starts. The exit status is
+    0 if both sides are equal in that range, apart from older messages that are listed as not compared: those that the
     limits of either side have removed, and those from before the offset last changed. It is 1 if the mirror has an
     error, for example because it has refused the stream.
     """
+    low, high = parse_range(address, channel, begin, end)
+    first, last = low.as_first(address, channel), high.as_last(address, channel)
+    if low.time_ns and first and first > stored_range(address, channel)[1]:
+        fail(EMPTY_RANGE)
     with progress() as report:
-        summary = run_requests(address, lambda data: compare(data, channel, first, report), needs_nats=True)
+        summary = run_requests(
+            address, lambda data: compare(data, channel, first or None, report, last), needs_nats=True
+        )
     show(summary.document(), as_json=as_json, render=lambda: Text("\n".join(map(clean, summary.lines()))))
     for line in summary.warnings():
         warn(f"warning: {line}")
@@ -154,13 +161,21 @@ class Summary:
         return f"{which}: {DIFFERENCES.get(finding, finding)}"
 
 
-async def compare(data: DataLink, channel: str, first: int | None, report: Callable[[int, int], None]) -> Summary:
-    """Compare a channel with its stream, from the sequence `first` or the oldest message to the channel's current end.
+async def compare(
+    data: DataLink, channel: str, first: int | None, report: Callable[[int, int], None], last: int | None = None
+) -> Summary:
+    """Compare a channel with its stream, from the sequence `first` or the oldest message to `last` or the newest.
 
     `report` is called with the number of sequences that are done, and their total.
     """
     with if_unsupported("the server is older than release 0.4.0 and cannot compare: upgrade it first"):
         start = await data.request(BeginComparison(channel=channel, first=first))
+        if last is not None:
+            if last < start.first:
+                raise ServerError(EMPTY_RANGE)
+            start.last = min(start.last, last)
+            if start.extra and last < start.extra[0]:
+                start.extra = None
         summary = Summary(start, start.first)
         while summary.next <= start.last and len(summary.differences) < DIFFERENCES_MAX:
             report(summary.next - start.first, start.last + 1 - start.first)

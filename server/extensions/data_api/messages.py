@@ -1,4 +1,4 @@
-"""The `read.messages` request of the data API, with which tools read stored messages over NATS.
+"""The `read.messages` request of the data API, with which tools read and search stored messages over NATS.
 
 A reply holds as many messages as fit. Its `next` field is the sequence at which the following request should start.
 """
@@ -6,12 +6,14 @@ A reply holds as many messages as fit. Its `next` field is the sequence at which
 from base64 import b64encode
 from typing import Final
 
+from server.broker.loading import after_load
 from server.errors import RequestError
-from server.extensions.port import BrokerPort, Handlers
+from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_api import INTEGER_MAX, format_value
 from server.protocol.data_requests import MessagePage, ReadMessages
-from store.errors import CorruptionError, UnreadableError
-from store.machine.state import Channel
+from store.errors import CorruptionError, StoreError, UnreadableError
+from store.machine.state import Channel, Refusal
+from store.persistence.search import Query, SearchStep
 
 REPLY_MAX_BYTES: Final = 256 * 1024
 """Maximum total size of the messages in one reply, in bytes, before base64 encoding."""
@@ -19,17 +21,76 @@ REPLY_MAX_BYTES: Final = 256 * 1024
 ENCODING_FACTOR: Final = 2
 """Upper bound on the ratio between the size of an encoded reply and the size of the messages in it."""
 
+SEARCHES_MAX: Final = 8
+"""The most search steps that run at once. Each holds two loads in memory, and takes a time slice per loop iteration."""
+
 
 def handlers(port: BrokerPort) -> Handlers:
-    return {ReadMessages: lambda request, done: done(_read(port, request))}
+    searches: set[SearchStep] = set()
+
+    def read(request: ReadMessages, done: Respond[MessagePage]) -> None:
+        if request.contains is None:
+            done(_read(port, request))
+        elif len(searches) >= SEARCHES_MAX:
+            done(Refusal(f"{SEARCHES_MAX} searches are already running or waiting for the store: try again later"))
+        else:
+            _Search(port, request, searches, done).advance()
+
+    return {ReadMessages: read}
+
+
+class _Search:
+    """Runs one step of a search in time slices, and replies. The step is in `running` until then."""
+
+    def __init__(
+        self, port: BrokerPort, request: ReadMessages, running: set[SearchStep], done: Respond[MessagePage]
+    ) -> None:
+        channel = port.admin.channel(request.channel)
+        self._port, self._running, self._done = port, running, done
+        self._end, self._offset = min(request.to, channel.deliverable_seq), request.offset
+        count = INTEGER_MAX if request.count is None else request.count
+        seqs = range(_start(port, channel, request), self._end + 1)
+        query = Query(bytes.fromhex(request.contains or ""), seqs, count, _max_bytes(port))
+        self._step = SearchStep(port.store, channel, query)
+        self._pauses = self._step.run(port.shell.monotonic_ns)
+        running.add(self._step)
+
+    def advance(self) -> None:
+        try:
+            load = next(self._pauses)
+        except (StopIteration, StoreError) as end:
+            self._running.remove(self._step)
+            self._done(Refusal(str(end)) if isinstance(end, StoreError) else self._page())
+            return
+        if load is None:
+            self._port.shell.call_soon(self.advance)
+        else:
+            after_load(self._port.shell, load, self.advance)
+
+    def _page(self) -> MessagePage:
+        step = self._step
+        size, messages = _encode(step.matches, self._offset, _max_bytes(self._port))
+        return MessagePage(
+            end=self._end,
+            size=size,
+            first=step.first,
+            next=step.next,
+            messages=messages,
+            damage=step.damage,
+            is_filtered=True,
+        )
+
+
+def _max_bytes(port: BrokerPort) -> int:
+    return min(REPLY_MAX_BYTES, port.max_payload // ENCODING_FACTOR)
 
 
 def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:
     channel = port.admin.channel(request.channel)
     end = min(request.to, channel.deliverable_seq)
     count = INTEGER_MAX if request.count is None else request.count
-    max_bytes = min(REPLY_MAX_BYTES, port.max_payload // ENCODING_FACTOR)
-    first, found, size = _start(port, channel, request), list[bytes](), 0
+    max_bytes = _max_bytes(port)
+    first, found = _start(port, channel, request), list[bytes]()
     try:
         if count and first <= end:
             first, found = port.store.read_messages(channel, first, min(count, end - first + 1), max_bytes)
@@ -39,12 +100,16 @@ def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:
         next_seq = min(port.store.next_block(channel, first), end + 1)
         return MessagePage(end=end, first=first, next=next_seq, messages=[], damage=str(error))
     first = min(first, end + 1)
-    found = found[: end + 1 - first]
+    size, messages = _encode(found[: end + 1 - first], request.offset, max_bytes)
+    return MessagePage(end=end, size=size, first=first, next=first + len(messages), messages=messages)
+
+
+def _encode(found: list[bytes], offset: int, max_bytes: int) -> tuple[int, list[str]]:
+    """Return the `size` and `messages` of a page. Of a message that is too large, it has the fragment at `offset`."""
+    size = 0
     if found and len(found[0]) > max_bytes:
-        size = len(found[0])
-        found = [found[0][request.offset : request.offset + max_bytes]]
-    messages = [b64encode(message).decode() for message in found]
-    return MessagePage(end=end, size=size, first=first, next=first + len(found), messages=messages)
+        size, found = len(found[0]), [found[0][offset : offset + max_bytes]]
+    return size, [b64encode(message).decode() for message in found]
 
 
 def _start(port: BrokerPort, channel: Channel, request: ReadMessages) -> int:

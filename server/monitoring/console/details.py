@@ -36,7 +36,7 @@ ROWS_MAX: Final = 100
 PAGE_MESSAGES: Final = 10
 PAYLOAD_MAX_BYTES: Final = 16 * 1024
 
-_HEADERS: Final = (("Cache-Control", "no-store"), ("X-Content-Type-Options", "nosniff"))
+HEADERS: Final = (("Cache-Control", "no-store"), ("X-Content-Type-Options", "nosniff"))
 
 Document = dict[str, object]
 Building = Generator[Fragment, None, Document]
@@ -47,7 +47,7 @@ def respond(source: MonitoringSource, path: str, query: str) -> EndpointResponse
     if path not in (DETAILS, MESSAGES):
         return None
     fragments = _fragments(source, path, routes.parameters(query))
-    return EndpointResponse(HTTPStatus.OK, "application/json", into_chunks(fragments), _HEADERS)
+    return EndpointResponse(HTTPStatus.OK, "application/json", into_chunks(fragments), HEADERS)
 
 
 def _fragments(source: MonitoringSource, path: str, query: Mapping[str, str]) -> Fragments:
@@ -198,7 +198,7 @@ def _page(source: MonitoringSource, channel: Channel, query: Mapping[str, str]) 
             seq, found = store.read_messages(channel, seq, 1, PAYLOAD_MAX_BYTES)
             if seq > channel.deliverable_seq:  # the newest messages are lost
                 break
-            messages.append(_message(source, channel, MsgProto.FromString(found[0])))
+            messages.append(message_document(source, channel, MsgProto.FromString(found[0])))
             seq += 1
             yield Fragment("", CHUNK_US)
     except NotLoadedError:
@@ -208,7 +208,7 @@ def _page(source: MonitoringSource, channel: Channel, query: Mapping[str, str]) 
     return {"messages": messages}
 
 
-def _message(source: MonitoringSource, channel: Channel, message: MsgProto) -> Document:
+def message_document(source: MonitoringSource, channel: Channel, message: MsgProto) -> Document:
     options, letter = source.options(), DeadLetter.decode(message.reply)
     connection = connection_options(options, source.cluster_tag())
     document: Document = {

@@ -20,7 +20,9 @@ _TOKEN: Final = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+"
 _REQUEST_LINE: Final = re.compile(rb"(%b) ([^\x00- \x7f]+) HTTP/(\d)\.(\d)\r?\n" % _TOKEN)
 _HEADER_LINES: Final = re.compile(rb"(?:(?:%b:|[ \t])[^\x00-\x08\n-\x1f\x7f]*+\r?\n)*" % _TOKEN)
 """Matches any number of header lines. A line that begins with a space continues the previous one, and is ignored."""
-_USED_HEADER: Final = re.compile(rb"(?i)\n(connection|content-length|host|if-none-match|transfer-encoding):(.*)")
+_USED_HEADER: Final = re.compile(
+    rb"(?i)\n(connection|content-length|host|if-none-match|stan-search|transfer-encoding):(.*)"
+)
 """Matches the headers that affect the response. The others, such as cookies, are not kept in memory."""
 
 

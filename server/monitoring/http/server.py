@@ -37,6 +37,9 @@ class Endpoints(Protocol):
 
     async def metrics(self, query: str) -> EndpointResponse: ...
 
+    async def search(self, query: str, text_hex: str) -> EndpointResponse:
+        """Run one step of the console's search for the bytes in the header `Stan-Search`."""
+
     def usage(self) -> Mapping[str, float]:
         """Return this process's share of the fields of `/varz`."""
 
@@ -107,13 +110,16 @@ class MonitoringServer:
             return await exchange.send_text(400, "400 the request has no path")
         return await self._send_route(exchange, route)
 
-    async def _send_route(self, exchange: Exchange, route: Route) -> None:
+    async def _send_route(self, exchange: Exchange, route: Route) -> None:  # noqa: C901  one case for each responder
         usage = self._endpoints.usage() if route.path == f"{self._base_path}/varz" else {}
         match route.responder:
             case Responder.STREAMING:
                 return await self._sender.send_response(exchange, lambda: self._streaming(route.path, route.query))
             case Responder.METRICS:
                 result = await self._endpoints.metrics(route.query)
+                return await self._sender.send_response(exchange, lambda: result)
+            case Responder.SEARCH:
+                result = await self._endpoints.search(route.query, exchange.request.headers.get("stan-search", ""))
                 return await self._sender.send_response(exchange, lambda: result)
             case Responder.CONSOLE:
                 result = self._console.respond(exchange.request.headers.get("if-none-match", ""))

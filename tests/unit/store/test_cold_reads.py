@@ -11,6 +11,7 @@ from store.lmdb import deletion, layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
 from store.lmdb.transaction import Patch
+from store.persistence.search import Query, SearchStep
 from tests.support.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
 from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
@@ -125,6 +126,40 @@ def test_load_reports_damage_without_its_reader_unless_the_messages_were_removed
     pair.apply(Expire(1, first_seq))
     pair.run()
     assert pair.store.unreadable == unreadable
+
+
+def search(pair, text, first=1, meanwhile=lambda: None):
+    """Return the first and next sequence, the matches, and whether there is damage, for each step of a search."""
+    steps = []
+    while first <= pair.channel.last_seq:
+        step = SearchStep(pair.store, pair.channel, Query(text, range(first, pair.channel.last_seq + 1), 99, 10**6))
+        for _ in step.run(lambda: 0):
+            meanwhile()
+            pair.run()
+        steps.append((step.first, first := step.next, step.matches, bool(step.damage)))
+    return steps
+
+
+def test_payload_search_reads_each_block_once_and_caches_none(pair, monkeypatch):
+    """O993."""
+    monkeypatch.setattr("store.lmdb.file_reader.FileReader.read_ahead_bytes", 15_000)
+    assert search(pair, bytes([77]) * 9) == [(1, 121, messages(77, 1, size=1007), False)]
+    assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
+    assert not any((pair.store._loader._kept, pair.store._reading._cache, pair.store._reading.has_missed))
+
+
+def test_payload_search_reports_damage_in_a_step_of_its_own(pair, monkeypatch):
+    """O993."""
+    monkeypatch.setattr("store.persistence.loader.KEPT_MAX_BYTES", 0)
+    pair.damage(31, PAYLOAD)
+    assert search(pair, b"none") == [(1, 31, [], False), (31, 41, [], True), (41, 121, [], False)]
+    assert 1 in pair.store.unreadable
+
+
+def test_payload_search_skips_messages_that_are_removed_during_a_load(pair):
+    """O993."""
+    assert search(pair, bytes([44]) * 9, meanwhile=lambda: pair.apply(Expire(1, 45))) == [(45, 121, [], False)]
+    assert not pair.store.unreadable
 
 
 def test_one_recheck_notices_a_repair(pair):

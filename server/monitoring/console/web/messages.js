@@ -1,14 +1,15 @@
-// Browses a channel's stored messages. Payloads are untrusted input, and are only ever inserted as text.
+// Browses and searches a channel's stored messages. Payloads are untrusted input, and are only ever inserted as text.
 
 const LOADING_RETRY_MS = 100
 const LOADING_RETRIES = 100
 const NARROW = matchMedia("(max-width: 44rem)")
 const INDENT_MAX = 20
+const RANGES_MAX = 5
 
-async function readConsole(path, query) {
+async function readConsole(path, query, headers = {}) {
   const url = `console/${path}?${new URLSearchParams(query)}`
   try {
-    const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) })
+    const response = await fetch(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) })
     return response.ok ? await response.json() : { error: `The node answered with status ${response.status}.` }
   } catch {
     return { error: "The node does not respond." }
@@ -53,6 +54,47 @@ function formatPayload(data, format, isCut) {
   }
 }
 
+// The progress of a search. The node keeps nothing between two steps, so a search stops when no step is requested.
+class Search {
+  constructor(text) {
+    const hex = [...new TextEncoder().encode(text)].map((byte) => byte.toString(16).padStart(2, "0")).join("")
+    Object.assign(this, { text, hex, first: 0, next: 0, end: 0, found: 0, removed: 0, unreadable: [], error: "" })
+  }
+
+  get isFinished() {
+    return this.next > this.end
+  }
+
+  step(channel, count) {
+    const range = this.first ? { seq: this.next, to: this.end } : {}
+    return readConsole("search", { channel, count, ...range }, { "Stan-Search": this.hex })
+  }
+
+  add({ first, next, end, messages, unreadable }) {
+    if (this.first) this.removed += first - this.next
+    for (const range of unreadable) {
+      if (this.unreadable.at(-1)?.[1] === range[0] - 1) this.unreadable.at(-1)[1] = range[1]
+      else this.unreadable.push(range)
+    }
+    Object.assign(this, { first: this.first || first, next, end, found: this.found + messages.length })
+  }
+
+  describe(shown, isRunning) {
+    if (!this.first) return this.error || (isRunning ? "Searching…" : "The search was cancelled.")
+    const total = plural(this.end + 1 - this.first, "message")
+    const ranges = this.unreadable.slice(0, RANGES_MAX).map((range) => range.join(" to ")).join(", ")
+    return [
+      this.error,
+      this.isFinished ? `Searched ${total}` : `Searched ${integer(this.next - this.first)} of ${total}`,
+      `for "${this.text}", and found ${this.found ? integer(this.found) : "none"}.`,
+      shown < this.found && `This page starts with match ${integer(this.found - shown + 1)}.`,
+      !this.isFinished && !isRunning && `Stopped before message ${this.next}.`,
+      this.removed && `Skipped ${plural(this.removed, "message")} that the channel no longer has.`,
+      ranges && `Skipped the unreadable messages ${ranges}${this.unreadable.length > RANGES_MAX ? " and others" : ""}.`,
+    ].filter(Boolean).join(" ")
+  }
+}
+
 class MessageBrowser {
   constructor() {
     this.request = 0
@@ -60,6 +102,13 @@ class MessageBrowser {
     const go = () => this.goTo(byId("start").value.trim())
     byId("go").onclick = go
     byId("start").onkeydown = (event) => void (event.key === "Enter" && go())
+    byId("find").onclick = () => this.find(byId("contains").value)
+    byId("contains").onkeydown = (event) => void (event.key === "Enter" && byId("find").click())
+    byId("find-more").onclick = () => this.continueSearch()
+    byId("cancel").onclick = () => {
+      this.request++
+      this.showSearch(this.search)
+    }
     byId("format").onchange = NARROW.onchange = () => this.draw()
     byId("older").onclick = () => this.load(this.page.length ? { seq: Math.max(this.page[0].seq - this.count, 1) } : {})
     byId("newer").onclick = () => this.load(this.page.length ? { seq: this.page.at(-1).seq + 1 } : {})
@@ -67,7 +116,8 @@ class MessageBrowser {
 
   clear(channel = "", count = 1) {
     Object.assign(this, { channel, count, page: [], skips: new Map(), request: this.request + 1 })
-    byId("start").value = ""
+    byId("start").value = byId("contains").value = ""
+    this.showSearch(null)
     setText(byId("messages-note"), "")
     this.draw()
   }
@@ -79,8 +129,47 @@ class MessageBrowser {
     else setText(byId("messages-note"), "Enter a sequence, or a time such as 2026-01-31 08:30 (local, or UTC with Z).")
   }
 
+  find(text) {
+    if (!text) return this.load({})
+    Object.assign(this, { search: new Search(text), page: [] })
+    this.draw()
+    return this.continueSearch()
+  }
+
+  // Searches until a page is full. A full page stays visible until the next match replaces it.
+  async continueSearch() {
+    const request = ++this.request
+    const { search } = this
+    const page = this.page.length < PAGE_MESSAGES ? this.page : []
+    search.error = ""
+    while (!search.isFinished && page.length < PAGE_MESSAGES) {
+      this.showSearch(search, true)
+      const reply = await search.step(this.channel, PAGE_MESSAGES - page.length)
+      if (request !== this.request) return
+      search.error = reply.error
+      if (reply.error) break
+      search.add(reply)
+      if (reply.messages.length) {
+        page.push(...reply.messages)
+        this.page = page
+        this.draw()
+      }
+    }
+    this.showSearch(search)
+  }
+
+  showSearch(search, isRunning = false) {
+    byId("cancel").hidden = byId("searched").hidden = !isRunning
+    byId("find-more").hidden = !search || isRunning || search.isFinished
+    byId("messages-note").ariaBusy = isRunning // a screen reader should not announce every step
+    if (!search) return
+    byId("searched").value = (search.next - search.first) / Math.max(search.end + 1 - search.first, 1)
+    setText(byId("messages-note"), search.describe(this.page.length, isRunning))
+  }
+
   async load(start) {
     const request = ++this.request
+    this.showSearch(null)
     const page = []
     let reply = { is_loading: true } // the store reads old messages in the background
     for (let tries = 0; reply.is_loading && tries < LOADING_RETRIES; tries++) {
@@ -90,6 +179,7 @@ class MessageBrowser {
       if (request !== this.request) return
       page.push(...(reply.messages ?? []))
     }
+    if (page.length) byId("finder").hidden = page[0].data === null
     const notes = [
       reply.error ?? (reply.is_loading ? "The store does not respond." : !page.length && "No messages from here on."),
       page[0]?.seq > start.seq && `Message ${start.seq} is not stored.`,

@@ -126,3 +126,45 @@ def test_read_skips_removed_messages(leader: Leader):
 )
 def test_invalid_request_is_refused_with_the_allowed_values(leader: Leader, fields, text):
     assert refusal(leader, READ, **fields) == text
+
+
+def search(leader: Leader, text: bytes, channel: str = "foo", **fields):
+    answer = ask(leader, READ, channel=channel, contains=text.hex(), **fields)
+    assert answer["is_filtered"]
+    return answer["first"], sequences(answer), answer["next"]
+
+
+def test_search_matches_only_payloads_within_the_range(leader: Leader):
+    """O993."""
+    assert search(leader, b"3") == (1, [3], 6)
+    assert search(leader, b"3", count=1) == (1, [3], 4)
+    assert search(leader, b"3", to=2) == (1, [], 3)
+    assert search(leader, b"3", first=4) == (4, [], 6)
+    for text in (b"foo", b"\x013", b"3\x28"):  # the subject, and the payload with the bytes around it
+        assert search(leader, text) == (1, [], 6)
+    leader.leadership.components.batches.add(Expire(leader.channel("foo").channel_id, 4))
+    leader.loop.run()
+    assert search(leader, b"3", first=2) == (4, [], 6)
+    assert search(leader, b"3", first=2, to=2) == (3, [], 3)
+
+
+@pytest.mark.parametrize("limit", ["STEP_MAX_BYTES", "STEP_MAX_NS"])
+def test_search_step_is_bounded_but_makes_progress(leader: Leader, monkeypatch, limit):
+    """O993."""
+    monkeypatch.setattr(f"store.persistence.search.{limit}", 0)
+    assert [search(leader, b"2", first=seq) for seq in (1, 2)] == [(1, [], 2), (2, [2], 3)]
+
+
+def test_search_leaves_a_match_that_does_not_fit_to_the_next_step(leader: Leader, monkeypatch):
+    monkeypatch.setattr("store.persistence.search.SLICE_NS", 0)
+    leader.client("you").publish("big", 3, b"x" * (REPLY_MAX_BYTES // 3))
+    assert search(leader, b"x", "big") == (1, [1, 2], 3)
+
+
+def test_search_refuses_invalid_bytes_and_too_many_searches(leader: Leader, monkeypatch):
+    for value in ("", "3", "zz", "33\n", "33" * 1025):
+        assert refusal(leader, READ, channel="foo", contains=value).endswith("allowed: 1 to 1024 bytes in hexadecimal")
+    monkeypatch.setattr("server.extensions.data_api.messages.SEARCHES_MAX", 1)
+    assert search(leader, b"3") == search(leader, b"3")
+    monkeypatch.setattr("server.extensions.data_api.messages.SEARCHES_MAX", 0)
+    assert "searches are already running" in refusal(leader, READ, channel="foo", contains="33")

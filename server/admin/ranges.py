@@ -1,0 +1,89 @@
+"""The options --from and --to, which have the same meaning for every command that takes a range of messages (O995).
+
+Each is a sequence or a time, and both ends are inclusive. A time is converted to a sequence with a request that servers
+of all releases know.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.connection import ClusterAddress
+from server.admin.data_requests import send_request
+from server.admin.output import fail, warn
+from server.admin.times import parse_sequence, past_time_ns
+from server.protocol.data_api import INTEGER_MAX
+from server.protocol.data_requests import ReadMessages
+
+From = Annotated[
+    str | None,
+    typer.Option("--from", metavar="SEQ|TIME", help="Start at a sequence, a time, or a duration ago, such as 10m."),
+]
+To = Annotated[
+    str | None,
+    typer.Option(
+        "--to",
+        metavar="SEQ|TIME",
+        help="End at a sequence, a time, or a duration ago, inclusive. Defaults to the current newest message.",
+    ),
+]
+
+_INTEGER: Final = re.compile(r"(?!\d{8}_)\s*\+?(\d(?:_?\d){0,29})(?:\.0+)?\s*", re.ASCII)
+"""The other spellings of a number, which earlier releases accept. `20260131_0830` is a time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bound:
+    """The value of --from or --to. At most one field is set, and none if the option is absent."""
+
+    sequence: int | None = None
+    time_ns: int | None = None
+
+    def as_first(self, address: ClusterAddress, channel: str) -> int | None:
+        """Return the sequence at which a range starts. It is beyond the channel's end if all messages are older."""
+        return self.sequence if self.time_ns is None else _first_since(address, channel, self.time_ns)
+
+    def as_last(self, address: ClusterAddress, channel: str) -> int | None:
+        """Return the sequence at which a range ends. It precedes the channel's start if all messages are newer."""
+        return self.sequence if self.time_ns is None else _first_since(address, channel, self.time_ns + 1) - 1
+
+
+def parse_range(
+    address: ClusterAddress, channel: str, begin: str | None, end: str | None, *, is_strict: bool = False
+) -> tuple[Bound, Bound]:
+    """Parse --from and --to, or exit with an error. A command that destroys data sets `is_strict` (O670)."""
+
+    def parse(option: str, text: str | None) -> Bound:
+        if text is None:
+            return Bound()
+        sequence = parse_sequence(text)
+        if not is_strict and (match := _INTEGER.fullmatch(text)):
+            sequence = int(match[1])
+        if sequence is not None:
+            return Bound(sequence=min(sequence, INTEGER_MAX))
+        return Bound(time_ns=past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict))
+
+    first, last = parse("--from", begin), parse("--to", end)
+    if last.sequence == 0:  # other tools take it for "unlimited"
+        fail(f"--to cannot be {end!r}, allowed: a sequence of at least 1, or a time")
+    for low, high in ((first.sequence, last.sequence), (first.time_ns, last.time_ns)):
+        if low and high and low > high:  # not an error, because a script's incremental copy can be empty
+            warn(f"the range is empty, because --from {begin} is after --to {end}")
+    return first, last
+
+
+def stored_range(
+    address: ClusterAddress, channel: str, begin: str | None = None, end: str | None = None
+) -> tuple[int, int]:
+    """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
+    low, high = parse_range(address, channel, begin, end)
+    first, last = low.as_first(address, channel), high.as_last(address, channel)
+    found = send_request(address, ReadMessages(channel=channel, count=0))
+    first = max(first or 0, found.first)
+    return first, max(found.end if last is None else min(last, found.end), first - 1)
+
+
+def _first_since(address: ClusterAddress, channel: str, time_ns: int) -> int:
+    return send_request(address, ReadMessages(channel=channel, count=0, since=time_ns)).first

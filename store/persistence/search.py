@@ -1,0 +1,181 @@
+"""Searches the payloads of a channel for literal bytes, one bounded step at a time (O993).
+
+Nothing is kept between two steps, so any node can run the next one, and a search is cancelled by not running it.
+
+A step has one load at a time, which queues with those of the subscribers and reads ahead while the previous blocks are
+searched. Its blocks bypass the store's caches, from which they would evict what subscribers need. The comparing is done
+on the store's thread, because on another one it would hold the GIL for longer than a time slice.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from store.entries import block
+from store.entries.message import payload
+from store.errors import CorruptionError, GapError, Load, NotLoadedError, UnreadableError
+from store.machine.state import Channel
+from store.persistence.reads import Reads
+
+STEP_MAX_BYTES: Final = 64 * 1024 * 1024
+STEP_MAX_NS: Final = 250_000_000
+
+SLICE_NS: Final = 250_000
+"""How long a step keeps the event loop at a time. A publish takes several loop iterations, and waits this in each."""
+
+SLICE_MESSAGES: Final = 128
+"""The number of a block's messages that are compared between two readings of the clock."""
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """The bytes to find, and the limits of one step's matches. The first match may exceed `max_bytes`."""
+
+    text: bytes
+    seqs: range
+    max_count: int
+    max_bytes: int
+
+
+class SearchStep:
+    """Searches the start of a query's range, and records the `matches` among the sequences `first` to `next - 1`.
+
+    The requested messages before `first` are no longer stored. If `damage` is set, it says why none of the step's
+    messages could be read. A step therefore ends before a gap or damage, and leaves it to the next step to report.
+    """
+
+    def __init__(self, store: Reads, channel: Channel, query: Query) -> None:
+        self.first = self.next = min(query.seqs.start, query.seqs.stop)
+        self.matches: list[bytes] = []
+        self.damage: str | None = None
+        self._store, self._channel, self._query = store, channel, query
+        self._blocks = _Blocks(store, channel, query.seqs.stop)
+        self._searched_bytes = self._matched_bytes = 0
+        self._is_over = not query.max_count
+
+    def run(self, monotonic_ns: Callable[[], int]) -> Iterator[Load | None]:
+        """Yield each load to wait for, and None after a time slice. Raises StoreError if the store is unavailable."""
+        begin_ns = resumed_ns = monotonic_ns()
+        for load in self._work():
+            now_ns = monotonic_ns()
+            is_spent = now_ns - begin_ns >= STEP_MAX_NS or self._searched_bytes >= STEP_MAX_BYTES
+            if is_spent and self.next > self._query.seqs.start:
+                return
+            if load is not None or now_ns - resumed_ns >= SLICE_NS:
+                yield load
+                resumed_ns = monotonic_ns()
+
+    def _work(self) -> Iterator[Load | None]:
+        channel = self._channel
+        loads = deque[Load](maxlen=2)  # they keep a block's error, and the place of the next block, in memory
+        while not self._is_over and self.next < self._query.seqs.stop:
+            if self._store.state.channels.get(channel.name) is not channel:  # deleted, moved or replaced meanwhile
+                return
+            try:
+                found = self._read()
+            except NotLoadedError as missing:
+                loads.append(missing.load)
+                yield missing.load
+                continue
+            if found is not None:
+                yield from self._search(*found)
+            yield None
+
+    def _read(self) -> tuple[int, bytes] | None:
+        """Return the block that contains `next`, or record why there is none."""
+        if self.next < self._channel.first_seq:
+            self._skip_to(self._channel.first_seq)
+            return None
+        try:
+            return self._blocks.at(self.next)
+        except GapError as gap:
+            self._skip_to(gap.seqs.stop)
+        except UnreadableError:
+            raise
+        except CorruptionError as error:
+            if self.next == self.first:
+                self.next = min(self._store.next_block(self._channel, self.next), self._query.seqs.stop)
+                self.damage = str(error)
+            self._is_over = True
+        return None
+
+    def _skip_to(self, seq: int) -> None:
+        if self.next == self.first:
+            self.first = self.next = min(seq, self._query.seqs.stop)
+        else:
+            self._is_over = True
+
+    def _search(self, first_seq: int, data: bytes) -> Iterator[None]:
+        text, end = self._query.text, min(first_seq + block.count(data), self._query.seqs.stop)
+        if block.is_lost(data):
+            self._skip_to(end)
+            return
+        if text in data:  # it may be in another field, or span two messages
+            messages = block.split(data)
+            for start in range(self.next, end, SLICE_MESSAGES):
+                stop = min(start + SLICE_MESSAGES, end)
+                for seq, message in enumerate(messages[start - first_seq : stop - first_seq], start):
+                    if text in message and text in payload(message):
+                        self._add(seq, message)
+                        if self._is_over:
+                            return
+                self.next = stop
+                yield
+        self.next = end
+        self._searched_bytes += len(data)
+
+    def _add(self, seq: int, message: bytes) -> None:
+        self._matched_bytes += len(message)
+        is_full = self._matched_bytes > self._query.max_bytes
+        self.next = seq
+        if not (is_full and self.matches):
+            self.matches.append(message)
+            self.next += 1
+        self._is_over = is_full or len(self.matches) >= self._query.max_count
+
+
+class _Blocks:
+    """Reads a channel's blocks in ascending order, up to the sequence `stop`."""
+
+    def __init__(self, store: Reads, channel: Channel, stop: int) -> None:
+        self._store, self._channel, self._stop = store, channel, stop
+        self._loaded: deque[tuple[int, bytes]] = deque()
+        self._ahead: list[tuple[int, bytes]] = []
+        self._load: Load | None = None
+        self._failed_seq = 0
+
+    def at(self, seq: int) -> tuple[int, bytes]:
+        """Return the block that contains `seq`, after its first sequence. Raises as `Reads.read_block` does."""
+        if (recent := self._channel.tail.find(seq)) is not None:
+            return recent.first_seq, bytes(recent.data)
+        while self._loaded and _end(*self._loaded[0]) <= seq:
+            self._loaded.popleft()
+        if not self._loaded and self._ahead:
+            self._loaded, self._ahead = deque(self._ahead), []
+            self._start_load(max(seq, _end(*self._loaded[-1])))
+            return self.at(seq)
+        if self._loaded and self._loaded[0][0] <= seq:
+            return self._loaded[0]
+        if not self._loaded and seq != self._failed_seq:
+            self._start_load(seq)
+            if self._load is not None:
+                raise NotLoadedError(self._load)
+        # An ordinary read finds out what is wrong, and reports damage so that it is repaired.
+        return seq, self._store.read_block(self._channel, seq, self._stop - 1)
+
+    def _start_load(self, seq: int) -> None:
+        if self._load is None and seq < min(self._stop, self._channel.stored_end):
+            self._load = self._store.load_uncached(self._channel, seq, partial(self._receive, seq))
+
+    def _receive(self, seq: int, result: list[tuple[int, bytes]] | Exception) -> None:
+        self._load = None
+        if isinstance(result, Exception):
+            self._failed_seq = seq
+        else:
+            self._ahead = result
+
+
+def _end(first_seq: int, data: bytes) -> int:
+    return first_seq + block.count(data)
