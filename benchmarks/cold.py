@@ -39,6 +39,8 @@ DEEP: Final = Contents(channels=10, count=120_000)
 ROWS: Final = {
     "replay": (cold_rows.replay, WIDE),
     "positions": (cold_rows.positions, WIDE),
+    "search": (cold_rows.search, DEEP),
+    "order": (cold_rows.order, Contents(channels=1, count=100)),
     "purge": (cold_rows.purge, DEEP),
     "expiry": (cold_rows.expiry, DEEP),
     "backup": (cold_rows.backup, WIDE),

@@ -1,6 +1,7 @@
 """The work that each row of `cold.py` does on a rebooted host, beside a service whose latency is measured."""
 
 import asyncio
+import json
 import math
 import os
 import subprocess
@@ -30,6 +31,7 @@ WATCH_S: Final = 20.0
 """How long work that has no end, or a distant one, is measured."""
 TIMEOUT_S: Final = 900
 EXPIRED_SHARE: Final = 0.75
+ORDERS: Final = 200_000
 
 QUIET: Final = ("-allow_data_requests", "-file_scrub_interval", "0", "-file_compact_enabled=false")
 """Options for this server. Scrubs and compactions would add their reads to those of the measured work."""
@@ -130,18 +132,18 @@ class Trial:
         figures.setdefault("s", time.monotonic() - begin_s)
         figures.update({"MB read": reads.bytes / 1e6, "reads": reads.operations})
 
-    def admin(self, *words: str) -> None:
-        """Run `stan-admin` on the host, and discard its standard output."""
+    def admin(self, *words: str) -> str:
+        """Run `stan-admin` on the host, and return its standard output."""
         done = subprocess.run(
             self.host.command(*self.build.admin, *words),
             env={**os.environ, **self.build.server.environment},
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
+            capture_output=True,
             text=True,
             timeout=TIMEOUT_S,
             check=False,
         )
         assert done.returncode == 0, done.stderr
+        return done.stdout
 
     def as_client(self, work: Callable[[RawClient], Awaitable[None]]) -> None:
         async def connected() -> None:
@@ -190,6 +192,32 @@ def positions(trial: Trial) -> None:
 
     with trial.rebooted(), trial.measured("positions") as figures:
         trial.as_client(start_all)
+
+
+def _find(trial: Trial, channel: str, text: str) -> list[int]:
+    output = trial.admin("messages", "ls", channel, "--contains", text, "--json", "--server", trial.nats.url)
+    return [message["sequence"] for message in json.loads(output)]
+
+
+def search(trial: Trial) -> None:
+    with trial.rebooted(), trial.measured("search") as figures:
+        assert not _find(trial, trial.contents.names[3], "order-4711"), "the search has invented a match"
+    figures["MB/s"] = trial.contents.count * len(PAYLOAD) / 1e6 / figures["s"]
+
+
+def order(trial: Trial) -> None:
+    body = b'{"id": "order-%06d", "items": [' + b", ".join([b'{"product": "green tea", "amount": 1}'] * 4) + b"]}"
+
+    async def publish(client: RawClient) -> None:
+        for first in range(1, ORDERS, 1000):
+            await asyncio.gather(*(client.publish_nowait("orders", body % seq) for seq in range(first, first + 1000)))
+
+    with trial.server():
+        trial.as_client(publish)
+    with trial.rebooted():
+        for name in ("order: cold", "order: cached"):
+            with trial.measured(name):
+                assert _find(trial, "orders", "order-154711") == [154711], "the search has wrong matches"
 
 
 def purge(trial: Trial) -> None:
