@@ -4,7 +4,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from server.protocol import data_requests, group_requests
+from server.protocol import data_requests, group_requests, republishing_requests
 from server.protocol.data_api import Number, Request, subject
 from server.protocol.dead_letter import DeadLetter
 from tests.support.data_requests import answers, send
@@ -12,13 +12,13 @@ from tests.support.leader_harness import CLUSTER_ID, Leader, leading
 
 KINDS = [
     one
-    for one in (vars(data_requests) | vars(group_requests)).values()
+    for one in (vars(data_requests) | vars(group_requests) | vars(republishing_requests)).values()
     if isinstance(one, type) and hasattr(one, "verb")
 ]
 NAMES = sorted({name for kind in KINDS for name in kind.model_fields})
 
 texts = st.sampled_from(
-    ["a", "b", "dead", "A", "new", "*", ">", "a.*", "me", "d", "g", "first", "time", "sequence", "\ud800", ""]
+    ["a", "b", "dead", "A", "new", "*", ">", "a.*", "me", "d", "g", "first", "time", "sequence", "\ud800", "", "61"]
 )
 numbers = st.one_of(st.integers(-1, 12), st.sampled_from([2**31, 2**63 - 1, 2**63, 2**64, 10**30]))
 values = st.one_of(texts, numbers, st.sampled_from([None, True, 1.5, [], {}]))
