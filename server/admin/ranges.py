@@ -68,9 +68,9 @@ def parse_range(
     first, last = parse("--from", begin), parse("--to", end)
     if last.sequence == 0:  # other tools take it for "unlimited"
         fail(f"--to cannot be {end!r}, allowed: a sequence of at least 1, or a time")
-    for low, high in ((first.sequence, last.sequence), (first.time_ns, last.time_ns)):
-        if low and high and low > high:  # not an error, because a script's incremental copy can be empty
-            warn(f"the range is empty, because --from {begin} is after --to {end}")
+    # Durations are easily swapped. Reversed sequences are normal for a script that copies whatever is new.
+    if first.time_ns and last.time_ns and first.time_ns > last.time_ns:
+        warn(f"the range is empty, because --from {begin} is after --to {end}")
     return first, last
 
 
