@@ -200,8 +200,11 @@ def _find(trial: Trial, channel: str, text: str) -> list[int]:
 
 
 def search(trial: Trial) -> None:
-    with trial.rebooted(), trial.measured("search") as figures:
-        assert not _find(trial, trial.contents.names[3], "order-4711"), "the search has invented a match"
+    with trial.rebooted():
+        with trial.measured("search: none"):  # The service has stalls just after the start, even without a search.
+            time.sleep(WATCH_S)
+        with trial.measured("search") as figures:
+            assert not _find(trial, trial.contents.names[3], "order-4711"), "the search has invented a match"
     figures["MB/s"] = trial.contents.count * len(PAYLOAD) / 1e6 / figures["s"]
 
 
