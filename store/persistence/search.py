@@ -25,6 +25,10 @@ STEP_MAX_NS: Final = 250_000_000
 SLICE_NS: Final = 250_000
 """How long a step keeps the event loop at a time. A publish takes several loop iterations, and waits this in each."""
 
+SLICE_MAX_NS: Final = 2_000_000
+BUSY_DIVISOR: Final = 8
+"""On a busy loop, a slice grows to the time of the other work divided by this, so that the search does not starve."""
+
 SLICE_MESSAGES: Final = 128
 """The number of a block's messages that are compared between two readings of the clock."""
 
@@ -58,14 +62,17 @@ class SearchStep:
     def run(self, monotonic_ns: Callable[[], int]) -> Iterator[Load | None]:
         """Yield each load to wait for, and None after a time slice. Raises StoreError if the store is unavailable."""
         begin_ns = resumed_ns = monotonic_ns()
+        slice_ns = SLICE_NS
         for load in self._work():
             now_ns = monotonic_ns()
             is_spent = now_ns - begin_ns >= STEP_MAX_NS or self._searched_bytes >= STEP_MAX_BYTES
             if is_spent and self.next > self._query.seqs.start:
                 return
-            if load is not None or now_ns - resumed_ns >= SLICE_NS:
+            if load is not None or now_ns - resumed_ns >= slice_ns:
                 yield load
                 resumed_ns = monotonic_ns()
+                if load is None:
+                    slice_ns = min(max((resumed_ns - now_ns) // BUSY_DIVISOR, SLICE_NS), SLICE_MAX_NS)
 
     def _work(self) -> Iterator[Load | None]:
         channel = self._channel

@@ -5,8 +5,9 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from store.entries.message import lost
 from store.entries.operations import DeleteChannel, Expire, Limits, SetLimits
-from store.errors import DamagedBlockError, NotLoadedError
+from store.errors import DamagedBlockError, GapError, NotLoadedError, UnreadableError
 from store.lmdb import deletion, layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
@@ -160,6 +161,20 @@ def test_payload_search_skips_messages_that_are_removed_during_a_load(pair):
     """O993."""
     assert search(pair, bytes([44]) * 9, meanwhile=lambda: pair.apply(Expire(1, 45))) == [(45, 121, [], False)]
     assert not pair.store.unreadable
+
+
+def test_payload_search_skips_lost_messages_and_deleted_rows_but_not_an_outage(pair, monkeypatch):
+    """O993."""
+    operation, data = append(1, 121, [lost(START_NS + 121)])
+    pair.apply(operation, blocks=[data])
+    pair.publish(1, 9)
+    assert search(pair, b"none") == [(1, 121, [], False), (122, 123, [], False)]
+    read = Mock(side_effect=GapError(range(50, 123), START_NS))
+    monkeypatch.setattr("store.lmdb.file_reader.FileReader.blocks_from", read)
+    assert search(pair, b"none", 50) == [(123, 123, [], False)]
+    read.side_effect = UnreadableError("channel 1", "timeout")
+    with pytest.raises(UnreadableError):
+        search(pair, b"none")
 
 
 def test_one_recheck_notices_a_repair(pair):
