@@ -237,10 +237,17 @@ class SpaceGuard:
     def is_follower(self) -> bool:
         return self._raft.role is not Role.LEADER
 
+    def unjournaled_bytes(self) -> int:
+        return self._bytes_after(self._data.log.durable_index) if self.is_follower() else 0
+
     def unstored_bytes(self) -> int:
-        log, store = self._data.log, self._data.store
-        first = max(store.last_applied()[0] + 1 - log.first_index, 0)
-        return store.pending_bytes + sum(len(entry.command) for entry in log[first : first + UNAPPLIED_COUNTED_MAX])
+        store = self._data.store
+        return store.pending_bytes + self._bytes_after(store.last_applied()[0])
+
+    def _bytes_after(self, index: int) -> int:
+        log = self._data.log
+        first = max(index + 1 - log.first_index, 0)
+        return sum(len(entry.command) for entry in log[first : first + UNAPPLIED_COUNTED_MAX])
 
 
 def _quoted(node_ids: list[str]) -> str:

@@ -29,11 +29,11 @@ WRITE_RATE_MAX_BYTES_S: Final = 1_000_000_000
 The next measurement is scheduled before half of the available space could be used up at this rate.
 """
 
-CLAIM_FACTOR: Final = 3
-"""The bytes of disk space that a follower sets aside for each byte of log entries that it accepts.
+COPIES: Final = 2
+"""Each entry is written to the journal and to the store."""
 
-Each entry is written to the journal and to the store. The third share is a margin for their overhead.
-"""
+CLAIM_FACTOR: Final = COPIES + 1
+"""The bytes of disk space that a follower sets aside for each byte of log entries, with a margin for overhead."""
 
 SMALL_APPEND_BYTES: Final = 64 * 1024
 """The size in bytes up to which a follower accepts replicated log entries even when its disk is full.
@@ -78,6 +78,9 @@ class SpaceUser(Protocol):
     def waiting_bytes(self) -> int:
         """Return the size of the accepted publishes that are not yet in the journal."""
 
+    def unjournaled_bytes(self) -> int:
+        """Return the size of the entries that a follower has accepted, but not yet written to the journal."""
+
     def unstored_bytes(self) -> int:
         """Return the size of the log entries that are not yet written to the store's backend."""
 
@@ -102,7 +105,7 @@ class DiskWatch:
     level: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
     unclaimed_bytes: int = 0
-    """The space that a follower may still fill with entries before the next measurement, while the level is FULL.
+    """The space that a follower may still fill with entries before the next measurement.
 
     Each measurement sets it to the available space minus an eighth of the reserve, and each accepted append reduces it.
     """
@@ -110,6 +113,10 @@ class DiskWatch:
 
     def __post_init__(self) -> None:
         self.timer = RepeatingTimer(self.loop, MEASURE_INTERVAL_S, self._check)
+
+    def has_room_for(self, size: int) -> bool:
+        """Return whether `size` bytes of entries fit. Until the level is FULL, the leader expects no extra margin."""
+        return self.unclaimed_bytes >= size * (CLAIM_FACTOR if self.level is SpaceLevel.FULL else COPIES)
 
     def _check(self) -> None:
         """Measure the free space, report any change, and schedule the next measurement sooner if little is left."""
@@ -187,13 +194,15 @@ class StorageSpace:
         return [directory for directory, watch in self._watches.items() if directory and watch.level >= level_min]
 
     def claim(self, size: int) -> bool:
-        """Return whether a follower has the disk space to append `size` bytes of log entries, and if so reserve it."""
-        needed = CLAIM_FACTOR * size
-        full = [watch for watch in self._watches.values() if watch.level is SpaceLevel.FULL]
-        if size > SMALL_APPEND_BYTES and any(watch.unclaimed_bytes < needed for watch in full):
+        """Return whether a follower has the disk space to append `size` bytes of log entries, and if so reserve it.
+
+        This applies at every level, because a leader's whole backlog can arrive between two measurements.
+        """
+        watches = self._watches.values()
+        if size > SMALL_APPEND_BYTES and not all(watch.has_room_for(size) for watch in watches):
             return False
-        for watch in full:
-            watch.unclaimed_bytes -= needed
+        for watch in watches:
+            watch.unclaimed_bytes -= CLAIM_FACTOR * size
         return True
 
     def is_nearly_full(self) -> bool:
@@ -232,7 +241,7 @@ class StorageSpace:
         waiting = self._user.waiting_bytes()
         return space_on(
             read_volume(directory),
-            promised_bytes=(waiting if has_journal else 0)
+            promised_bytes=(waiting + self._user.unjournaled_bytes() if has_journal else 0)
             + (waiting + self._user.unstored_bytes() if has_store else 0),
             reusable_bytes=self._store.reusable_bytes() if has_store else 0,
             message_max_bytes=self._user.message_max_bytes(),

@@ -18,6 +18,7 @@ UNUSED = {
     "free_bytes": lambda: GIB,
     "reusable_bytes": lambda: 0,
     "waiting_bytes": lambda: 0,
+    "unjournaled_bytes": lambda: 0,
     "unstored_bytes": lambda: 0,
     "message_max_bytes": lambda: MIB,
     "is_follower": lambda: False,
@@ -195,3 +196,26 @@ def test_follower_with_a_nearly_full_disk_refuses_large_appends_but_accepts_smal
     loop.move(MEASURE_INTERVAL_S * 1.5)
     assert room.claim(MIB)
     room.stop()
+
+
+@pytest.mark.parametrize("free_mib", [7, 13, 30])
+@pytest.mark.parametrize("pause_s", [0, MEASURE_INTERVAL_S])
+def test_follower_accepts_only_what_fits_however_late_it_measures_or_writes(tmp_path, monkeypatch, free_mib, pause_s):
+    """O603: after a pause, the leader sends its whole backlog at once."""
+    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(64 * MIB, free_mib * MIB))
+    accepted = 0
+    usage = dict(UNUSED, is_follower=lambda: True, unjournaled_bytes=lambda: accepted, unstored_bytes=lambda: accepted)
+    room, loop = watched(usage, tmp_path, tmp_path)
+    for _ in range(40):
+        accepted += MIB * room.claim(MIB)
+        loop.move(pause_s)
+    room.stop()
+    assert 0 < 2 * accepted < free_mib * MIB
+
+
+def test_follower_accepts_the_largest_entry_that_its_headroom_lets_the_leader_send(tmp_path, monkeypatch):
+    """O603."""
+    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(256 * MIB, 150 * MIB))
+    room, _ = watched(UNUSED, tmp_path, tmp_path)
+    room.stop()
+    assert room.claim((150 - 32) * MIB // 2)
