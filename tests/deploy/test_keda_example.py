@@ -51,6 +51,17 @@ def test_example_matches_the_chart_and_the_manual() -> None:
     assert trigger("prometheus")["query"] in (ROOT / "docs/operate/autoscaling.md").read_text()
 
 
+def test_manual_enables_the_service_monitor_for_the_prometheus_scaler() -> None:
+    page = (ROOT / "docs/operate/autoscaling.md").read_text()
+    assert "--set exporter.serviceMonitor.enabled=true" in page
+    assert "--set exporter.serviceMonitor.labels.release=prometheus" in page
+    values = example("values") | {
+        "exporter": {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}}
+    }
+    (monitor,) = (one for one in render(values) if one["kind"] == "ServiceMonitor")
+    assert monitor["metadata"]["labels"]["release"] == "prometheus"
+
+
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed")
 @pytest.mark.asyncio
 async def test_both_scalers_follow_the_backlog_from_zero_through_a_leader_kill(tmp_path: Path) -> None:
