@@ -51,6 +51,7 @@ static stanConnection *connect_as(const char *client_id)
     stanConnection *connection = NULL;
     check(natsOptions_Create(&nats), "options");
     check(natsOptions_SetMaxReconnect(nats, -1), "options");
+    check(natsOptions_SetPingInterval(nats, 3000), "options"); /* detects a dead machine */
     check(stanConnOptions_Create(&options), "options");
     check(stanConnOptions_SetNATSOptions(options, nats), "options");
     check(stanConnOptions_SetURL(options, url ? url : "nats://127.0.0.1:4222"), "options");

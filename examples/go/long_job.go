@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/stan.go"
 )
 
@@ -89,6 +90,7 @@ func main() {
 	signal.Notify(stop, os.Interrupt, syscall.SIGTERM)
 	var err error
 	connection, err = stan.Connect(clusterID, clientID, stan.NatsURL(servers),
+		stan.NatsOptions(nats.PingInterval(3*time.Second)), // detects a dead machine
 		stan.SetConnectionLostHandler(func(_ stan.Conn, reason error) { log.Fatal(reason) }))
 	if err != nil {
 		log.Fatal(err)

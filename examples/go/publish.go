@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 	"github.com/nats-io/stan.go"
 )
@@ -27,6 +28,7 @@ func publish(connection stan.Conn, channel string, data []byte) error {
 func run(channel string, texts []string) error {
 	connection, err := stan.Connect(setting("STAN_CLUSTER", "test-cluster"), "publish-"+nuid.Next(),
 		stan.NatsURL(setting("NATS_URL", stan.DefaultNatsURL)), // comma-separated; list all servers of a cluster
+		stan.NatsOptions(nats.PingInterval(3*time.Second)),     // detects a dead machine
 		stan.PubAckWait(5*time.Second))
 	if err != nil {
 		return err

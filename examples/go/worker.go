@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 	"github.com/nats-io/stan.go"
 )
@@ -26,6 +27,7 @@ func session(ctx context.Context, channel string) error {
 	lost := make(chan error, 1)
 	connection, err := stan.Connect(setting("STAN_CLUSTER", "test-cluster"), clientID,
 		stan.NatsURL(setting("NATS_URL", stan.DefaultNatsURL)),
+		stan.NatsOptions(nats.PingInterval(3*time.Second)), // detects a dead machine
 		stan.SetConnectionLostHandler(func(_ stan.Conn, reason error) { lost <- reason }))
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ func main() {
 	if servers == "" {
 		servers = nats.DefaultURL
 	}
-	connection, err := nats.Connect(servers, nats.MaxReconnects(-1))
+	connection, err := nats.Connect(servers, nats.MaxReconnects(-1), nats.PingInterval(3*time.Second))
 	if err != nil {
 		log.Fatal(err)
 	}

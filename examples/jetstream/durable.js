@@ -6,7 +6,7 @@ const [stream] = process.argv.slice(2)
 const servers = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',') // list all servers of a cluster
 
 async function main () {
-  const connection = await connect({ servers, maxReconnectAttempts: -1 })
+  const connection = await connect({ servers, maxReconnectAttempts: -1, pingInterval: 3000 })
   const consumer = await connection.jetstream().consumers.get(stream, 'invoices')
   console.log(`subscribed to ${stream}`)
   for await (const message of await consumer.consume()) {

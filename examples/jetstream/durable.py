@@ -14,7 +14,7 @@ SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list
 
 
 async def main(stream):
-    async with await nats.connect(SERVERS, max_reconnect_attempts=-1) as connection:
+    async with await nats.connect(SERVERS, max_reconnect_attempts=-1, ping_interval=3) as connection:
         consumer = await connection.jetstream().pull_subscribe_bind("invoices", stream)
         print(f"subscribed to {stream}", flush=True)
         while True:

@@ -1,15 +1,22 @@
 // Connects to the streaming server. Shuts down cleanly on SIGINT or SIGTERM, and exits with status 1 on an error.
+const nats = require('nats')
 const streaming = require('node-nats-streaming')
 const [url, ...servers] = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',') // list all servers of a cluster
 const clusterId = process.env.STAN_CLUSTER || 'test-cluster'
-const natsOptions = {
-  url, // without this, the library tries the default port before those in `servers`
-  servers,
-  maxReconnectAttempts: -1
+
+function connectNats () {
+  return nats.connect({
+    url, // without this, the library tries the default port before those in `servers`
+    servers,
+    encoding: 'binary',
+    maxReconnectAttempts: -1,
+    pingInterval: 3000, // detects a dead machine
+    timeout: 5000 // skips a dead machine; the streaming library would not pass this option on
+  })
 }
 
-function connect (clientId, whenConnected, options = natsOptions) {
-  const connection = streaming.connect(clusterId, clientId, options)
+function connect (clientId, whenConnected, { nc = connectNats(), ...options } = {}) {
+  const connection = streaming.connect(clusterId, clientId, { nc, ...options })
   const fail = (error) => {
     console.error(String(error))
     process.exit(1)
@@ -25,4 +32,4 @@ function connect (clientId, whenConnected, options = natsOptions) {
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, end)
 }
 
-module.exports = Object.assign(connect, { clusterId, natsOptions })
+module.exports = Object.assign(connect, { clusterId, connectNats })

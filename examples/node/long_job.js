@@ -1,12 +1,11 @@
 // Runs jobs that outlast the ack wait. Each message is a number of seconds. Usage: node long_job.js CHANNEL
-const nats = require('nats')
 const connect = require('./connect')
 const [channel] = process.argv.slice(2)
 const client = `worker-${process.pid}`
 const ACK_WAIT_MS = 1000 // the job of a crashed worker is retried soon
 
 // The streaming library has no public accessor for its NATS connection, but it accepts one.
-const nc = nats.connect({ ...connect.natsOptions, encoding: 'binary' })
+const nc = connect.connectNats()
 
 function request (action, sequence, delay) {
   const payload = Buffer.from(JSON.stringify({ action, client, channel, sequence, delay }))

@@ -20,7 +20,7 @@ async function publish (connection, data) {
 }
 
 // The session must outlast the retries. By default, it is lost after 3 unanswered pings.
-const options = { ...connect.natsOptions, ackTimeout: 5000, stanMaxPingOut: 20 }
+const options = { ackTimeout: 5000, stanMaxPingOut: 20 }
 
 connect(`publish-${randomUUID()}`, async (connection, fail) => {
   for (const text of texts) {

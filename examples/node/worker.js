@@ -3,7 +3,7 @@ const { randomUUID } = require('node:crypto')
 const { on, once } = require('node:events')
 const { setTimeout: sleep } = require('node:timers/promises')
 const streaming = require('node-nats-streaming')
-const { clusterId, natsOptions } = require('./connect')
+const { clusterId, connectNats } = require('./connect')
 
 const clientId = `worker-${randomUUID()}` // a process ID is not unique among containers
 
@@ -29,7 +29,8 @@ async function consume (connection, channel, signal) {
 
 // Runs until `controller` is aborted, by a signal or by an error of the connection.
 async function session (channel, controller) {
-  const connection = streaming.connect(clusterId, clientId, natsOptions)
+  const nc = connectNats()
+  const connection = streaming.connect(clusterId, clientId, { nc })
   connection.on('error', (error) => controller.abort(error))
   connection.on('connection_lost', (error) => controller.abort(error))
   let isClosed = false
@@ -39,6 +40,7 @@ async function session (channel, controller) {
     await consume(connection, channel, controller.signal)
   } finally {
     if (!isClosed) await new Promise((resolve) => connection.once('close', resolve).close())
+    nc.close()
   }
 }
 

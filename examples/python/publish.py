@@ -31,7 +31,8 @@ async def publish(client, channel, data):
 
 async def main(channel, *texts):
     # The session must outlast the retries. By default, it is lost after 3 unanswered pings.
-    async with stan.connect(CLUSTER_ID, f"publish-{uuid.uuid4()}", SERVERS, ping_max_out=20) as client:
+    options = {"ping_max_out": 20, "nats_ping_interval": 3}  # the NATS pings detect a dead machine
+    async with stan.connect(CLUSTER_ID, f"publish-{uuid.uuid4()}", SERVERS, **options) as client:
         for text in texts:
             await publish(client, channel, text.encode())
             print(f"published {text}", flush=True)

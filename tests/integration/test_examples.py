@@ -5,7 +5,7 @@ import re
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -13,9 +13,13 @@ import pytest
 
 from tests.support.admin_process import in_process
 from tests.support.client_builds import EXAMPLES, ClientProgram, ToolMissingError, example, stan_go_program
+from tests.support.cluster import capabilities
+from tests.support.cluster.commands import run
+from tests.support.cluster.link_faults import FIREWALLS
+from tests.support.cluster.namespaces import Network
 from tests.support.log_reader import LogReader
 from tests.support.ports import HOST, free_port
-from tests.support.server_process import ServerProcess
+from tests.support.server_process import INTERPRETER, ServerProcess
 from tests.support.three_nodes import ThreeNodes
 
 LANGUAGES = ("c", "node", "python")
@@ -26,8 +30,8 @@ TIMEOUT_S = 60.0
 class Examples:
     """Runs the example programs of one language against one server."""
 
-    def __init__(self, language: str, url: str) -> None:
-        self.language, self.environment = language, {**os.environ, "NATS_URL": url}
+    def __init__(self, language: str, url: str, prefix: Sequence[str] = ()) -> None:
+        self.language, self.environment, self.prefix = language, {**os.environ, "NATS_URL": url}, prefix
 
     def program(self, task: str) -> ClientProgram:
         if self.language == "go":
@@ -41,7 +45,7 @@ class Examples:
         """Run the publisher, which must print a line for each text and exit by itself."""
         program = self.program("publish")
         done = subprocess.run(
-            [*program.command, channel, *texts],
+            [*self.prefix, *program.command, channel, *texts],
             env=self.environment | program.environment,
             capture_output=True,
             text=True,
@@ -56,7 +60,7 @@ class Examples:
         """Yield a program's process and output, and kill it afterwards."""
         program = self.program(task)
         process = subprocess.Popen(
-            [*program.command, *words],
+            [*self.prefix, *program.command, *words],
             env=self.environment | program.environment,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -173,6 +177,44 @@ def test_examples_lose_no_job_in_a_leader_kill_a_restart_of_all_nodes_or_a_lost_
             output.wait_for("after-close", timeout_s=TIMEOUT_S)
             assert "reconnecting: " in output.text
             assert {line.split()[1] for line in messages(output)} >= set(published[name])
+
+
+@pytest.mark.parametrize("languages", ["go-node-python" if has_stan_go() else "node-python"])
+def test_examples_start_and_continue_while_a_machine_drops_all_packets(languages: str) -> None:
+    """Two addresses of one server stand for two machines. With the libraries' defaults, each step takes minutes."""
+    capabilities.require(capabilities.Capability.NAMESPACES, capabilities.Capability.FIREWALL)
+    firewall, (first, second) = FIREWALLS[capabilities.firewall()](), ("10.77.1.1", "10.77.1.2")
+    jobs = [f"job-{number:05}" for number in range(30_000)]
+    with Network(["host"]) as network, ExitStack() as stack:
+        host = network.places["host"]
+        for address in (first, second):
+            run(*host.prefix, "ip", "addr", "add", address, "dev", "lo")
+        command = (*host.prefix, *INTERPRETER)
+        port = stack.enter_context(ServerProcess(command=command, options=("-a", "0.0.0.0"))).port
+        urls = f"nats://{first}:{port},nats://{second}:{port}"
+        examples = {name: Examples(name, urls, host.prefix) for name in languages.split("-")}
+
+        firewall.drop(host.namespace, second)  # so that every program connects to the first
+        workers = {name: stack.enter_context(one.running("worker", name)) for name, one in examples.items()}
+        publishers = {}
+        for name, one in examples.items():
+            process, output = publishers[name] = stack.enter_context(one.started("publish", name, *jobs))
+            output.wait_for(f"published {jobs[0]}", timeout_s=TIMEOUT_S)
+            process.send_signal(signal.SIGSTOP)  # or it could finish while the others start
+
+        firewall.clear(host.namespace)
+        firewall.drop(host.namespace, first)
+        for process, _ in publishers.values():
+            process.send_signal(signal.SIGCONT)
+        for name, one in examples.items():
+            stack.enter_context(one.started("publish", name, "started-later"))
+        for name, (process, output) in publishers.items():
+            output.wait_for("retrying: ", timeout_s=TIMEOUT_S)
+            count = output.text.rpartition("retrying: ")[0].count("published ") + 2
+            output.wait_for(f"published {jobs[count]}", timeout_s=TIMEOUT_S)
+            process.kill()
+            for job in (*jobs[:count], "started-later"):
+                workers[name].wait_for(job, timeout_s=TIMEOUT_S)
 
 
 def test_long_job_example_processes_a_job_once_although_it_takes_ten_ack_waits() -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from stan import _installation  # noqa: F401  must run before nats-py is used
 from stan.aio.client import Client, Msg, Subscription
-from stan.aio.connection import CONNECT_S, DEFAULT_URL, Connection
+from stan.aio.connection import CONNECT_S, DEFAULT_URL, PING_INTERVAL_S, Connection
 from stan.aio.errors import StanError
 
 __all__ = ["Client", "Msg", "StanError", "Subscription", "connect"]
@@ -20,7 +20,12 @@ __all__ = ["Client", "Msg", "StanError", "Subscription", "connect"]
 
 @asynccontextmanager
 async def connect(
-    cluster_id: str, client_id: str, servers: str | Sequence[str] = DEFAULT_URL, **options: Any
+    cluster_id: str,
+    client_id: str,
+    servers: str | Sequence[str] = DEFAULT_URL,
+    *,
+    nats_ping_interval: float = PING_INTERVAL_S,
+    **options: Any,
 ) -> AsyncIterator[Client]:
     """Connect to NATS and to the streaming server, and close both connections when the block exits.
 
@@ -30,9 +35,11 @@ async def connect(
     For a cluster, list all its NATS URLs in `servers`. `options` are passed to `Client.connect`. The NATS connection
     reconnects automatically. Raises ConnectionError if NATS is unreachable initially, and any error of
     `Client.connect`. Closing a subscription or the session does not cancel a running message callback.
+
+    If a NATS server stops answering, the connection moves to another after three times `nats_ping_interval` seconds.
     """
     connection = Connection()
-    await connection.open(servers, CONNECT_S)
+    await connection.open(servers, CONNECT_S, nats_ping_interval)
     try:
         async with Client() as client:
             client.cancels_callbacks = False

@@ -17,6 +17,8 @@ logger = logging.getLogger("stan")
 DEFAULT_URL = "nats://127.0.0.1:4222"
 CONNECT_S = 5
 """Timeout in seconds for the initial connection to a NATS server."""
+PING_INTERVAL_S = 120
+"""nats-py's default interval between pings to the NATS server, in seconds."""
 CLOSE_S = 2
 """Seconds for which closing a connection waits for NATS to read the buffered data."""
 
@@ -34,11 +36,16 @@ class Connection(NatsClient):  # type: ignore[misc]  # nats-py is not typed here
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return context
 
-    async def open(self, servers: str | Sequence[str], timeout_s: float) -> None:
+    async def open(
+        self, servers: str | Sequence[str], timeout_s: float, ping_interval_s: float = PING_INTERVAL_S
+    ) -> None:
         """Connect to one of `servers`, or raise a ConnectionError that names them without their credentials."""
         urls = [servers] if isinstance(servers, str) else list(servers)
         try:
-            await asyncio.wait_for(self.connect(urls, max_reconnect_attempts=-1, error_cb=_log_error), timeout_s)
+            connecting = self.connect(
+                urls, max_reconnect_attempts=-1, ping_interval=ping_interval_s, error_cb=_log_error
+            )
+            await asyncio.wait_for(connecting, timeout_s)
         except (asyncio.TimeoutError, NatsError, OSError) as error:
             error.__suppress_context__ = True  # the URL parser's own error may quote a part of the password
             places = ", ".join(re.sub(r"(?s)^(\w+://)?.*@", r"\1", url) for url in urls)
