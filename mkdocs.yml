@@ -86,6 +86,7 @@ nav:
       - docs/operate/archive.md
       - docs/operate/upgrade.md
       - docs/operate/troubleshoot.md
+      - docs/operate/disk-space.md
       - docs/operate/repair.md
       - docs/operate/damage.md
       - JetStream:

@@ -95,9 +95,15 @@ class Monitor:
             raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
         return self._document(text)
 
-    def get_optional_json(self, path: str) -> Entry | None:
-        """Return the JSON document at `path`, or None if the node's release has no such endpoint."""
-        status, text = self.fetch(path)
+    def get_optional_json(self, path: str, *, attempts: int = 1, **parameters: str | int) -> Entry | None:
+        """Return the JSON document at `path`, or None if the node's release has no such endpoint.
+
+        While the status is 503, the request is sent up to `attempts` times.
+        """
+        for _ in range(attempts):
+            status, text = self.fetch(path, **parameters)
+            if status != HTTPStatus.SERVICE_UNAVAILABLE:
+                break
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
             raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
         return self._document(text) if status == HTTPStatus.OK else None

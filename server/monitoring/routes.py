@@ -16,6 +16,7 @@ STREAMING: Final = "/streaming"
 CONSOLE: Final = "/streaming/console"
 SEARCH: Final = "/streaming/console/search"
 EVENTS: Final = "/streaming/events"
+DISK: Final = "/streaming/diskz"
 METRICS: Final = "/metrics"
 HEALTH: Final = "/healthz"
 KIND: Final = "kind"
@@ -34,6 +35,7 @@ class Responder(Enum):
     CONSOLE = auto()
     SEARCH = auto()
     EVENTS = auto()
+    DISK = auto()
     METRICS = auto()
     HEALTH = auto()
     CHILD = auto()
@@ -47,6 +49,7 @@ _EXACT_PATHS: Final = {
     CONSOLE: Responder.CONSOLE,
     SEARCH: Responder.SEARCH,
     EVENTS: Responder.EVENTS,
+    DISK: Responder.DISK,
     METRICS: Responder.METRICS,
 }
 

@@ -15,6 +15,7 @@ from server.runtime import descriptors
 from .console import details
 from .console.search import Searches
 from .console.statistics import HISTORY_INTERVAL_S, History, Overview
+from .disk.endpoint import DiskEndpoint
 from .endpoints.streaming import StreamingEndpoints
 from .http.limits import HttpLimits
 from .http.listener import WILDCARDS, MonitoringPort
@@ -48,6 +49,7 @@ class Monitoring:
         self._streaming = StreamingEndpoints(source, self._descriptors, status=status, history=self._history)
         self._overview = Overview(source, status, monotonic_ns)
         self._searches = Searches(source)
+        self._disk = DiskEndpoint(source, monotonic_ns)
         self._server: MonitoringServer | None = None
 
     def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:
@@ -56,12 +58,14 @@ class Monitoring:
         )
         self._status.monitoring_url = "" if port.host in WILDCARDS else port.url
         self._sampler.start(0)
+        self._disk.start()
 
     async def stop(self) -> None:
         """Close the port and its connections. This takes at most about a second."""
         await self._sampler.stop()
         if self._server is not None:
             await self._server.stop()
+        await self._disk.stop()
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
         return details.respond(self._source, path, query) or self._streaming.respond(path, query)
@@ -75,6 +79,9 @@ class Monitoring:
 
     async def search(self, query: str, text_hex: str) -> EndpointResponse:
         return await self._searches.respond(query, text_hex)
+
+    async def disk(self, query: str) -> EndpointResponse:
+        return await self._disk.respond(query)
 
     def usage(self) -> Mapping[str, float]:
         return self._usage.fields()

@@ -7,6 +7,7 @@ records into a list, because the dictionaries can change in between (O311).
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -98,6 +99,26 @@ class StorageStatistics:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StorageLayout:
+    """Where the node keeps its files, and what else is needed to explain their size. A directory is None if unused."""
+
+    data: Path | None = None
+    journal: Path | None = None
+    streams: Path | None = None
+    has_jetstream: bool = False
+    """Whether the embedded JetStream is enabled. Otherwise, `streams` can only have the files of an earlier run."""
+    live_bytes: int = 0
+    """The size of the pages that are in use in the store's file."""
+    pending_bytes: int = 0
+    """The size of the messages that have been applied but not yet written to that file."""
+    message_max_bytes: int = 0
+    is_compacted: bool = True
+    """Whether compaction is enabled."""
+    is_refusing: bool = False
+    """Whether publishes are refused for lack of space."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Internals:
     """Statistics of the node's components, mainly for `/metrics`. A field is None if its component is not running."""
 
@@ -152,6 +173,9 @@ class MonitoringSource(Protocol):
 
     def store(self) -> Store | None:
         """Return the store for reading messages, or None unless it is open."""
+
+    def storage_layout(self) -> StorageLayout | None:
+        """Return the node's directories, or None unless its store is open."""
 
     def snapshot_space(self) -> SnapshotSpace | None:
         """Return a snapshot's estimated size and the free disk space, or None if unknown or nothing is kept on disk."""

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
@@ -19,6 +20,7 @@ from server.cluster.feature_level import FeatureLevel
 from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.config.model import Options
+from server.config.nats_jetstream import NatsJetStream
 from server.extensions.jetstream.former_mirrors import FormerMirrors
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.node_status import NodeStatus, ServerState, SnapshotSpace
@@ -28,6 +30,7 @@ from server.monitoring.source import (
     DeliveryStatistics,
     Dispatchers,
     Internals,
+    StorageLayout,
     StorageStatistics,
     Traffic,
 )
@@ -78,6 +81,8 @@ class NodeMonitoringSource:
     """
     rebuild: "Rebuild | None" = None
     data: Data | None = None
+    streams: Path | None = None
+    """The directory of the embedded JetStream when the store was opened."""
     raft: RaftNode | None = None
     healer: Healer | None = None
     copier: "MessageCopier | None" = None
@@ -213,6 +218,22 @@ class NodeMonitoringSource:
 
     def refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
         return [] if self._broker is None else self._broker.refusals()
+
+    def storage_layout(self) -> StorageLayout | None:
+        if self.data is None or (store := self.store()) is None:
+            return None
+        space, jetstream = store.space(), NatsJetStream.of(self.options())
+        return StorageLayout(
+            data=self.data.directory,
+            journal=self.data.journal_directory,
+            streams=Path(jetstream.store_dir) if jetstream.store_dir else self.streams,  # a reload may have set it
+            has_jetstream=jetstream.is_enabled,
+            live_bytes=0 if space is None else space.live_bytes,
+            pending_bytes=store.pending_bytes,
+            message_max_bytes=0 if self.router is None else self.router.parser.max_payload,
+            is_compacted=self.options().file.compact_enabled,
+            is_refusing=self.router is not None and bool(self.router.refusal),
+        )
 
     def snapshot_space(self) -> SnapshotSpace | None:
         data, now_s = self.data, self.loop.time()

@@ -14,7 +14,7 @@ from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
 from server.monitoring.node_status import NodeStatus, ScrubStatus, ServerState
-from server.monitoring.source import Dispatchers, Internals, Traffic
+from server.monitoring.source import Dispatchers, Internals, StorageLayout, Traffic
 from store.machine.state import State
 from store.store import Store
 
@@ -107,6 +107,7 @@ class MonitoringSource:
     clock: Callable[[], int] = lambda: NOW_NS
     registry: Channels | None = None
     refused: Sequence[object] = ()
+    layout: StorageLayout | None = None
 
     def limits_of(self, name: str) -> EffectiveLimits:
         return applicable_limits(self.current.limits.rules(), name)
@@ -149,6 +150,9 @@ class MonitoringSource:
 
     def descriptors(self) -> tuple[int, int]:
         return 41, 1024
+
+    def storage_layout(self) -> StorageLayout | None:
+        return self.layout
 
     def snapshot_space(self) -> None:
         return None

@@ -50,3 +50,9 @@ def fill(disk: Path) -> None:
             with suppress(OSError):
                 os.posix_fallocate(filler.fileno(), size, free)
                 size += free
+
+
+def du(*directories: Path | str) -> int:
+    """Return the total that `du` shows for the directories, which it rounds up to KiB."""
+    done = subprocess.run(["du", "-skc", *directories], capture_output=True, check=False)  # files may vanish
+    return int(done.stdout.splitlines()[-1].split()[0]) * 1024

@@ -23,6 +23,7 @@ from server.monitoring.node_status import LAG_MAX_ENTRIES, NodeStatus
 from server.monitoring.response import EndpointResponse
 from tests.support.monitoring_source import STANDALONE, MonitoringSource
 
+from .disk_fields import DISK_DOCUMENTS
 from .document_fields import DOCUMENTS, Described, busy_source, fields_of, pages_of
 from .markdown import FaultError, check_described, code, codes, head, table
 from .source import texts_in
@@ -112,6 +113,7 @@ PATHS: Final = (
         "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
     ),
     Path("/streaming/historyz", (_ANYWHERE,), "the rates of this node in the last hour"),
+    Path(routes.DISK, ("limit", "channel"), "[this node's disk use, growth and forecast](../operate/disk-space.md)"),
     Path(
         "/streaming/servicez",
         ("channel", "service"),
@@ -156,7 +158,7 @@ PARAMETERS: Final = (
 """The name, type, default and description of each query parameter."""
 
 
-def page(documents: Iterable[Described] = DOCUMENTS, paths: Sequence[Path] = PATHS) -> str:
+def page(documents: Iterable[Described] = (*DOCUMENTS, *DISK_DOCUMENTS), paths: Sequence[Path] = PATHS) -> str:
     """Render the page. Raises FaultError if the paths, parameters or fields do not match their descriptions."""
     expected = [f"{routes.STREAMING}/{name}" for name in JsonEndpoint]
     check_described("JSON endpoints", expected, [one.path for one in paths if _ANYWHERE in one.names])
@@ -186,7 +188,7 @@ def page(documents: Iterable[Described] = DOCUMENTS, paths: Sequence[Path] = PAT
 def _paths(paths: Sequence[Path]) -> str:
     rows: list[tuple[str, ...]] = []
     for one in paths:
-        content_type = CONTENT_TYPE if one.path == routes.METRICS else _ask(one.path, one.sample).content_type
+        content_type = _CONTENT_TYPES.get(one.path) or _ask(one.path, one.sample).content_type
         rows.append((code(one.path), codes(one.names), _statuses(one.path), code(content_type), _OWN, one.meaning))
     rows.append(
         (
@@ -199,10 +201,13 @@ def _paths(paths: Sequence[Path]) -> str:
     return table(("path", "parameters", "statuses", "content type", "served by", "content"), rows)
 
 
+_CONTENT_TYPES: Final = {routes.METRICS: CONTENT_TYPE, routes.DISK: "application/json"}
+
 _STATUSES: Final = {
     routes.METRICS: "200",
     routes.CONSOLE: "200, 304",
     routes.EVENTS: "200, 503",
+    routes.DISK: "200, 400, 503",
     "/streaming/isFTActive": "200, 204",
     "/streaming/servicez": "200, 400, 404, 503",
 }

@@ -20,6 +20,7 @@ SCRIPTS: Final = (
     "scan.js",
     "channels.js",
     "cluster.js",
+    "disk.js",
     "problems.js",
     "overview.js",
     "messages.js",

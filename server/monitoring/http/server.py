@@ -40,6 +40,8 @@ class Endpoints(Protocol):
     async def search(self, query: str, text_hex: str) -> EndpointResponse:
         """Run one step of the console's search for the bytes in the header `Stan-Search`."""
 
+    async def disk(self, query: str) -> EndpointResponse: ...
+
     def usage(self) -> Mapping[str, float]:
         """Return this process's share of the fields of `/varz`."""
 
@@ -115,8 +117,9 @@ class MonitoringServer:
         match route.responder:
             case Responder.STREAMING:
                 return await self._sender.send_response(exchange, lambda: self._streaming(route.path, route.query))
-            case Responder.METRICS:
-                result = await self._endpoints.metrics(route.query)
+            case Responder.METRICS | Responder.DISK:
+                respond = self._endpoints.disk if route.responder is Responder.DISK else self._endpoints.metrics
+                result = await respond(route.query)
                 return await self._sender.send_response(exchange, lambda: result)
             case Responder.SEARCH:
                 result = await self._endpoints.search(route.query, exchange.request.headers.get("stan-search", ""))

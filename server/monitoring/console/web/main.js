@@ -20,6 +20,7 @@ const onSelect = (name) => {
 const banner = new Banner()
 const details = new Details(() => showChannels())
 const clusterTables = new ClusterTables(onSelect)
+const disk = new Disk()
 const tables = {
   channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3, onSelect }),
   consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4, onSelect }),
@@ -107,7 +108,7 @@ function handleEvent(event) {
   serverId = event.server_id
   lastEventAt = new Date()
   if (!isLive) overview.loadHistory()
-  overview.show(event, sums())
+  overview.show({ ...event, disk_bytes: disk.usedBytes }, sums())
   banner.show(event)
   clusterTables.show(event)
   setLive(true)
@@ -168,3 +169,4 @@ const shouldPoll = () => isLive && !document.hidden
 stayConnected()
 channels.run(shouldPoll)
 clients.run(shouldPoll)
+disk.run(shouldPoll)

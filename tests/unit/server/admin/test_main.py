@@ -17,6 +17,7 @@ READING = {
     "clients ls",
     "cluster peers",
     "dead-letters ls",
+    "disk",
     "durables ls",
     "groups ls",
     "jetstream key",

@@ -1,0 +1,58 @@
+"""The attribution of a node's files, compared with `du`."""
+
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from server.storage.footprint import Part, measure
+from tests.support.volumes import du
+
+UNIT = 256 * 1024
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("data", "journal", "roots"),
+    [
+        ("data", "data/journal", ["data"]),
+        ("data", "data/log/id", ["data"]),
+        ("data", "log/id", ["data", "log/id"]),
+        ("data/stan..data", "log/id/stan..data", ["data", "log/id"]),
+    ],
+)
+def test_parts_add_up_to_du(tmp_path: Path, data: str, journal: str, roots: list[str]) -> None:
+    """O990: holes and links are counted as `du` counts them."""
+    files = {
+        f"{data}/store/data.mdb": Part.MESSAGES,
+        f"{data}/store/compact.mdb": Part.COPIES,
+        f"{data}/snapshots/incoming/1/data.mdb": Part.COPIES,
+        f"{data}/damaged.1/store/data.mdb": Part.SET_ASIDE,
+        f"{data}/diverged.2/store/data.mdb": Part.SET_ASIDE,
+        f"{data}/archive/damaged.1/msgs.1.dat.bak": Part.ARCHIVE,
+        f"{data}/jetstream/jetstream/$G/streams/s/msgs/1.blk": Part.STREAMS,
+        f"{journal}/1.segment": Part.JOURNAL,
+        f"{journal}/2.leftover": Part.SET_ASIDE,
+        f"{journal}/damaged.1/id/1.segment": Part.SET_ASIDE,
+        f"{journal.removesuffix('stan..data')}/raft.log": Part.ORIGINAL,
+        "data/orders/msgs.1.dat": Part.ORIGINAL,
+        "data/core": Part.OTHER,
+    }
+    for name in files:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(os.urandom(UNIT))
+        os.truncate(tmp_path / name, 3 * UNIT)
+    os.link(tmp_path / "data/core", tmp_path / "data/core.1")
+    os.link(tmp_path / data / "store/data.mdb", tmp_path / "data/kept")
+    (tmp_path / "data/loop").symlink_to(tmp_path)
+    (found,), error = measure(tmp_path / data, tmp_path / journal, tmp_path / data / "jetstream")
+    assert (found.directories, error) == ([str(tmp_path / root) for root in roots], "")
+    parts = {**found.parts, Part.MESSAGES: found.store_bytes}
+    assert sum(parts.values()) == pytest.approx(du(*found.directories), abs=1023)
+    assert {part: size // UNIT for part, size in parts.items()} == Counter(files.values())
+
+
+def test_unreadable_directory_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    assert measure(None, tmp_path / "file/log", None) == ([], f"{tmp_path}/file/log: Not a directory")
