@@ -80,6 +80,7 @@ nav:
           - docs/operate/groups/restore.md
   - Operate:
       - docs/operate/monitor.md
+      - docs/operate/slow-consumers.md
       - docs/operate/admin.md
       - docs/operate/messages.md
       - docs/operate/backup.md

@@ -720,6 +720,60 @@ tests:
               summary: "A message of channel foo is redelivered but never acknowledged"
               description: "It was first sent 8m 0s ago. Open the consumer in the web console to read or skip it."
 
+  - name: late acks raise their own alert, and none that blames a message or a hang
+    interval: 1m
+    input_series:
+      - series: stan_serving{job="stan", instance="a"}
+        values: "1x20"
+      - series: stan_subscription_suggested_max_inflight{job="stan", instance="a", channel="foo", client_id="c"}
+        values: "150x15 stale"
+      - series: stan_subscription_oldest_pending_age_seconds{job="stan", instance="a", channel="foo", client_id="c"}
+        values: "0+60x15"
+      - series: stan_subscription_oldest_pending_redeliveries{job="stan", instance="a", channel="foo", client_id="c"}
+        values: "0+2x15"
+      - series: nss_chan_subs_pending_count{job="stan", instance="a", channel="foo", client_id="c", is_offline="false"}
+        values: "1024x15"
+      - series: nss_chan_subs_max_inflight{job="stan", instance="a", channel="foo", client_id="c", is_offline="false"}
+        values: "1024x15"
+      - series: nss_chan_subs_last_sent{job="stan", instance="a", channel="foo", client_id="c", is_offline="false"}
+        values: "1024x15"
+      - series: stan_subscription_suggested_max_inflight{job="stan", instance="a", channel="foo", queue_name="q"}
+        values: "150x15 stale"
+      - series: stan_subscription_oldest_pending_age_seconds{job="stan", instance="a", channel="foo", queue_name="q"}
+        values: "0+60x15"
+      - series: stan_subscription_oldest_pending_redeliveries{job="stan", instance="a", channel="foo", queue_name="q"}
+        values: "0+2x15"
+      - series: nss_chan_subs_pending_count{job="stan", instance="a", channel="foo", queue_name="q", client_id="m", is_offline="false"}
+        values: "1024x15"
+      - series: nss_chan_subs_max_inflight{job="stan", instance="a", channel="foo", queue_name="q", client_id="m", is_offline="false"}
+        values: "1024x15"
+      - series: nss_chan_subs_last_sent{job="stan", instance="a", channel="foo", queue_name="q", client_id="m", is_offline="false"}
+        values: "1024x15"
+    alert_rule_test:
+      - alertname: StanAcksTooLate
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, channel: foo, client_id: c}
+            exp_annotations:
+              summary: "A subscriber of channel foo acknowledges too late, and receives messages repeatedly"
+              description: "It needs more than its ack wait for MaxInflight messages. Restart it with a MaxInflight of at most 150, and with the ack wait that stan-admin status suggests."
+          - exp_labels: {severity: warning, job: stan, channel: foo, queue_name: q}
+            exp_annotations:
+              summary: "A subscriber of channel foo acknowledges too late, and receives messages repeatedly"
+              description: "It needs more than its ack wait for MaxInflight messages. Restart it with a MaxInflight of at most 150, and with the ack wait that stan-admin status suggests."
+      - alertname: StanAcksTooLate
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: StanAcksTooLate
+        eval_time: 17m
+        exp_alerts: []
+      - alertname: StanSubscriptionStalled
+        eval_time: 14m
+        exp_alerts: []
+      - alertname: StanMessageUnacknowledged
+        eval_time: 14m
+        exp_alerts: []
+
   - name: a full work queue raises one alert across a leader change
     interval: 1m
     input_series:

@@ -113,6 +113,8 @@ groups:
             nss_chan_subs_pending_count{is_offline="false"} >= nss_chan_subs_max_inflight
             and changes(nss_chan_subs_last_sent[2m]) == 0
             and on (job, instance) stan_serving == 1
+            unless on (job, instance, channel, client_id, durable_name, queue_name) stan_subscription_suggested_max_inflight
+            unless on (job, instance, channel, durable_name, queue_name) stan_subscription_suggested_max_inflight{queue_name!=""}
           )
         for: 10m
         labels:
@@ -129,6 +131,7 @@ groups:
             and stan_subscription_oldest_pending_redeliveries > 1
             and on (job, instance) stan_serving == 1
             unless stan_subscription_oldest_pending_postponed_seconds > 0
+            unless stan_subscription_suggested_max_inflight
           )
         for: 1m
         labels:
@@ -136,6 +139,19 @@ groups:
         annotations:
           summary: "A message of channel {{ $labels.channel }} is redelivered but never acknowledged"
           description: "It was first sent {{ $value | humanizeDuration }} ago. Open the consumer in the web console to read or skip it."
+
+      - alert: StanAcksTooLate
+        # Such a consumer can make no progress for minutes, so the two alerts above exclude it.
+        expr: >-
+          min by (job, namespace, channel, client_id, durable_name, queue_name) (
+            stan_subscription_suggested_max_inflight and on (job, instance) stan_serving == 1
+          )
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A subscriber of channel {{ $labels.channel }} acknowledges too late, and receives messages repeatedly"
+          description: "It needs more than its ack wait for MaxInflight messages. Restart it with a MaxInflight of at most {{ $value }}, and with the ack wait that stan-admin status suggests."
 
       - alert: StanMessagesLost
         # Only the serving node has current counts for all subscriptions.

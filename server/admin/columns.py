@@ -136,6 +136,8 @@ def rate(number: float | None) -> str:
     """Format a per-second rate, or return a dash if it is None."""
     if number is None:
         return "-"
+    if 0 < number < 0.1:
+        return f"{number:.1g}"
     return f"{number:.1f}" if 0 < number < 10 else short(number)
 
 

@@ -17,7 +17,7 @@ from rich.console import Group
 from rich.style import Style
 
 from server.admin import original
-from server.admin.columns import ALARMING, Column, Columns, short
+from server.admin.columns import ALARMING, Column, Columns, rate, short
 from server.admin.monitoring_client import (
     DEFAULT_URLS,
     SERVER_PATH,
@@ -47,6 +47,11 @@ CLIENTS_PATH: Final = "/streaming/clientsz"
 
 ROLES: Final[dict[bool | None, str]] = {True: "active", False: "standby"}
 
+PROBLEM_STATES: Final = {"stuck": "stuck", "late_acks": "late acks"}
+
+QUIET_S: Final = 10
+"""The time without an ack from which a busy consumer's state includes that time, in seconds."""
+
 CHANNEL_COLUMNS: Final = (
     Column("CHANNEL"),
     Column("MSGS", is_number=True),
@@ -59,12 +64,18 @@ CLIENT_COLUMNS: Final = (Column("CLIENT"), Column("SUBS", is_number=True), Colum
 SUBSCRIPTION_COLUMNS: Final = (
     Column("CHANNEL"),
     Column("SUBSCRIPTION"),
-    Column("CLIENT", rank=2),
-    Column("SENT", is_number=True, rank=3),
+    Column("CLIENT", rank=4),
+    Column("SENT", is_number=True, rank=5),
     Column("UNACKED", is_number=True),
     Column("LAG", is_number=True),
     Column("LOST", is_number=True),
     Column("STATE", rank=1),
+)
+PENDING_COLUMNS: Final = (
+    *SUBSCRIPTION_COLUMNS[:-1],
+    Column("ACKS/S", is_number=True, rank=2),
+    Column("DRAIN", is_number=True, rank=3),
+    SUBSCRIPTION_COLUMNS[-1],
 )
 DURABLE_COLUMNS: Final = (
     Column("CHANNEL"),
@@ -75,7 +86,7 @@ DURABLE_COLUMNS: Final = (
     Column("LAG", is_number=True, rank=1),
     Column("STATE"),
 )
-STALLED: Final = Style(color="yellow")
+NEEDS_ATTENTION: Final = Style(color="yellow")
 OFFLINE: Final = Style(dim=True)
 
 
@@ -162,10 +173,11 @@ def pending(
     """List the subscriptions that are falling behind, worst first.
 
     A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
-    messages to the channel's limits.
+    messages to the channel's limits. Only the leader measures ACKS/S and DRAIN, the time until the backlog is gone.
+    `stan-admin manual slow-consumers` explains the states.
     """
     found = _read(urls, lambda monitor: pending_of(_selected(monitor, name, channel)))[offset:][: limit or None]
-    show(found, as_json=as_json, render=lambda: subscriptions_table(found))
+    show(found, as_json=as_json, render=lambda: subscriptions_table(found, has_rates=True))
 
 
 def _selected(monitor: Monitor, argument: str, option: str) -> Iterable[Entry]:
@@ -310,7 +322,7 @@ def clients_table(clients: Sequence[Entry]) -> Columns:
     )
 
 
-def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False) -> Columns:
+def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False, has_rates: bool = False) -> Columns:
     rows = [
         (
             subscription["channel"],
@@ -322,16 +334,35 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
             short(subscription["lost_count"])
             if "lost_count" in subscription
             else "-",  # older releases do not report it
+            *((rate(subscription.get("acks_per_s")), _drain(subscription)) if has_rates else ()),
             ", ".join(filter(None, (ROLES.get(subscription.get("is_active")), state(subscription)))),
         )
         for subscription in subscriptions
     ]
-    styles = {"stalled": STALLED, "offline": OFFLINE}
-    row_styles = {number: styles[text] for number, text in enumerate(map(state, subscriptions)) if text in styles}
-    row_styles |= {
-        number: ALARMING for number, subscription in enumerate(subscriptions) if subscription.get("lost_count")
-    }
-    return Columns(SUBSCRIPTION_COLUMNS, rows, row_styles=row_styles, truncate=truncate)
+    styles = {number: style for number, style in enumerate(map(_style, subscriptions)) if style}
+    return Columns(PENDING_COLUMNS if has_rates else SUBSCRIPTION_COLUMNS, rows, row_styles=styles, truncate=truncate)
+
+
+def _style(subscription: Entry) -> Style | None:
+    if subscription.get("lost_count"):
+        return ALARMING
+    if subscription["is_offline"]:
+        return OFFLINE
+    is_troubled = subscription.get("state") in PROBLEM_STATES or subscription.get("is_falling_behind")
+    return NEEDS_ATTENTION if is_troubled and subscription.get("is_active") is not False else None
+
+
+def _drain(subscription: Entry) -> str:
+    if subscription.get("is_falling_behind"):
+        return "growing"
+    return _roughly(subscription["drain_s"]) if subscription.get("drain_s") else "-"
+
+
+def _roughly(seconds: int) -> str:
+    for size, unit in ((86400, "d"), (3600, "h"), (60, "m")):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f}{unit}"
+    return f"{seconds}s"
 
 
 def durables_table(durables: Sequence[Entry]) -> Columns:
@@ -345,10 +376,17 @@ def durables_table(durables: Sequence[Entry]) -> Columns:
 
 
 def state(subscription: Entry) -> str:
+    """Describe the state that the server reports. Without one, only `stalled` is known, which is busy or stuck."""
     if subscription["is_offline"]:
         return "offline"
+    reported = "" if subscription.get("is_active") is False else subscription.get("state", "")
+    if reported in PROBLEM_STATES:
+        return PROBLEM_STATES[reported]
     if seconds := subscription.get("retry_in_s"):
         return f"retry in {format_duration(seconds * SECOND_NS)}"
+    if reported == "busy":
+        seconds = subscription.get("no_progress_s", 0)
+        return f"busy {_roughly(seconds)}" if seconds >= QUIET_S else "busy"
     return "stalled" if subscription["is_stalled"] else ""
 
 

@@ -99,7 +99,7 @@ class View:
         )
         if lagging:
             yield Text()
-            yield subscriptions_table(lagging, truncate=True)
+            yield subscriptions_table(lagging, truncate=True, has_rates=True)
 
 
 @dataclass(slots=True)

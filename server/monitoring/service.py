@@ -68,14 +68,18 @@ class Monitoring:
         await self._disk.stop()
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
-        return details.respond(self._source, path, query) or self._streaming.respond(path, query)
+        return details.respond(self._source, path, query, self._status.activities) or self._streaming.respond(
+            path, query
+        )
 
     async def metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None
         if self._child is not None:
             base_path = normalize_base_path(self._options.http_base_path)
             varz = await fetch_varz(LOOPBACK, self._child.http_port, base_path, **self.usage())
-        return metrics(self._source, query, read_process(child_pid=self._child_pid()), varz)
+        return metrics(
+            self._source, query, read_process(child_pid=self._child_pid()), varz, self._status.late_consumers()
+        )
 
     async def search(self, query: str, text_hex: str) -> EndpointResponse:
         return await self._searches.respond(query, text_hex)

@@ -36,7 +36,9 @@ async def client(server):
     Another client has left an offline durable.
     """
     async with await RawClient.connect(server.url, "me") as connected:
-        stalled = await connected.subscribe("orders", durable_name=EVIL, max_in_flight=2, auto_ack=False)
+        stalled = await connected.subscribe(
+            "orders", durable_name=EVIL, max_in_flight=2, ack_wait_s=3600, auto_ack=False
+        )
         await connected.subscribe("orders", queue_group="workers", durable_name="d")
         async with await RawClient.connect(server.url, "gone") as other:
             await other.subscribe("bills", durable_name="away")
@@ -80,20 +82,21 @@ async def test_unknown_channel_is_reported_with_control_characters_replaced(serv
 
 async def test_subscription_list_escapes_control_characters_in_names(server, client):
     shown = await run(server, "subs", "ls", "--channel", "orders")
-    assert [line.split() for line in shown.out.splitlines()] == [
+    assert [line.split()[:8] for line in shown.out.splitlines()] == [
         ["CHANNEL", "SUBSCRIPTION", "CLIENT", "SENT", "UNACKED", "LAG", "LOST", "STATE"],
-        ["orders", r"evil\x1b[2J[red]", "me", "2", "2", "8", "0", "stalled"],
+        ["orders", r"evil\x1b[2J[red]", "me", "2", "2", "8", "0", "busy"],
         ["orders", "d:workers", "me", "10", "0", "0", "0"],
     ]
 
 
 async def test_pending_lists_only_lagging_subscriptions_worst_first(server, client):
     shown = await run(server, "pending")
-    assert [line.split()[-4:] for line in shown.out.splitlines()[1:]] == [
-        ["2", "8", "0", "stalled"],
+    rows = [line.split() for line in shown.out.splitlines()[1:]]
+    assert [[*row[4:7], row[9]] for row in rows] == [
+        ["2", "8", "0", "busy"],
         ["0", "3", "0", "offline"],
     ]
-    assert all(len(line) <= 80 for line in shown.out.splitlines())
+    assert all(len(line) <= 100 for line in shown.out.splitlines())
 
 
 async def test_status_of_a_healthy_node(server, client):

@@ -116,8 +116,10 @@ async def test_console_shows_channels_durables_and_clients(chromium: Browser) ->
             page = await chromium.open(server.monitoring_url + PATH)
             ((name, messages, *_, lag),) = await rows(page, "channels", 1)
             assert (name, messages, lag) == ("orders", "3", "3")
-            (consumer,) = await page.until(ROWS.format("consumers"), lambda found: "stalled" in found[0][-1])
-            assert consumer[:-1] == [HOSTILE, "orders", "durable", "shop", "3", "4", "0", "0", "2 of 2"]
+            (consumer,) = await page.until(
+                ROWS.format("consumers"), lambda found: found[0][-1].startswith(("busy", "stuck"))
+            )
+            assert consumer[:-3] == [HOSTILE, "orders", "durable", "shop", "3", "4", "0", "0", "2 of 2"]
             totals = await page.until(TOTALS, lambda found: found["Lag"] != "\u2013")
             assert (totals["Messages"], totals["Lag"], totals["Lost"]) == ("3", "3", "4")
             assert await rows(page, "clients", 1) == [["shop", "1"]]

@@ -20,8 +20,12 @@ from server.config.units import SECOND_NS
 from server.extensions.moves.service import RunningMove
 from server.monitoring.console.statistics import SERIES, History
 from server.monitoring.endpoints import health
+from server.monitoring.endpoints.channelsz import channel_list_fragments
+from server.monitoring.endpoints.query import read_query
 from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.node_status import ServerState
+from server.monitoring.status.activities import Activities
+from server.monitoring.status.activity import Activity
 from server.monitoring.status.problems import PROBLEMS_MAX
 from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
@@ -232,6 +236,11 @@ def _channels() -> Iterator[Document]:
 
 
 def _subscriptions() -> Iterator[Document]:
+    source, query = busy_source(), read_query("subs=1&progress=1")
+    measured = Activities(lambda _key: "", lambda _key: Activity(None, 1.5, 0.5, 60, is_falling_behind=False))
+    fragments = channel_list_fragments(source, source.known or State(), query, None, measured)
+    for channel in json.loads("".join(text for text, _ in fragments))["channels"]:
+        yield from channel.get("subscriptions", ())
     yield from _inside(_of_both("channelsz", "subs=1&progress=1"), "channels", "*", "subscriptions", "*")
     yield from _inside(_of_both("clientsz", "subs=1"), "clients", "*", "subscriptions", "*", "*")
 
@@ -417,6 +426,15 @@ DOCUMENTS: Final = (
             "or in-progress request; only with `progress=1`, and absent if 0, and on followers",
             "retry_in_s": "seconds until the retry that a NAK or a backoff has scheduled for the oldest pending "
             "message; only with `progress=1`, and absent if there is none",
+            "state": "the [state](../operate/slow-consumers.md#states) of the subscription or its queue group: `idle`, "
+            "`busy`, `stuck`, `late_acks` or `offline`; only with `progress=1`, and absent if unknown",
+            "acks_per_s": "recent acks of pending messages per second, for the subscription or its queue group; only "
+            "with `progress=1`, and absent if not measured, and on followers",
+            "repeats_per_s": "the same for acks of messages that were no longer pending",
+            "drain_s": "seconds until no message is unsent or pending, at the recent rates of acks and publishes; only "
+            "with `acks_per_s`, and absent unless the state is `busy` and the backlog shrinks",
+            "is_falling_behind": "whether messages are published faster than they are acknowledged; only with "
+            "`acks_per_s`, and absent if the state is `idle`",
         },
     ),
     Described(
@@ -484,7 +502,7 @@ DOCUMENTS: Final = (
             "advice": "the next step",
             "node": "ID of the node concerned, or empty",
             "channel": "name of the channel concerned, or empty",
-            "consumer_id": "with `stuck`, `near_limit` and `held_back`, the consumer's ID; otherwise 0",
+            "consumer_id": "with `stuck`, `late_acks`, `near_limit` and `held_back`, the consumer's ID; otherwise 0",
         },
     ),
     Described(

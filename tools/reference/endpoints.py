@@ -135,7 +135,7 @@ PARAMETERS: Final = (
     ("offset", "integer", "0", "number of entries to skip; a negative value counts as 0"),
     ("limit", "integer", str(query.LIMIT_DEFAULT), "maximum number of entries; 0 or less selects the default"),
     ("subs", "0 or 1", "0; 1 for `/metrics`", "include subscriptions"),
-    ("progress", "0 or 1", "0", "include each subscription's `no_progress_s` and `retry_in_s`"),
+    ("progress", "0 or 1", "0", "include each subscription's state, rates, `no_progress_s` and `retry_in_s`"),
     ("client", "string", "", "return only the client with this ID"),
     ("channel", "string", "", "return only the channel with this name"),
     ("service", "string", "", "`DURABLE` or `DURABLE:GROUP`"),

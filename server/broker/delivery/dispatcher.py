@@ -65,6 +65,7 @@ class Dispatcher(ABC):
         "_retry_ns",
         "_scheduler",
         "_step_bytes",
+        "acks",
         "alarm",
         "channel",
         "context",
@@ -101,6 +102,8 @@ class Dispatcher(ABC):
         """The role of the active member, if this is a queue group with `single_active`."""
         last_sent = self.window.next_seq - 1
         self.log = LogPosition(last_sent, last_sent + SEND_AHEAD_MAX, self.record.lost)
+        self.acks = 0
+        """The sum of `Subscriber.acks`, including the subscribers that have left."""
         self.extensions = 0
         """The number of in-progress requests so far."""
         self.alarm = Alarm(context.scheduler.alarms, partial(context.scheduler.wake, self))

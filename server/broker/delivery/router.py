@@ -262,6 +262,9 @@ class DeliveryRouter:
             if (online := self._by_subscription.get(window.subscription_id)) is None:
                 continue
             subscriber, dispatcher = online
+            dispatcher.acks += (count := len(seqs))
+            subscriber.acks += count
+            subscriber.last_acked = seqs[-1]
             probes.note_active(subscriber, now_ns)
             if (retries := dispatcher.redelivery.retries) is not None and retries.acked(subscriber, seqs, now_ns):
                 dispatcher.reconsider(subscriber)

@@ -1,6 +1,6 @@
 """The leader's records of whether online subscriptions and their clients are reachable. Pure.
 
-Only `Probes` changes these records. All times are on the monotonic clock.
+Only `Probes` changes these records, except that the router counts the acks. All times are on the monotonic clock.
 """
 
 from dataclasses import dataclass, field
@@ -91,6 +91,10 @@ class Subscriber:
     """The time of the subscriber's latest ack, message request or subscribe request."""
     sent_ns: int
     """The time of the latest delivery."""
+    acks: int = 0
+    """The number of acks so far, including those of messages that were not pending."""
+    last_acked: int = 0
+    """The sequence in the latest ack, which shows how far the subscriber is in its buffer."""
     new_below: int = 0
     """A sequence above all the new messages that the subscriber was sent, by this leader or an earlier one."""
     unacked_since_ns: int | None = None

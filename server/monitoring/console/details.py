@@ -7,7 +7,7 @@ cannot read payloads through an operator's browser.
 import json
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import asdict
 from http import HTTPStatus
 from itertools import chain, islice
@@ -21,6 +21,7 @@ from server.monitoring.commands import command, connection_options, skip_command
 from server.monitoring.consumers import Record
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
 from server.monitoring.source import MonitoringSource
+from server.monitoring.status.activities import Activities
 from server.monitoring.status.problems import HOLDERS
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
@@ -42,20 +43,26 @@ Document = dict[str, object]
 Building = Generator[Fragment, None, Document]
 
 
-def respond(source: MonitoringSource, path: str, query: str) -> EndpointResponse | None:
+def respond(
+    source: MonitoringSource, path: str, query: str, activities: Callable[[], Activities] = Activities
+) -> EndpointResponse | None:
     """Return the response, or None for another path. A failure is reported in the document's `error`."""
     if path not in (DETAILS, MESSAGES):
         return None
-    fragments = _fragments(source, path, routes.parameters(query))
+    fragments = _fragments(source, path, routes.parameters(query), activities())
     return EndpointResponse(HTTPStatus.OK, "application/json", into_chunks(fragments), HEADERS)
 
 
-def _fragments(source: MonitoringSource, path: str, query: Mapping[str, str]) -> Fragments:
+def _fragments(source: MonitoringSource, path: str, query: Mapping[str, str], activities: Activities) -> Fragments:
     state = source.state() or State()
     document: Document = {"error": "This node has no such channel."}
     if (channel := state.channels.get(query.get("channel", ""))) is not None:
         is_details = path == DETAILS
-        document = yield from _details(source, state, channel, query) if is_details else _page(source, channel, query)
+        document = (
+            yield from _details(source, state, channel, query, activities)
+            if is_details
+            else _page(source, channel, query)
+        )
     yield Fragment(json.dumps(document), CHUNK_US)
 
 
@@ -64,7 +71,9 @@ def _number(query: Mapping[str, str], name: str) -> int:
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else 0
 
 
-def _details(source: MonitoringSource, state: State, channel: Channel, query: Mapping[str, str]) -> Building:
+def _details(
+    source: MonitoringSource, state: State, channel: Channel, query: Mapping[str, str], activities: Activities
+) -> Building:
     limits = source.limits_of(channel.name)
     target = limits.dead_letter_channel(channel.name)
     document: Document = {
@@ -82,6 +91,7 @@ def _details(source: MonitoringSource, state: State, channel: Channel, query: Ma
         if record is None:
             return document | {"error": "This consumer no longer exists."}
         document["consumer"] = yield from _consumer(source, channel, record)
+        document["activity"] = activities.of(record, channel)._asdict()
         document["unfinished"] = yield from _unfinished(source, state, channel, record)
     return document
 

@@ -20,6 +20,7 @@ from server.monitoring.json_text import (
 )
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import MonitoringSource
+from server.monitoring.status.activities import UNCHECKED, Activities
 from store.machine.state import Channel, State
 
 from .envelope import SORT_US, identity, paginate, paging
@@ -30,7 +31,9 @@ CHANNEL_US: Final = 6
 """Measured CPU time of formatting a channel without its subscriptions, in microseconds."""
 
 
-def channel_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:
+def channel_list_fragments(
+    source: MonitoringSource, state: State, query: Query, zone: tzinfo | None, activities: Activities = UNCHECKED
+) -> Fragments:
     """Generate the channel list (O330): the field `names`, or `channels` with `subs=1`, or neither if it is empty."""
     names = paginate(sorted(state.channels), query)
     fields = [*identity(source, zone), *paging(query, count=len(names), total=len(state.channels))]
@@ -38,7 +41,7 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
     yield Fragment(open_object(fields, ""), len(state.channels) * SORT_US)
     if channels:
         yield Fragment(more_fields([("channels", "")], ""), 0)
-        objects = (channel_fragments(source, state, channel, query, pad=INDENT * 2) for channel in channels)
+        objects = (channel_fragments(source, state, channel, query, activities, pad=INDENT * 2) for channel in channels)
         yield from array(objects, INDENT)
     elif names:
         yield Fragment(more_fields([("names", "")], ""), 0)
@@ -47,7 +50,13 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
 
 
 def channel_fragments(
-    source: MonitoringSource, state: State, channel: Channel, query: Query, *, pad: str = ""
+    source: MonitoringSource,
+    state: State,
+    channel: Channel,
+    query: Query,
+    activities: Activities = UNCHECKED,
+    *,
+    pad: str = "",
 ) -> Fragments:
     """Generate the JSON object of one channel, with its subscriptions if they are requested and it has any (O332)."""
     if not query.has_subs:
@@ -55,7 +64,7 @@ def channel_fragments(
         yield Fragment(closed_object(_fields(channel, number), pad), CHANNEL_US)
         return
     now_ns = source.now_ns() if query.has_progress else None
-    writer = SubscriptionWriter(pad + INDENT * 2, source, progress_at_ns=now_ns)
+    writer = SubscriptionWriter(pad + INDENT * 2, source, progress_at_ns=now_ns, activities=activities)
     entries = yield from writer.look_up_channel(state, channel)
     yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
     if entries:

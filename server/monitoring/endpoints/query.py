@@ -51,7 +51,7 @@ class Query:
     channel: str
     callback: str
     has_progress: bool = False
-    """Whether to add `no_progress_s` and `retry_in_s`. They are optional because they change every second."""
+    """Whether to add each consumer's state, rates and times. They are optional because they change every second."""
     service: str = ""
 
 

@@ -15,6 +15,7 @@ from server.monitoring.console.statistics import History
 from server.monitoring.node_status import ServerState
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks, text_response
 from server.monitoring.source import MonitoringSource
+from server.monitoring.status.activities import UNCHECKED
 from server.monitoring.status.view import StatusView
 from store.machine.state import State
 
@@ -147,12 +148,13 @@ class StreamingEndpoints:
                     raise NotFoundError("Client", query.client, is_recovered=self._is_recovered())
                 return client_fragments(self.source, state, client, has_subs=query.has_subs)
             case JsonEndpoint.CHANNELS:
+                activities = self.status.activities() if query.has_progress else UNCHECKED
                 if not query.channel:
-                    return channel_list_fragments(self.source, state, query, self.zone)
+                    return channel_list_fragments(self.source, state, query, self.zone, activities)
                 channel = state.channels.get(query.channel)
                 if channel is None:
                     raise NotFoundError("Channel", query.channel, is_recovered=self._is_recovered())
-                return channel_fragments(self.source, state, channel, query)
+                return channel_fragments(self.source, state, channel, query, activities)
             case JsonEndpoint.STATUS | JsonEndpoint.HISTORY:
                 return self._console_fragments(endpoint)
             case _:

@@ -1,9 +1,10 @@
 """Formats subscriptions as JSON: their identity, last sent sequence and pending count (O334, O335, O340). Pure.
 
-All values except the counts of lost (O342), dead-lettered and dropped (O351) messages and the time without progress
+All values except the counts of lost (O342), dead-lettered and dropped (O351) messages and the fields of `progress=1`
 are replicated, so every node reports the same.
 """
 
+import json
 from collections.abc import Generator, Iterable, Mapping
 from itertools import chain, islice
 from typing import Final
@@ -13,6 +14,7 @@ from server.monitoring.counts import lost_count
 from server.monitoring.json_text import INDENT, boolean, string
 from server.monitoring.response import Fragment
 from server.monitoring.source import NO_DISPATCHERS, MonitoringSource
+from server.monitoring.status.activities import UNCHECKED, Activities
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
 
 SLICE_SIZE: Final = 1000
@@ -23,6 +25,9 @@ LOOK_UP_US: Final = 0.3
 
 FORMAT_US: Final = 6
 """Measured CPU time of formatting one subscription, in microseconds."""
+
+PROGRESS_US: Final = 10
+"""The approximate CPU time of the fields of `progress=1`, in microseconds."""
 
 RANGE_US: Final = 0.03
 """Measured CPU time of counting a subscription's pending messages, in microseconds per range of acked sequences."""
@@ -44,9 +49,18 @@ class SubscriptionWriter:
     are counted only once for all its members.
     """
 
-    def __init__(self, pad: str, source: MonitoringSource | None = None, *, progress_at_ns: int | None = None) -> None:
+    def __init__(
+        self,
+        pad: str,
+        source: MonitoringSource | None = None,
+        *,
+        progress_at_ns: int | None = None,
+        activities: Activities = UNCHECKED,
+    ) -> None:
         """`progress_at_ns` is the current Unix time if the fields of `progress=1` are wanted."""
         self._progress_at_ns = progress_at_ns
+        self._activities = activities
+        self._format_us = FORMAT_US if progress_at_ns is None else FORMAT_US + PROGRESS_US
         self._next = f",\n{pad}{INDENT}"
         self._open = f"{{\n{pad}{INDENT}"
         self._close = f"\n{pad}}}"
@@ -107,7 +121,7 @@ class SubscriptionWriter:
                 pending_count=sum(pending.values()),
                 losses=losses,
             )
-            return Fragment(text, cost_us + FORMAT_US)
+            return Fragment(text, cost_us + self._format_us)
         is_durable, is_offline = bool(entry.durable_name), not entry.is_online
         if entry.group_id:
             group = self._groups[entry.group_id]
@@ -123,7 +137,7 @@ class SubscriptionWriter:
                 losses=losses,
                 is_active=None if active is None else active == entry.slot,
             )
-            return Fragment(text, cost_us + FORMAT_US)
+            return Fragment(text, cost_us + self._format_us)
         text = self._text(
             entry,
             durable_name=entry.durable_name,
@@ -133,7 +147,7 @@ class SubscriptionWriter:
             pending_count=entry.last_sent - entry.floor - entry.acked.count(),
             losses=losses,
         )
-        return Fragment(text, len(entry.acked) * RANGE_US + FORMAT_US)
+        return Fragment(text, len(entry.acked) * RANGE_US + self._format_us)
 
     def _loss_fields(self, owner: Entry) -> str:
         """Return JSON fields for `owner`'s lost messages and, unless 0, the values that only the leader has."""
@@ -146,6 +160,9 @@ class SubscriptionWriter:
             retry_s = retry_in_s(promise_in_force(owner, dispatcher, unsettled(owner).start, now_ns), now_ns)
             times = (("no_progress_s", no_progress_s(dispatcher)), ("retry_in_s", retry_s))
             text += "".join(f'{self._next}"{key}": {seconds}' for key, seconds in times if seconds)
+            if (channel := self._channels.get(owner.channel_id)) is not None:
+                for key, value in self._activities.of(owner, channel)._asdict().items():
+                    text += "" if value is None else f'{self._next}"{key}": {json.dumps(value)}'
         return text
 
     def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:

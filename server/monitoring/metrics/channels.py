@@ -11,12 +11,14 @@ label `subscription` (O646).
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Final
 
+from server.broker.recent_counts import Consumer
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.consumers import age_s, id_of, promise_in_force, remaining_s, unsettled
 from server.monitoring.counts import lost_count
 from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import NO_DISPATCHERS, Dispatchers
+from server.monitoring.status.facts import LateAcks
 from server.protocol.copy_status import CopyStatus
 from store.machine.state import Channel, Group, State, Subscription
 
@@ -172,9 +174,15 @@ OLDEST_PENDING: Final[Columns] = (
         "seconds",
     ),
 )
+SUGGESTED_MAX_INFLIGHT: Final = _gauge(
+    "stan_subscription_suggested_max_inflight",
+    "A MaxInflight that fits the subscriber's speed. Leader only, and absent unless it acknowledges too late.",
+    _SUBSCRIPTION,
+    "messages",
+)
 
 
-METRICS: Final = (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS, *OLDEST_PENDING)
+METRICS: Final = (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS, *OLDEST_PENDING, SUGGESTED_MAX_INFLIGHT)
 
 
 _COPY: Final = ("channel", "stream", "direction")
@@ -403,6 +411,16 @@ def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_c
             values = rows.column(column, start, start + SLICE_SIZE)
             text = "".join([f"{prefix}{label}{value}\n" for label, value in zip(labels, values, strict=True)])
             yield Fragment(text, len(labels) * SAMPLE_US)
+
+
+def late_consumer_fragments(dispatchers: Dispatchers, late: Mapping[int, LateAcks]) -> Fragments:
+    rows = Rows(1)
+    for key in list(late):
+        if (dispatcher := dispatchers.get(key)) is not None and key in late:
+            name, client_id, durable, group = map(escaped, Consumer.of(dispatcher.channel.name, dispatcher.record))
+            rows.add(_shared_labels(name, client_id, durable, group, key), late[key].suggested_max_in_flight)
+        yield Fragment("", SUBSCRIPTION_US)
+    yield from _samples((SUGGESTED_MAX_INFLIGHT,), (), rows)
 
 
 def jetstream_fragments(links: Sequence[MirrorOrSource]) -> Fragments:

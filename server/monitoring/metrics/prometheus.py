@@ -18,6 +18,7 @@ from server.monitoring.node_status import NodeStatus, ServerState
 from server.monitoring.response import EndpointResponse, Fragment, Fragments, into_chunks
 from server.monitoring.routes import parameters
 from server.monitoring.source import ROLES, Internals, MonitoringSource, StorageStatistics
+from server.monitoring.status.facts import LateAcks
 from server.protocol.responses import FULL_CHANNEL
 from server.storage.streams.usage import NAMED_MAX
 from server.version import COMMIT, VERSION
@@ -46,20 +47,30 @@ _NODE_US: Final = 100
 
 
 def metrics(
-    source: MonitoringSource, query: str, process: ProcessStatistics, varz: Mapping[str, object] | None = None
+    source: MonitoringSource,
+    query: str,
+    process: ProcessStatistics,
+    varz: Mapping[str, object] | None = None,
+    late: Mapping[int, LateAcks] | None = None,
 ) -> EndpointResponse:
     """Return the `/metrics` response for the undecoded query string.
 
-    `varz` is the embedded NATS server's `/varz` document, or None if that server is external or did not respond.
+    `varz` is the embedded NATS server's `/varz` document, or None if that server is external or did not respond. `late`
+    has the consumers that acknowledge too late, by ID.
     """
     has_subscriptions = parameters(query).get(SUBSCRIPTIONS) != "0"
     return EndpointResponse(
-        200, CONTENT_TYPE, into_chunks(_fragments(source, process, varz, has_subscriptions=has_subscriptions))
+        200, CONTENT_TYPE, into_chunks(_fragments(source, process, varz, late, has_subscriptions=has_subscriptions))
     )
 
 
 def _fragments(
-    source: MonitoringSource, process: ProcessStatistics, varz: Mapping[str, object] | None, *, has_subscriptions: bool
+    source: MonitoringSource,
+    process: ProcessStatistics,
+    varz: Mapping[str, object] | None,
+    late: Mapping[int, LateAcks] | None,
+    *,
+    has_subscriptions: bool,
 ) -> Fragments:
     server, internals = source.status(), source.internals()
     yield Fragment(_node(source, server, internals, process), _NODE_US)
@@ -85,6 +96,8 @@ def _fragments(
         yield Fragment(text, _NODE_US / 3)
     if has_subscriptions:
         yield from service_metric_fragments(source)
+        if late:
+            yield from channels.late_consumer_fragments(source.dispatchers(), late)
 
 
 def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, process: ProcessStatistics) -> str:

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
@@ -28,11 +29,12 @@ from store.entries.operations import Limits
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, Group, State, Subscription
 
+from .activity import SPAN_NS
 from .facts import Backlog
 from .problems import SAME_KIND_MAX
 from .stuck_search import StuckSearch
 
-KINDS: Final = ("stuck", "near_limit", "dead_letters_waiting", "held_back", "settings_inherited")
+KINDS: Final = ("stuck", "late_acks", "near_limit", "dead_letters_waiting", "held_back", "settings_inherited")
 
 ABSENT: Final = ("offline", "awaited")
 
@@ -75,23 +77,29 @@ class BacklogSearch:
         self._cost_us = 0.0
 
     def run(self, state: State) -> Fragments:
-        for cost_us in self._steps(state):
+        for cost_us in chain(self._consumer_steps(state), self._channel_steps(state)):
             self._cost_us += cost_us
             if self._cost_us >= CHUNK_US / 2:
                 yield Fragment("", min(self._cost_us, CHUNK_US))
                 self._cost_us = 0.0
 
-    def _steps(self, state: State) -> Iterator[float]:
+    def _consumer_steps(self, state: State) -> Iterator[float]:
         yield from self._stuck.forget_removed(state)
+        meters, recent_ns = self._stuck.meters, self._source.now_ns() - SPAN_NS
         for records in (state.subscriptions, state.groups):
             consumers: list[Record] = list(records.values())
             for record in consumers:
                 channel = state.channels_by_id.get(record.channel_id)
                 if channel is not None and not (isinstance(record, Subscription) and record.group_id):
-                    self._examine(record, channel)
+                    key, oldest = id_of(record), unsettled(record).start
+                    self._examine(record, channel, key, oldest)
+                    if oldest <= channel.last_seq or channel.last_timestamp_ns > recent_ns or key in meters.by_id:
+                        yield from meters.measure(key)
                     if self._stuck.concerns(record) and (stuck := (yield from self._stuck.examine(record, channel))):
                         self._found(stuck)
                 yield STEP_US
+
+    def _channel_steps(self, state: State) -> Iterator[float]:
         limits = self._source.options().limits
         rules, has_queues = limits.rules(), bool(work_queue_settings(limits))
         for name in list(state.channels):
@@ -141,8 +149,7 @@ class BacklogSearch:
         promise = promise_in_force(record, self._source.dispatchers().get(id_of(record)), backlog.oldest, now_ns)
         return replace(backlog, retry_ns=promise.until_ns) if promise and retry_in_s(promise, now_ns) else backlog
 
-    def _examine(self, record: Record, channel: Channel) -> None:
-        key, oldest = id_of(record), unsettled(record).start
+    def _examine(self, record: Record, channel: Channel, key: int, oldest: int) -> None:
         if record.durable_name:
             self._processed[channel.channel_id] = max(self._processed.get(channel.channel_id, 0), oldest - 1)
         if oldest > channel.last_seq:

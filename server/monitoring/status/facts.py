@@ -103,6 +103,17 @@ class Loss:
 
 
 @dataclass(frozen=True)
+class LateAcks:
+    """The speed and the settings of a subscriber that acknowledges too late, and settings that fit that speed."""
+
+    handled_per_s: float
+    max_in_flight: int
+    ack_wait_s: int
+    suggested_max_in_flight: int
+    suggested_ack_wait_s: int
+
+
+@dataclass(frozen=True)
 class Backlog:
     """`count` messages that wait for an operator. `kind` is the problem's name, and `oldest` the first to look at."""
 
@@ -127,6 +138,7 @@ class Backlog:
     """The name and the option that identify an offline holder to `durables rm`. Empty if they cannot be passed."""
     absence: str = ""
     """For an offline holder that is not a queue group, who can take its jobs: a key of `problems.ABSENCES`."""
+    late_acks: LateAcks | None = None
 
 
 def copy_document(copy: CopyStatus) -> dict[str, object]:

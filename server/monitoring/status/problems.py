@@ -17,7 +17,7 @@ from server.monitoring.commands import command, skip_command
 from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NO_LEADER
 
-from .facts import Backlog, Facts, LeaderFacts, Loss, NodeFacts
+from .facts import Backlog, Facts, LateAcks, LeaderFacts, Loss, NodeFacts
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -413,6 +413,8 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
             text = f"it has been stuck on message {oldest} for {duration}{deliveries}, with a lag of {count}"
             skip = skip_command(channel, oldest, backlog.consumer_id, connection)
             advice = f"Fix or restart the consumer. If that message is the cause, skip it: `{skip}`"
+        elif backlog.kind == "late_acks" and backlog.late_acks is not None:
+            text, advice = _late_acks(backlog.late_acks)
         elif backlog.kind == "near_limit":
             text = f"it is offline with a backlog of {count}, and is about to lose messages to {backlog.limit}"
             listing = command("messages ls", (channel,), (f"--from={oldest}", *connection))
@@ -429,6 +431,17 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
             continue
         problem = _at_channel(channel, backlog.consumer, backlog.kind, WARNING, text, advice)
         yield replace(problem, consumer_id=backlog.consumer_id)
+
+
+def _late_acks(late: LateAcks) -> tuple[str, str]:
+    text = (
+        f"it acknowledges too late, so it receives messages repeatedly. A subscriber handles {late.handled_per_s:g}"
+        f" per second, too few for a MaxInflight of {late.max_in_flight} and an ack wait of {late.ack_wait_s}s"
+    )
+    settings = f"a `MaxInflight` of at most {late.suggested_max_in_flight}"
+    if late.suggested_ack_wait_s > late.ack_wait_s:
+        settings += f", and an ack wait of at least {late.suggested_ack_wait_s}s to finish the pending messages"
+    return text, f"Restart each subscriber with {settings}: `stan-admin manual slow-consumers late-acks`"
 
 
 def _inherited(backlog: Backlog) -> tuple[str, str]:

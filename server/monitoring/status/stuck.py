@@ -22,7 +22,7 @@ class Excuse(Enum):
 
     IN_PROGRESS = auto()
     WAITING = auto()
-    """It waits for a scheduled retry, or behind an older message that its holder has in progress."""
+    """It waits for a scheduled retry, or behind an older message that a subscriber is working on."""
 
 
 class Pending(NamedTuple):

@@ -13,7 +13,8 @@ from server.monitoring.consumers import Record
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Channel, State
 
-from .facts import Backlog
+from .facts import Backlog, LateAcks
+from .meters import Meters
 from .stuck import NOTHING, Excuse, Pending, Sighting, is_late, observe
 
 SCAN_MAX: Final = 1024
@@ -39,13 +40,17 @@ class StuckSearch:
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
+        self.meters = Meters(source, monotonic_ns)
+        self.problems: dict[int, str] = {}
+        """The kind of the last finding, by the ID of each consumer that is stuck or acknowledges too late."""
         self._sightings: dict[int, Sighting] = {}
         """The last sighting of each consumer that had pending messages, by ID."""
         self._hangs: dict[int, _Hang] = {}
         """The hung member of each queue group that has one. It stays listed while it holds no message."""
 
     def forget_removed(self, state: State) -> Iterator[float]:
-        for known in (self._sightings, self._hangs):
+        yield from self.meters.forget_offline()
+        for known in (self._sightings, self._hangs, self.problems):
             for key in list(known):
                 if key not in state.groups and key not in state.subscriptions:
                     known.pop(key, None)
@@ -54,10 +59,18 @@ class StuckSearch:
     def concerns(self, record: Record) -> bool:
         """Return whether a consumer needs to be examined. Most have nothing pending, and do not."""
         key = consumers.id_of(record)
-        return bool(consumers.unsettled(record)) or key in self._sightings or key in self._hangs
+        return bool(consumers.unsettled(record)) or key in self._sightings or key in self.problems
 
     def examine(self, record: Record, channel: Channel) -> Generator[float, None, Backlog | None]:
-        """Update what is known about a consumer, and return a finding if it is stuck."""
+        """Update what is known about a consumer, and return a finding if it is stuck or acknowledges too late."""
+        finding = yield from self._finding(record, channel)
+        if finding is None:
+            self.problems.pop(consumers.id_of(record), None)
+        else:
+            self.problems[finding.consumer_id] = finding.kind
+        return finding
+
+    def _finding(self, record: Record, channel: Channel) -> Generator[float, None, Backlog | None]:
         key, messages = consumers.id_of(record), list[Pending]()
         for message, _ in self._scan(record, channel):
             yield MESSAGE_US
@@ -67,16 +80,19 @@ class StuckSearch:
                     break
         now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, NOTHING)
         if messages:
+            if messages[-1].seq == sighting.last.seq and self.meters.is_working_below(key, sighting.last.seq):
+                messages[-1] = messages[-1]._replace(excuse=messages[-1].excuse or Excuse.WAITING)
             sighting = self._sightings[key] = observe(sighting, messages, now_ns)
         yield CONSUMER_US
-        if messages and sighting.is_stuck(now_ns):
+        late = self.meters.late.get(key)
+        if messages and late is None and sighting.is_stuck(now_ns):
             seq, since_ns, deliveries, client = sighting.last.seq, sighting.since_ns, sighting.last.deliveries, ""
         elif hang := (yield from self._hung_member(record, channel, now_ns)):
             self._hangs[key] = hang
             seq, since_ns, deliveries, client = hang.seq, hang.since_ns, 0, consumers.shortened(hang.client_id)
         else:
             self._hangs.pop(key, None)
-            return None
+            return None if late is None else _late_finding(record, channel, late)
         name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
         seconds = (now_ns - since_ns) // SECOND_NS
         return Backlog("stuck", channel.name, lag, seq, name, key, seconds, deliveries=deliveries, hung_client=client)
@@ -122,3 +138,9 @@ class StuckSearch:
             counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
             deliveries = counts.get(seq, 0) + 1
             yield Pending(seq, deliveries, None if holder is None else holder.ack_wait_ns, excuse), holder
+
+
+def _late_finding(record: Record, channel: Channel, late: LateAcks) -> Backlog:
+    name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
+    oldest = consumers.unsettled(record).start
+    return Backlog("late_acks", channel.name, lag, oldest, name, consumers.id_of(record), late_acks=late)

@@ -4,8 +4,9 @@ A *consumer* here is a plain subscription or a queue group. The store has only t
 if a total has grown since an earlier survey, so the first survey of a leadership only records the totals.
 """
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from server.broker.recent_counts import Consumer, RecentCount
@@ -20,14 +21,16 @@ from server.protocol.copy_status import CopyStatus
 from server.protocol.responses import FULL_CHANNEL
 from store.machine.state import Channel, Group, State, Subscription
 
+from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
-from .facts import Backlog, FutureTimestamp, LeaderFacts, Loss, Move
+from .facts import Backlog, FutureTimestamp, LateAcks, LeaderFacts, Loss, Move
 from .problems import REFUSALS, SAME_KIND_MAX, copy_name
 from .stuck_search import StuckSearch
 
 Item = TypeVar("Item")
 
 ROWS_MAX: Final = 50
+RELEASES_MAX: Final = 100
 
 CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
@@ -78,6 +81,21 @@ class Survey:
             raise
         self._has_totals = True
         return self.latest
+
+    def release_dispatchers(self) -> Fragments:
+        """Drop the meters of a leadership that has ended, which would keep its dispatchers in memory."""
+        steps = self._stuck.meters.forget_offline()
+        while costs_us := list(islice(steps, RELEASES_MAX)):
+            yield Fragment("", sum(costs_us))
+
+    def activities(self) -> Activities:
+        if self.latest is None:
+            return UNCHECKED
+        return Activities(lambda key: self._stuck.problems.get(key, ""), self._stuck.meters.rates)
+
+    @property
+    def late_consumers(self) -> Mapping[int, LateAcks]:
+        return self._stuck.meters.late
 
     def _findings(self, *, is_first: bool) -> Generator[Fragment, None, LeaderFacts]:
         state, internals = self._source.state() or State(), self._source.internals()

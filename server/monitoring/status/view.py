@@ -1,7 +1,7 @@
 """Combines a node's own status with the reports of the other nodes into `/streaming/statusz` (O350, O352). Pure."""
 
 import re
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -17,8 +17,9 @@ from server.storage.streams.usage import describe_streams
 from server.version import VERSION
 from store.entries.operations import SetActiveMember
 
+from .activities import UNCHECKED, Activities, reported
 from .backlogs import work_queue_settings
-from .facts import Facts, LeaderFacts, Member, NodeFacts, Report, copy_document
+from .facts import Facts, LateAcks, LeaderFacts, Member, NodeFacts, Report, copy_document
 from .problems import find_problems
 from .reports import Reports
 from .survey import Survey
@@ -45,6 +46,8 @@ class StatusView:
     def survey(self) -> Fragments:
         if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
             yield from survey.run()
+        elif self._survey is not None:
+            yield from self._survey[1].release_dispatchers()
 
     def has_findings(self) -> bool:
         """Return whether this node serves clients, and has completed a survey in its current term."""
@@ -53,6 +56,20 @@ class StatusView:
     def report(self) -> Report:
         """Return the report that this node sends to the others. A leader's includes the result of its last survey."""
         return self._report(self._source.internals(), self._source.status())
+
+    def activities(self) -> Activities:
+        """Return what this node's surveys, or else the leader's report, say about the consumers."""
+        internals, status = self._source.internals(), self._source.status()
+        if (survey := self._current_survey(internals, status)) is not None:
+            return survey.activities()
+        if self.reports is None or internals.raft is None or not status.is_leader_known:
+            return UNCHECKED
+        report = self.reports.current(self._monotonic_ns()).get(internals.raft.leader_id or "")
+        return UNCHECKED if report is None or report.leader is None else reported(report.leader)
+
+    def late_consumers(self) -> Mapping[int, LateAcks]:
+        """Return the consumers that acknowledge too late, by ID. It is empty unless this node is the leader."""
+        return self._survey[1].late_consumers if self._survey is not None and self._source.dispatchers() else {}
 
     def node_facts(self) -> dict[str, NodeFacts]:
         """Return what this node and the others have recently reported about themselves, by node ID."""

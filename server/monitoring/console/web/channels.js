@@ -1,6 +1,7 @@
 // Derives the rates, lag and state of channels and consumers from two successive polls, and defines the table columns.
 
-const BEHIND_S = 5 // an online consumer is behind if its lag is at least this many seconds of the channel's traffic
+const QUIET_S = 10 // a busy consumer's state includes its time without an ack from this many seconds on
+const PROBLEM_STATES = { stuck: "stuck", late_acks: "late acks" }
 
 // Converts a `channelsz` entry to a table item. `before` is the item from the previous poll; `now` is in milliseconds.
 function readChannel(entry, before, now) {
@@ -8,9 +9,6 @@ function readChannel(entry, before, now) {
   const consumers = readConsumers(entry, before?.consumers)
   const ratePerSecond = (delta) => (before ? Math.max(delta(), 0) / seconds : null)
   const inRate = ratePerSecond(() => entry.last_seq - before.lastSeq)
-  for (const one of consumers) {
-    one.isBehind = one.lag > 0 && (one.isOffline || (inRate != null && one.lag >= inRate * BEHIND_S))
-  }
   return {
     name: entry.name,
     msgs: entry.msgs,
@@ -54,6 +52,9 @@ function consumer(key, entry, one) {
       client: one.queue_name ? "" : one.client_id,
       ...(one.is_durable && { durable: 1 }),
     },
+    state: one.state,
+    acksPerS: one.acks_per_s,
+    drainS: drainSeconds(one),
     noProgressS: one.no_progress_s,
     retryInS: one.retry_in_s,
     isQueue: Boolean(one.queue_name),
@@ -88,11 +89,36 @@ function givenUp(one) {
   return one.deadLetters + one.dropped
 }
 
+function drainSeconds(activity) {
+  return activity.is_falling_behind ? Infinity : activity.drain_s
+}
+
+function drainText(seconds) {
+  return seconds === Infinity ? "growing" : duration(seconds || null)
+}
+
+// Long jobs have rates that `rate` would round to 0.
+function ackRate(number) {
+  return number > 0 && number < 0.1 ? number.toPrecision(1) : rate(number)
+}
+
+// The server sends no state for a consumer that it could not check.
+function stateName({ state, isStalled, noProgressS }) {
+  if (state === "busy" && noProgressS >= QUIET_S) return `busy ${duration(noProgressS)}`
+  return PROBLEM_STATES[state] ?? state ?? (isStalled ? "stalled" : "online")
+}
+
+function needsAttention(one) {
+  const isBehind = one.isOffline ? one.lag > 0 : one.drainS === Infinity
+  return one.state in PROBLEM_STATES || isBehind || givenUp(one) > 0 || banner.mentions(one)
+}
+
 function stateOf(one) {
-  const states = one.isStalled
-    ? [one.noProgressS ? `stalled ${duration(one.noProgressS)}` : "stalled"]
-    : [one.isOffline ? "offline" : "online", one.isBehind && "behind"]
-  const losses = givenUp(one) ? `gave up ${integer(givenUp(one))}` : banner.mentions(one) && "see problems"
+  const hasProblem = one.state in PROBLEM_STATES
+  const trend = one.isOffline ? one.lag > 0 && "behind" : one.drainS === Infinity && "falling behind"
+  const states = [stateName(one), !hasProblem && trend]
+  const isListed = !hasProblem && banner.mentions(one)
+  const losses = givenUp(one) ? `gave up ${integer(givenUp(one))}` : isListed && "see problems"
   return [...states, one.retryInS && `retry in ${duration(one.retryInS)}`, losses].filter(Boolean).join(", ")
 }
 
@@ -135,10 +161,12 @@ const CONSUMER_COLUMNS = [
   givenUpColumn("Dead letters", "deadLetters"),
   givenUpColumn("Dropped", "dropped"),
   { title: "Unacked", kind: "number", text: unacked, sortKey: (one) => one.pending, isWideOnly: true },
+  { title: "Acks/s", kind: "number", text: (one) => ackRate(one.acksPerS), sortKey: (one) => one.acksPerS },
   {
-    title: "State", kind: "phrase", text: stateOf, sortKey: stateOf,
-    isAlert: (one) => one.isStalled || one.isBehind || givenUp(one) > 0 || banner.mentions(one),
+    title: "Drain", kind: "number", text: (one) => drainText(one.drainS), sortKey: (one) => one.drainS,
+    isWideOnly: true,
   },
+  { title: "State", kind: "phrase", text: stateOf, sortKey: stateOf, isAlert: needsAttention },
 ]
 
 const CLIENT_COLUMNS = [

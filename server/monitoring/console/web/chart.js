@@ -6,6 +6,7 @@ const GAP_MS = 15000 // a line is interrupted between points further apart than 
 const REDUCED_MOTION_MS = 10000 // redraw interval for users who prefer reduced motion
 const HEIGHT = 120
 const LEFT = 44
+const DIGIT_WIDTH = 7
 const BOTTOM = 16
 const TOP = 8
 
@@ -24,10 +25,19 @@ function ceiling(value) {
   return [1, 2, 3, 4, 6, 8, 10].map((step) => step * power).find((step) => step >= value * 0.999)
 }
 
+// Returns round ends for a y-axis that covers `low` to `high`, and is at least `span` long.
+function zoomedAxis(low, high, span) {
+  const step = ceiling(Math.max(high - low, span)) / 5
+  const bottom = Math.floor(low / step) * step
+  return [bottom, Math.ceil(Math.max(high, bottom + span) / step) * step]
+}
+
 class Chart {
   // Each of `lines` has a `name`, the `field` that holds its value in events and in the history, and a `text` function
-  // that formats the value. The y-axis extends to at least `floor`.
-  constructor(figure, lines, floor) {
+  // that formats the value. The y-axis extends to at least `floor`. With `isZoomed`, it covers only the range of the
+  // values instead of starting at 0, so that a small change of a large value is visible.
+  constructor(figure, lines, floor, { isZoomed = false } = {}) {
+    this.isZoomed = isZoomed
     this.floor = floor
     this.points = []
     this.drawn = 0
@@ -78,18 +88,21 @@ class Chart {
     const width = this.svg.clientWidth
     if (!width) return
     this.drawn = Date.now()
-    const top = ceiling(
-      Math.max(this.floor, ...this.points.flatMap((point) => point.values.map((value) => value ?? 0))),
-    )
+    const known = this.points.flatMap((point) => point.values).filter((value) => value != null)
+    const [bottom, top] = this.isZoomed && known.length
+      ? zoomedAxis(Math.min(...known), Math.max(...known), this.floor)
+      : [0, ceiling(Math.max(this.floor, ...known))]
+    const label = this.isZoomed ? integer : abbreviate
+    const left = this.isZoomed ? Math.max(LEFT, (label(top).length + 1) * DIGIT_WIDTH) : LEFT
     const end = this.points.at(-1)?.at ?? 0
     const span = Math.max(end - (this.points[0]?.at ?? 0), MIN_SPAN_MS)
-    const x = (at) => (width - (end - at) / span * (width - LEFT)).toFixed(1)
-    const y = (value) => (HEIGHT - BOTTOM - value / top * (HEIGHT - BOTTOM - TOP)).toFixed(1)
-    const drawn = [0, top / 2, top].flatMap((value) => [
-      svgElement("path", { class: "grid", d: `M${LEFT} ${y(value)}H${width}` }),
-      svgElement("text", { x: LEFT - 6, y: Number(y(value)) + 4, "text-anchor": "end" }, abbreviate(value)),
+    const x = (at) => (width - (end - at) / span * (width - left)).toFixed(1)
+    const y = (value) => (HEIGHT - BOTTOM - (value - bottom) / (top - bottom) * (HEIGHT - BOTTOM - TOP)).toFixed(1)
+    const drawn = [bottom, (bottom + top) / 2, top].flatMap((value) => [
+      svgElement("path", { class: "grid", d: `M${left} ${y(value)}H${width}` }),
+      svgElement("text", { x: left - 6, y: Number(y(value)) + 4, "text-anchor": "end" }, label(value)),
     ])
-    drawn.push(svgElement("text", { x: LEFT, y: HEIGHT - 2 }, `${Math.round(span / 60000)} min ago`))
+    drawn.push(svgElement("text", { x: left, y: HEIGHT - 2 }, `${Math.round(span / 60000)} min ago`))
     drawn.push(svgElement("text", { x: width, y: HEIGHT - 2, "text-anchor": "end" }, "now"))
     this.lines.forEach((line, index) => {
       let path = ""

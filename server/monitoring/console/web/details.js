@@ -52,7 +52,8 @@ class Details {
   constructor(onChange) {
     this.query = {}
     this.browser = new MessageBrowser()
-    this.backlog = new Chart(byId("backlog"), [{ name: "unsent or unacked", field: "unfinished", text: integer }], 10)
+    const line = { name: "unsent or unacked", field: "unfinished", text: integer }
+    this.backlog = new Chart(byId("backlog"), [line], 10, { isZoomed: true })
     const onSelect = (seq) => this.browser.load({ seq }).then(() => byId("messages").scrollIntoView())
     this.members = new Table(byId("members"), MEMBER_COLUMNS, { sort: 1 })
     this.pending = new Table(byId("pending"), PENDING_COLUMNS, { sort: 0, onSelect })
@@ -86,7 +87,7 @@ class Details {
   }
 
   show(reply) {
-    const { consumer, error, dead_letters: deadLetters } = reply
+    const { consumer, activity, error, dead_letters: deadLetters } = reply
     const { channel } = this.query
     if (consumer) banner.restrict(channel, this.query.consumer = consumer.id)
     setText(byId("details-title"), `Channel "${channel}"${consumer ? `, ${consumer.title}` : ""}`)
@@ -95,10 +96,14 @@ class Details {
       byId(id).href = `#${new URLSearchParams({ channel: name })}`
     }
     const isFollower = consumer?.member_count && consumer.no_progress_s === null
-    setText(byId("details-note"), error ?? (isFollower ? "Only the leader's console has ages and deliveries." : ""))
+    const note = isFollower ? "Only the leader's console has rates, ages and deliveries." : ""
+    setText(byId("details-note"), error ?? note)
     const facts = Object.entries({
       ...(consumer && {
-        State: consumer.member_count ? "online" : "offline",
+        State: stateName(activity),
+        "Acks/s": ackRate(activity.acks_per_s),
+        ...(activity.repeats_per_s > 0 && { "Repeated acks/s": ackRate(activity.repeats_per_s) }),
+        Drain: drainText(drainSeconds(activity)),
         "No ack for": duration(consumer.no_progress_s || null),
         Lag: integer(consumer.lag),
       }),

@@ -50,3 +50,26 @@ def test_subscriptions_table_has_a_column_for_lost_messages():
     out = io.StringIO()
     Console(file=out, width=80).print(subscriptions_table(subscriptions_of(channel)))
     assert [line.split()[-2:] for line in out.getvalue().splitlines()] == [["LOST", "STATE"], ["0", "123K"], ["0", "-"]]
+
+
+def test_pending_shows_rates_and_highlights_only_consumers_that_need_attention():
+    """O987."""
+    reported = [
+        {"state": "busy", "acks_per_s": 5.0, "drain_s": 600},
+        {"state": "busy", "acks_per_s": 0.02, "no_progress_s": 45},
+        {},
+        {"state": "busy", "acks_per_s": 50.0, "is_falling_behind": True},
+        {"state": "stuck", "acks_per_s": 0.0, "retry_in_s": 5},
+        {"state": "late_acks"},
+    ]
+    common = subscription(last_sent=1, is_stalled=True) | {"channel": "foo", "lag": 9}
+    table = subscriptions_table([common | fields for fields in reported], has_rates=True)
+    assert [row[-3:] for row in table.rows] == [
+        ("5.0", "10m", "busy"),
+        ("0.02", "-", "busy 45s"),
+        ("-", "-", "stalled"),
+        ("50", "growing", "busy"),
+        ("0", "-", "stuck"),
+        ("-", "-", "late acks"),
+    ]
+    assert list(table.row_styles) == [3, 4, 5]

@@ -139,9 +139,9 @@ def test_unhealthy_nodes_and_ports_without_streaming_endpoints_fail_the_status(r
 def test_queue_group_on_nats_streaming_server_is_listed_at_the_position_of_its_furthest_member(run):
     """O804: a queue member that was sent nothing does not increase the lag that is shown for its queue group."""
     assert rows(run("pending", "old", "candidate")) == [
-        ["orders", "invoices", "billing", "500", "0", "499", "-", "offline"],
-        ["orders", "slow", "2", "members", "900", "3", "99", "-"],
-        ["orders", "d:parked", "left", "990", "4", "9", "-", "offline"],
+        ["orders", "invoices", "billing", "500", "0", "499", "-", "-", "-", "offline"],
+        ["orders", "slow", "2", "members", "900", "3", "99", "-", "-", "-"],
+        ["orders", "d:parked", "left", "990", "4", "9", "-", "-", "-", "offline"],
     ]
     view = run("top --count 1 --interval 0.1 --json", "alone").document
     assert [one["lag"] for one in view["subscriptions"]] == [499, 99, 9]

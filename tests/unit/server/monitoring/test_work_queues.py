@@ -227,7 +227,7 @@ def test_replaced_active_member_is_not_reported_as_hung():
         record = second.subscribe("foo", "second", group="g", ack_wait_s=1)
         for seq in range(1, 21):
             second.publish("foo")
-            assert watcher.problems() == []
+            assert "stuck" not in [problem.kind for problem in watcher.problems()]
             second.ack(record, *range(1, seq + 1))
 
 

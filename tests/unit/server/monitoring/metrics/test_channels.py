@@ -72,7 +72,7 @@ def test_only_the_exporters_channel_metrics_have_server_labels(families):
 def test_channel_counters_are_omitted_until_the_node_has_caught_up_with_the_log():
     """A node that is still applying old entries would report counters that appear to have decreased."""
     names = set(shown(busy().state))
-    assert names == {metric.name for metric in METRICS if "oldest_pending" not in metric.name}  # leader only
+    assert names == {metric.name for metric in METRICS if "Leader only" not in metric.help}
     counters = {"stan_channel_published_messages_total", "stan_subscription_lost_messages_total"}
     assert names - set(shown(busy().state, has_counters=False)) == counters
 

@@ -19,6 +19,7 @@ from server.monitoring.metrics.process import ProcessStatistics
 from server.monitoring.metrics.prometheus import METRICS, metrics
 from server.monitoring.node_status import ServerState
 from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
+from server.monitoring.status.facts import LateAcks
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.protocol.copy_status import CopyStatus
 from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS
@@ -141,6 +142,7 @@ def source() -> MonitoringSource:
     source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
     source.links = LINKS
     source.served = {1: stalled_dispatcher(1)}
+    source.served[1].record, source.served[1].channel = state.subscriptions[1], state.channels["orders"]
     source.refused = refusals()
     return source
 
@@ -149,7 +151,7 @@ def text_of(
     source: MonitoringSource, query: str = "", process: ProcessStatistics = PROCESS, varz: dict | None = VARZ
 ) -> str:
     """Return the body of the `/metrics` response."""
-    answer = metrics(source, query, process, varz)
+    answer = metrics(source, query, process, varz, {1: LateAcks(10, 1024, 30, 150, 30)})
     assert (answer.status, answer.content_type) == (200, CONTENT_TYPE)
     return "".join(answer.body)
 

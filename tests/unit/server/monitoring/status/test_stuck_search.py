@@ -37,7 +37,7 @@ class Scene:
             each_second()
             self.leader.loop.move(1)
             losses(self.survey)
-            found |= {one.oldest for one in self.survey.latest.backlogs}
+            found |= {one.oldest for one in self.survey.latest.backlogs if one.kind == "stuck"}
         return found
 
     def problem(self):

@@ -1,0 +1,140 @@
+"""Reads the leader's counters of acks for the rules in `activity.py` (O985, O986)."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.promises import Reason
+from server.broker.ingest.ack_windows import GroupWindow
+from server.config.units import SECOND_NS
+from server.monitoring import consumers
+from server.monitoring.source import MonitoringSource
+
+from .activity import INTERVAL_MIN_NS, SPAN_NS, Activity, Handler, Lateness, Sample, rates_between, with_sample
+from .facts import LateAcks
+
+KEY_US: Final = 0.3
+SAMPLE_US: Final = 4.0
+HANDLER_US: Final = 8.0
+
+
+@dataclass(slots=True)
+class Episode:
+    """What is known about a consumer while it has redeliveries."""
+
+    lateness: Lateness
+    redelivered_ns: int
+    """The time at which a pending message was last seen to have been redelivered."""
+    handlers: dict[int, Handler] = field(default_factory=dict)
+    """The online subscribers, by subscription ID."""
+    position: int | None = None
+    """The lowest of the subscribers' latest acks, or None if there was no ack between the last two samples."""
+
+
+@dataclass(slots=True)
+class Meter:
+    """The recent samples of one dispatcher. A durable that resumes has a new dispatcher, and starts again."""
+
+    dispatcher: Dispatcher
+    samples: tuple[Sample, ...] = ()
+    backlog: int = 0
+    episode: Episode | None = None
+
+
+class Meters:
+    """Keeps the meters of one leadership. Its generators yield the CPU time of each step, in microseconds."""
+
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+        self._source = source
+        self._monotonic_ns = monotonic_ns
+        self.by_id: dict[int, Meter] = {}
+        """The meter of each online consumer that has a backlog or recent traffic."""
+        self.late: dict[int, LateAcks] = {}
+        """The advice for each consumer that acknowledges too late. In a queue group, it fits the slowest member."""
+
+    def rates(self, key: int) -> Activity:
+        meter = self.by_id.get(key)
+        return Activity() if meter is None else rates_between(meter.samples[0], meter.samples[-1], meter.backlog)
+
+    def is_working_below(self, key: int, seq: int) -> bool:
+        """Return whether a subscriber has just acknowledged an older message, and so may not have reached `seq`."""
+        episode = meter.episode if (meter := self.by_id.get(key)) else None
+        return episode is not None and episode.position is not None and episode.position < seq
+
+    def forget_offline(self) -> Iterator[float]:
+        for key in list(self.by_id):
+            if (meter := self.by_id.get(key)) and meter.dispatcher is not self._source.dispatchers().get(key):
+                self._forget(key)
+            yield KEY_US
+
+    def _forget(self, key: int) -> None:
+        del self.by_id[key]
+        self.late.pop(key, None)
+
+    def measure(self, key: int) -> Iterator[float]:
+        dispatcher, now_ns = self._source.dispatchers().get(key), self._monotonic_ns()
+        if dispatcher is None or not dispatcher.subscribers:
+            return
+        meter = self.by_id.get(key)
+        if meter is None or meter.dispatcher is not dispatcher:
+            meter = self.by_id[key] = Meter(dispatcher)
+        elif now_ns - meter.samples[-1].at_ns < INTERVAL_MIN_NS:
+            return
+        window, channel = dispatcher.window, dispatcher.channel
+        pending = max(sum(window.held.values()), 0) if isinstance(window, GroupWindow) else window.pending_count()
+        ack_wait_ns = next(iter(dispatcher.subscribers.values())).ack_wait_ns
+        sample = Sample(now_ns, dispatcher.acks, window.next_seq - pending - dispatcher.log.lost, channel.last_seq)
+        meter.samples = with_sample(meter.samples, sample, ack_wait_ns)
+        meter.backlog = pending + max(channel.last_seq + 1 - max(window.next_seq, channel.first_seq), 0)
+        if window.counts:
+            meter.episode = meter.episode or Episode(Lateness(sample, window.oldest), now_ns)
+            meter.episode.redelivered_ns = now_ns
+        elif meter.episode and (not pending or now_ns - meter.episode.redelivered_ns > 2 * ack_wait_ns):
+            meter.episode = None
+        if meter.episode is not None:
+            yield from self._judge(meter, meter.episode, pending)
+        else:
+            self.late.pop(key, None)
+            first = meter.samples[0]
+            if not meter.backlog and first.acks == sample.acks and now_ns - first.at_ns >= SPAN_NS:
+                self._forget(key)
+        yield SAMPLE_US
+
+    def _judge(self, meter: Meter, episode: Episode, pending: int) -> Iterator[float]:
+        dispatcher, sample = meter.dispatcher, meter.samples[-1]
+        oldest = next(dispatcher.pending_seqs(), dispatcher.window.next_seq)
+        waited_ns = self._waited_ns(dispatcher, oldest)
+        handlers: dict[int, Handler] = {}
+        position: int | None = None
+        rates: list[tuple[float, int]] = []
+        is_overdue = False
+        for one in list(dispatcher.subscribers.values()):
+            number = one.record.subscription_id
+            handler = episode.handlers.get(number) or Handler(one.record.max_in_flight, one.ack_wait_ns, one.acks)
+            handlers[number] = handler
+            if handler.observe(one.acks, one.active_ns):
+                position = one.last_acked if position is None else min(position, one.last_acked)
+                is_overdue |= min(waited_ns, sample.at_ns - one.subscribed_ns) >= one.ack_wait_ns
+            if rate := handler.rate(sample.at_ns):
+                rates.append((rate, number))
+            yield HANDLER_US
+        episode.handlers, episode.position = handlers, position
+        if position is not None:
+            episode.lateness.observe(sample, oldest=oldest, pending=pending, position=position, is_overdue=is_overdue)
+        advice = None
+        if rates and episode.lateness.is_steady:
+            slowest, number = min(rates)
+            share = episode.lateness.job_share(sum(rate for rate, _ in rates))
+            advice = handlers[number].advice(slowest * share, pending)
+        if advice is not None and self.by_id.get(dispatcher.key) is meter:
+            self.late[dispatcher.key] = advice
+        else:
+            self.late.pop(dispatcher.key, None)
+
+    def _waited_ns(self, dispatcher: Dispatcher, seq: int) -> int:
+        """Return the age of a message, or 0 if it was not redelivered, or its subscriber has asked for more time."""
+        promise = dispatcher.promise(seq)
+        if not dispatcher.window.counts.get(seq) or (promise is not None and promise.reason is not Reason.BACKOFF):
+            return 0
+        return consumers.age_s(dispatcher, seq) * SECOND_NS
