@@ -337,6 +337,7 @@ async def test_console_is_accessible(chromium: Browser, scheme: str, width: int)
         page = await chromium.open(url, width=width, features={"prefers-color-scheme": scheme})
         await rows(page, "channels", 5)
         await rows(page, "consumers", 6)
+        await rows(page, "growth", 5)
         assert await page.run(FAINT) == []
         assert await page.run("document.documentElement.scrollWidth") <= width
         reached = []
