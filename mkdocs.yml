@@ -83,6 +83,7 @@ nav:
       - docs/operate/slow-consumers.md
       - docs/operate/admin.md
       - docs/operate/messages.md
+      - docs/operate/replay.md
       - docs/operate/backup.md
       - docs/operate/archive.md
       - docs/operate/upgrade.md

@@ -1,6 +1,7 @@
-"""`stan-admin durables`: removes offline durables, by name or by pattern and age, and sets where they resume."""
+"""`stan-admin durables`: removes offline durables, by name or by pattern and age, and sets where a durable resumes."""
 
 import re
+import sys
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC
@@ -28,8 +29,10 @@ from server.protocol.data_requests import (
     ReadDurables,
     ReadMessages,
     RemoveDurable,
+    Repositioned,
     ResetDurable,
 )
+from server.protocol.durable_requests import CloseAndReset, ClosedAndReset, DurableClient, ReadDurableClients
 
 Durable = Annotated[str, typer.Argument(metavar="DURABLE", help="Name of the durable.")]
 Client = Annotated[
@@ -43,6 +46,10 @@ Entry = tuple[str, DurableInfo]
 """The name of a channel, and one of its durables."""
 
 OTHER_FORMS: Final = "first, last, new, a sequence, "
+
+NEEDS_NEWER_SERVER: Final = (
+    "--close-clients needs a leader that is newer than release 0.9.0: stop the durable's clients, and omit the option"
+)
 
 
 @with_connection_options
@@ -98,38 +105,95 @@ def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
     ],
     client: Client = "",
     group: Group = "",
+    close_clients: Annotated[
+        bool,
+        typer.Option("--close-clients", help="If the durable is online, close its clients in the same step."),
+    ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Set the message at which an offline durable resumes. Its earlier unacknowledged messages are skipped."""
+    """Set the message at which a durable resumes. Its earlier unacknowledged messages are skipped."""
     position = parse_position(address, channel, to)
 
-    async def read_durable(data: DataLink) -> tuple[DurableInfo, int]:
+    async def read_durable(data: DataLink) -> tuple[DurableInfo, int, list[DurableClient]]:
         sequence = await resolve(data, channel, position)
-        return await find_durable(data, channel, durable, client, group, sequence), sequence
+        found = await _look_up(data, channel, durable, client, group, sequence)
+        if close_clients:
+            with if_unsupported(NEEDS_NEWER_SERVER):
+                return found, sequence, await data.request(ReadDurableClients(channel=channel, id=found.id))
+        if found.refused:
+            raise ServerError(f"{found.refused}. Stop its clients, or pass --close-clients")
+        return found, sequence, []
 
-    found, sequence = run_requests(address, read_durable)
+    found, sequence, clients = run_requests(address, read_durable)
     document = found.document("refused") | {"next": sequence}
     effect = f"Resetting {_full_name(found, channel)} to message {sequence} {reset_effect(found)}"
+    if close_clients:
+        document["closed"] = [one.document() for one in clients]
+        effect += f". {_closing_effect(clients)}"
+    if clients and (not as_json if dry_run else not yes):
+        Console(stderr=not dry_run, width=sys.maxsize).print(_client_table(clients))
+        _warn_of_unaware(clients)
     if dry_run:
         finish_dry_run(effect, document, as_json=as_json)
     confirm(f"{effect}. Continue?", yes=yes)
     # Sending the resolved sequence keeps messages that arrive during the prompt from being skipped too.
-    request = ResetDurable(
-        channel=channel, id=found.id, offline_since_ns=found.offline_since_ns, to="sequence", value=sequence
-    )
-    done = send_request(address, request)
+    done = run_requests(address, lambda data: _reset(data, channel, found, sequence, closes=close_clients))
     text = f"reset: {_full_name(found, channel)} resumes at message {done.next}"
+    if done.next > sequence:
+        warn(f"the messages before {done.next} were removed from the channel in the meantime")
+    if isinstance(done, ClosedAndReset):
+        text += f"; {counted(len(done.closed), 'client')} closed"
+        _warn_of_unaware(done.closed)
     show_result(document | done.document(), text, as_json=as_json)
 
 
-async def find_durable(
+async def _reset(
+    data: DataLink, channel: str, found: DurableInfo, sequence: int, *, closes: bool
+) -> Repositioned | ClosedAndReset:
+    if closes:
+        with if_unsupported(NEEDS_NEWER_SERVER):
+            return await data.request(CloseAndReset(channel=channel, id=found.id, next=sequence))
+    since_ns = found.offline_since_ns
+    return await data.request(
+        ResetDurable(channel=channel, id=found.id, offline_since_ns=since_ns, to="sequence", value=sequence)
+    )
+
+
+def _closing_effect(clients: Sequence[DurableClient]) -> str:
+    if not clients:
+        return "No client uses it now"
+    others = sum(client.other_subscriptions for client in clients)
+    ending = f", which also ends {counted(others, 'other subscription')}" if others else ""
+    return f"It closes {counted(len(clients), 'client')}{ending}"
+
+
+def _client_table(clients: Sequence[DurableClient]) -> Columns:
+    rows = [(client.client, str(client.other_subscriptions)) for client in clients]
+    return Columns((Column("CLIENT"), Column("OTHER SUBS", is_number=True)), rows)
+
+
+def _warn_of_unaware(clients: Sequence[DurableClient]) -> None:
+    for client in clients:
+        if not client.sends_pings:
+            warn(f"client {quote(client.client)} sends no pings, so it cannot notice the close: restart it afterwards")
+
+
+async def find_durable(data: DataLink, channel: str, durable: str, client: str, group: str) -> DurableInfo:
+    """Return the one durable that the arguments identify. Raises ServerError, also if the durable is online."""
+    found = await _look_up(data, channel, durable, client, group)
+    if found.refused:  # fail before prompting for a change that the server would refuse
+        raise ServerError(found.refused)
+    return found
+
+
+async def _look_up(
     data: DataLink, channel: str, durable: str, client: str, group: str, reset_to: int | None = None
 ) -> DurableInfo:
     """Return the one durable that the arguments identify, with the effect of a reset to the sequence `reset_to`.
 
-    Raises ServerError if there is none, if there are several, or if the server would refuse to change it.
+    Raises ServerError if there is none, or if there are several.
     """
     if client and group:
         raise ServerError("--client and --group are mutually exclusive: a durable queue group belongs to no client")
@@ -141,8 +205,6 @@ async def find_durable(
     if len(found) > 1:
         options = [f"--group {info.group}" if info.group else f"--client {info.client}" for info in found]
         raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
-    if found[0].refused:  # fail before prompting for a change that the server would refuse
-        raise ServerError(found[0].refused)
     return found[0]
 
 

@@ -204,6 +204,10 @@ class Unapplied:
             and key not in self._by_key
         )
 
+    def is_joining(self, key: GroupKey) -> bool:
+        """Return whether the queue group has a subscribe request that is not applied yet."""
+        return key in self._by_key
+
     def will_exist(self, key: GroupKey) -> bool:
         """Return whether the queue group is sure to exist when a new member joins, who then needs no start (B222)."""
         group = self.state.groups_by_key.get(key)

@@ -102,6 +102,16 @@ class Publisher:
             self._schedule_timeout_check(self._ack_timeout_ns)
         return [guid.decode() for guid in guids]
 
+    async def publish(self, payload: bytes, reply: str) -> None:
+        """Publish one message with this `reply` field, and wait for its PubAck. No other may be unacknowledged.
+
+        Raises ClientError. The publisher can be used again if the error is the server's answer.
+        """
+        assert not self._unacked
+        self._message.reply, self._encoded, self._error = reply, None, None
+        self.send([payload])
+        await self.wait_acked()
+
     async def wait_capacity(self) -> None:
         """Wait until at least one message may be sent. Raises ClientError if an earlier publish failed."""
         await self._wait_in_flight(self._max_in_flight - 1)

@@ -4,7 +4,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from server.protocol import data_requests, group_requests, republishing_requests
+from server.protocol import data_requests, durable_requests, group_requests, republishing_requests
 from server.protocol.data_api import Number, Request, subject
 from server.protocol.dead_letter import DeadLetter
 from tests.support.data_requests import answers, send
@@ -12,7 +12,9 @@ from tests.support.leader_harness import CLUSTER_ID, Leader, leading
 
 KINDS = [
     one
-    for one in (vars(data_requests) | vars(group_requests) | vars(republishing_requests)).values()
+    for one in (
+        vars(data_requests) | vars(durable_requests) | vars(group_requests) | vars(republishing_requests)
+    ).values()
     if isinstance(one, type) and hasattr(one, "verb")
 ]
 NAMES = sorted({name for kind in KINDS for name in kind.model_fields})

@@ -111,7 +111,10 @@ def test_durable_can_be_reset_or_removed_once_it_is_offline(server):
         several = run(server, "durables", "rm", "bills", "d", "--yes")
         assert several.err == 'stan-admin: 2 durables are named "d": pass --client app or --group g\n'
         online = run(server, "durables", "reset", "bills", "d", "--client", "app", "--to", "first", "--yes")
-        assert online.err == 'stan-admin: durable "d" is online: used by "app"\n'
+        assert (
+            online.err
+            == 'stan-admin: durable "d" is online: used by "app". Stop its clients, or pass --close-clients\n'
+        )
         client.call("closed", "close")
     reset = run(server, "durables", "reset", "bills", "d", "--client", "app", "--to", "3", "--yes")
     assert reset.out == 'reset: durable "d" of client "app" on channel "bills" resumes at message 3\n'

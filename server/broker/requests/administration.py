@@ -7,6 +7,7 @@ therefore composed of ordinary client operations in a single entry. If the durab
 entry connects and closes a temporary client with its ID, so that client is never visible.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
@@ -26,13 +27,19 @@ from store.entries.operations import (
     CloseSubscription,
     ConnectClient,
     Expire,
+    GroupProgress,
     Operation,
     Subscribe,
     Unsubscribe,
 )
-from store.machine.state import Channel, Client, Group, GroupKey, Refusal, Result, Subscription, group_key
+from store.machine.state import Channel, Client, FormerMember, Group, GroupKey, Refusal, Result, Subscription, group_key
 
 NAMED_CLIENTS_MAX: Final = 5
+
+CLOSED_SUBSCRIPTIONS_MAX: Final = 2000
+CLOSED_PENDING_MAX: Final = 100_000
+"""The limits for the clients that a reset closes: their subscriptions, and the pending messages of their other queue
+groups, which are reassigned. One log entry does all this, and the event loop waits while it is applied."""
 
 Durable = Subscription | Group
 
@@ -229,6 +236,31 @@ class Administration:
             raise _in_use_error(record.durable_name, [record.client_id])
         return record
 
+    def durable(self, channel_name: str, key: int) -> Durable | None:
+        """Return the online or offline durable whose subscription or queue group ID is `key`, or None."""
+        channel = self.channel(channel_name)
+        found = self._state.groups.get(key) or self._state.subscriptions.get(key)
+        if found is None or found.channel_id != channel.channel_id or not found.durable_name:
+            return None
+        return None if isinstance(found, Subscription) and found.queue_group else found
+
+    def clients_to_close(self, durable: Durable) -> list[tuple[Client, int]]:
+        """Return the durable's clients, each with the number of its other subscriptions.
+
+        Raises RequestError if they are too much to close in one log entry.
+        """
+        state = self._state
+        uses = Counter(user.client_id for user in _users(durable))
+        clients = [state.clients[client_id] for client_id in uses]
+        count = sum(len(client.subscription_ids) for client in clients)
+        _check_size(count, CLOSED_SUBSCRIPTIONS_MAX, "subscriptions")
+        group_ids = {state.subscriptions[key].group_id for client in clients for key in client.subscription_ids}
+        others = [group for key in group_ids if key and (group := state.groups[key]) is not durable]
+        pending = sum(min(group.holders.size, group.max_in_flight) for group in others if len(group.members) > 1)
+        # Each departing queue member scans its queue group's pending messages. Many members lower the limit.
+        _check_size(pending, CLOSED_PENDING_MAX // (1 + count // 200), "messages in flight in other queue groups")
+        return [(client, len(client.subscription_ids) - uses[client.client_id]) for client in clients]
+
     def remove_durable(self, durable: Durable, done: Done) -> None:
         """Remove an offline durable permanently, as if its client had unsubscribed (B288)."""
         self._subscriptions.work_queues.removing(durable)
@@ -237,20 +269,46 @@ class Administration:
     def reset_durable(
         self, durable: Durable, start: SubscriptionRequest, done: Callable[[Refusal | int], None]
     ) -> None:
-        """Recreate an offline durable at a new start position. `done` receives the sequence at which it resumes."""
+        """Recreate a durable at a new start position. `done` receives the sequence at which it resumes.
+
+        If the durable is online, the same log entry first closes its clients (O998). The caller must have checked
+        the durable with `offline_durable` or `require_settled`.
+        """
         name = self._state.channels_by_id[durable.channel_id].name
         live = self._channels.get(name)
         if live is None:
             raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
         last_sent = self._subscriptions.resolve_start(start, live)
-        client_id = durable.last_member.client_id or new_token() if isinstance(durable, Group) else durable.client_id
+        clients = [client for client, _ in self.clients_to_close(durable)]
+        client_id = _last_user(durable).client_id or new_token()
         removal = self._removal_operations(durable, client_id)
         recreated = self._resubscribe(durable, client_id, last_sent)
         self._subscriptions.work_queues.removing(durable, recreated)
-        operations = [*removal, recreated, CloseSubscription(recreated.subscription_id)]
+        if clients and isinstance(durable, Group):
+            # Drop the pending messages first, or each close would reassign them to the remaining queue members.
+            sent = self._delivery.last_sent(durable)
+            self._batches.add(GroupProgress(durable.group_id, sent, floor=sent, acked=(), moved=(), first=0, sent=b""))
+        for client in clients:
+            self._clients.disconnects.close_at_once(client)
         self._propose(
-            durable, operations, lambda result: done(result if isinstance(result, Refusal) else last_sent + 1)
+            durable,
+            [*removal, recreated, CloseSubscription(recreated.subscription_id)],
+            lambda result: done(result if isinstance(result, Refusal) else last_sent + 1),
+            closed_client=client_id if clients else "",
         )
+
+    def require_settled(self, durable: Durable) -> None:
+        """Raise RequestError if an unapplied request changes the durable or its users, which rules out a reset."""
+        unapplied = self._unapplied
+        if isinstance(durable, Group):
+            is_changing = unapplied.is_joining((durable.channel_id, durable.durable_name, durable.name))
+        else:
+            is_changing = (
+                unapplied.durable((durable.client_id, durable.channel_id, durable.durable_name)) is not durable
+            )
+        if is_changing or any(map(unapplied.is_ending, _users(durable))):
+            text = f"a client is joining or leaving durable {format_value(durable.durable_name)}: try again"
+            raise RequestError(text, field="id", value=durable.durable_name)
 
     def _removal_operations(self, durable: Durable, client_id: str) -> list[Operation]:
         """Return the operations that remove `durable`.
@@ -264,7 +322,7 @@ class Administration:
 
     def _resubscribe(self, durable: Durable, client_id: str, last_sent: int = 0) -> Subscribe:
         """Build a Subscribe operation with the settings of `durable`, or of its last queue member."""
-        former = durable.last_member if isinstance(durable, Group) else durable
+        former = _last_user(durable)
         return Subscribe(
             subscription_id=self._unapplied.new_subscription_id(),
             channel_id=durable.channel_id,
@@ -278,14 +336,15 @@ class Administration:
             last_sent=last_sent,
         )
 
-    def _propose(self, durable: Durable, operations: Sequence[Operation], done: Done) -> None:
+    def _propose(self, durable: Durable, operations: Sequence[Operation], done: Done, closed_client: str = "") -> None:
         """Replicate the `operations` that change a durable as one log entry.
 
         Client requests that arrive in the meantime are validated as if the operations had already been applied.
+        `closed_client` is the operations' client, if its close precedes them in the same entry.
         """
         unapplied, batches = self._unapplied, self._batches
         created = [operation for operation in operations if isinstance(operation, Subscribe)]
-        temporary_client = self._temporary_client(created[0].client_id) if created else ""
+        temporary_client = closed_client or (self._temporary_client(created[0].client_id) if created else "")
         endings = [member.ack_inbox for member in created]
         for member in created:
             unapplied.register(member)
@@ -324,6 +383,25 @@ class Administration:
             text = f"client {format_value(client_id)} is connecting or closing: try again"
             raise RequestError(text, field="client", value=client_id)
         return client_id
+
+
+def _users(durable: Durable) -> list[Subscription]:
+    """Return the durable's online subscriptions."""
+    if isinstance(durable, Group):
+        return list(durable.members.values())
+    return [durable] if durable.is_online else []
+
+
+def _last_user(durable: Durable) -> Subscription | FormerMember:
+    if isinstance(durable, Subscription):
+        return durable
+    return next(reversed(durable.members.values())) if durable.members else durable.last_member
+
+
+def _check_size(count: int, limit: int, things: str) -> None:
+    if count > limit:
+        text = f"the durable's clients have {count} {things}, allowed: {limit} in one step. Stop some clients first"
+        raise RequestError(text, field="id", value=count)
 
 
 def _in_use_error(name: str, users: Sequence[str]) -> RequestError:

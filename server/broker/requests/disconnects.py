@@ -60,6 +60,20 @@ class Disconnects:
 
     def begin(self, client_id: str, done: Callable[[Result], None], *, is_clean: bool = False) -> None:
         """Unregister the client and start closing its subscriptions. `done` receives the result of the close."""
+        self._unregister(client_id, done, is_clean=is_clean)
+        self._enqueue([client_id])
+
+    def close_at_once(self, client: Client) -> None:
+        """Add the client's close to the open batch, without time slices. The caller must limit the work.
+
+        The close counts as clean, because the client's pending messages did not cause it (B455).
+        """
+        self._unregister(client.client_id, lambda _result: None, is_clean=True)
+        ending = self.unapplied.subscriptions_of(client)
+        cost = sum(self.delivery.begin_ending(subscription, is_clean=True) for subscription in ending)
+        self._propose(client.client_id, ending, cost=1 + cost + len(ending) // SUBSCRIPTIONS_PER_REQUEST)
+
+    def _unregister(self, client_id: str, done: Callable[[Result], None], *, is_clean: bool) -> None:
         inbox = self.state.clients[client_id].heartbeat_inbox
 
         def ended(result: Result) -> None:
@@ -72,7 +86,6 @@ class Disconnects:
         self._waiting[client_id] = ended
         if is_clean:
             self._clean.add(client_id)
-        self._enqueue([client_id])
 
     def _enqueue(self, client_ids: list[str]) -> None:
         is_idle = not self._queue

@@ -1,4 +1,4 @@
-"""Handles the data API's requests that list durables, and remove or reset offline ones."""
+"""Handles the data API's requests that list, remove and reset durables."""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -20,6 +20,7 @@ from server.protocol.data_requests import (
     Repositioned,
     ResetDurable,
 )
+from server.protocol.durable_requests import CloseAndReset, ClosedAndReset, DurableClient, ReadDurableClients
 from server.protocol.stan_pb2 import SubscriptionRequest
 from store.errors import CorruptionError
 from store.machine.state import Channel, Group, Refusal, Subscription
@@ -35,6 +36,8 @@ def handlers(port: BrokerPort) -> Handlers:
         ReadAllDurables: partial(_read_all, port),
         RemoveDurable: partial(_remove, port),
         ResetDurable: partial(_reset, port),
+        ReadDurableClients: partial(_read_clients, port),
+        CloseAndReset: partial(_close_and_reset, port),
     }
 
 
@@ -136,6 +139,29 @@ def _describe(port: BrokerPort, channel: Channel, durable: Durable) -> DurableIn
     )
 
 
+def _read_clients(port: BrokerPort, request: ReadDurableClients, done: Respond[list[DurableClient]]) -> None:
+    done(_clients_of(port, _existing(port.admin.durable(request.channel, request.id), request.id)))
+
+
+def _clients_of(port: BrokerPort, durable: Durable) -> list[DurableClient]:
+    return [
+        DurableClient(
+            client=client.client_id,
+            other_subscriptions=others,
+            sends_pings=bool(client.protocol and client.conn_id and client.ping_interval_s),
+        )
+        for client, others in port.admin.clients_to_close(durable)
+    ]
+
+
+def _existing(durable: Durable | None, key: int) -> Durable:
+    if durable is None:
+        raise RequestError(
+            "the durable was removed or reset in the meantime: run the command again", field="id", value=key
+        )
+    return durable
+
+
 # ---- changing
 
 
@@ -149,13 +175,19 @@ def _remove(port: BrokerPort, request: RemoveDurable, done: Respond[Removed]) ->
 
 def _reset(port: BrokerPort, request: ResetDurable, done: Respond[Repositioned]) -> None:
     start = _start_position(port, request)
-    durable = _find_unchanged(port, request)
-    if durable is None:
-        raise RequestError(
-            "the durable was removed or reset in the meantime: run the command again", field="id", value=request.id
-        )
+    durable = _existing(_find_unchanged(port, request), request.id)
     port.admin.reset_durable(
         durable, start, lambda seq: done(seq if isinstance(seq, Refusal) else Repositioned(next=seq))
+    )
+
+
+def _close_and_reset(port: BrokerPort, request: CloseAndReset, done: Respond[ClosedAndReset]) -> None:
+    start = _start_at(port.admin.channel(request.channel), "next", request.next)
+    durable = _existing(port.admin.durable(request.channel, request.id), request.id)
+    port.admin.require_settled(durable)
+    closed = _clients_of(port, durable)
+    port.admin.reset_durable(
+        durable, start, lambda seq: done(seq if isinstance(seq, Refusal) else ClosedAndReset(next=seq, closed=closed))
     )
 
 
@@ -175,9 +207,13 @@ def _start_position(port: BrokerPort, request: ResetDurable) -> SubscriptionRequ
             value = port.store.first_message_at_or_after(channel, value)
         except CorruptionError as error:
             raise RequestError(f"cannot search the channel by time: {error}", field="value", value=value) from error
-    elif value > channel.last_seq + 1:
+    return _start_at(channel, "value", value)
+
+
+def _start_at(channel: Channel, field: str, value: int) -> SubscriptionRequest:
+    if value > channel.last_seq + 1:
         allowed = f"a sequence up to {channel.last_seq + 1} (the last sequence plus one)"
-        raise InvalidValueError("value", value, allowed)
+        raise InvalidValueError(field, value, allowed)
     return SubscriptionRequest(startPosition=stan_pb2.SequenceStart, startSequence=value)
 
 

@@ -1,0 +1,163 @@
+"""Parses the output of `messages ls --json` as it arrives. Pure.
+
+That output is a JSON list with one message per line. Several lists may follow each other, and the brackets and commas
+may be missing altogether, as in the output of `jq -c '.[]'`.
+"""
+
+import codecs
+import json
+from base64 import b64decode
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from server.errors import ServerError
+from server.protocol.data_api import format_value
+
+LINE_MAX_CHARS: Final = 65 * 1024 * 1024
+"""The limit of a line's length. It suffices for the largest message that the server stores (48 MiB), in base64."""
+
+_ALLOWED: Final = (
+    "one message per line, as `messages ls --json` prints them (`jq -c '.[]'` converts a list in another layout)"
+)
+
+
+class Place(NamedTuple):
+    """A line of the input, and its message's sequence in the source channel, or 0 if the line does not state one."""
+
+    line: int = 0
+    sequence: int = 0
+
+    def __str__(self) -> str:
+        return f"line {self.line}" + (f" (sequence {self.sequence})" if self.sequence else "")
+
+    @property
+    def option(self) -> str:
+        return f"--resume-after {self.line}" + (f":{self.sequence}" if self.sequence else "")
+
+
+class ListedMessage(NamedTuple):
+    """A message of the input."""
+
+    place: Place
+    data: bytes
+    reply: str
+
+
+class MessageLines:
+    """Converts chunks of input into the messages that follow the line `after`.
+
+    That line must have the expected sequence, because a repeated listing may begin at a later message.
+    """
+
+    def __init__(self, after: Place) -> None:
+        self._after = after
+        self._head = b""
+        self._decoder: codecs.IncrementalDecoder | None = None
+        self._parts: list[str] = []
+        self._length = 0
+        self._number = 1
+        self._is_in_list = False
+        self._is_empty = True
+
+    def feed(self, chunk: bytes) -> Iterator[ListedMessage]:
+        """Yield the messages that `chunk` completes. An empty chunk ends the input. Raises ServerError."""
+        pieces = self._decode(chunk).split("\n")
+        for index, piece in enumerate(pieces, 1):
+            self._parts.append(piece)
+            self._length += len(piece)
+            if self._length > LINE_MAX_CHARS:
+                raise ServerError(f"line {self._number} exceeds {LINE_MAX_CHARS:,} characters, allowed: {_ALLOWED}")
+            if index < len(pieces) or (not chunk and self._length):
+                line = "".join(self._parts)
+                self._parts, self._length = [], 0
+                yield from self._read_line(line.strip("\ufeff \t\r"))
+                self._number += 1
+        if not chunk:
+            self._check_end()
+
+    def _decode(self, chunk: bytes) -> str:
+        """Decode UTF-8, or the UTF-16 that PowerShell writes. Invalid bytes are kept, to fail only their own line."""
+        is_final = not chunk
+        if self._decoder is None:
+            chunk = self._head = self._head + chunk
+            if len(chunk) < len(codecs.BOM_UTF16) and not is_final:
+                return ""
+            is_wide = chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+            encoding, errors = ("utf-16", "surrogatepass") if is_wide else ("utf-8", "surrogateescape")
+            self._decoder = codecs.getincrementaldecoder(encoding)(errors)
+        try:
+            return self._decoder.decode(chunk, is_final)
+        except UnicodeDecodeError:
+            raise ServerError(f"line {self._number} ends in the middle of a character") from None
+
+    def _read_line(self, line: str) -> Iterator[ListedMessage]:
+        number, after = self._number, self._after
+        self._is_empty &= not line
+        if number == after.line and after.sequence and _sequence(_fields(line) or {}) != after.sequence:
+            raise self._changed(f"line {number} does not have sequence {after.sequence}")
+        if line in ("[", "[]", "]"):
+            if self._is_in_list and line != "]" and number > after.line:
+                raise ServerError(f'line {number} begins a list, but the previous list was cut off before its "]"')
+            self._is_in_list = line == "["
+        elif line and number > after.line:
+            yield _message(number, line)
+
+    def _check_end(self) -> None:
+        if self._is_empty:
+            raise ServerError("the input is empty: did `messages ls --json` fail?")
+        if self._number <= self._after.line:
+            raise self._changed(f"it ends at line {self._number - 1}")
+        if self._is_in_list:
+            raise ServerError(f'the input was cut off: it ends at line {self._number - 1} without the closing "]"')
+
+    def _changed(self, reason: str) -> "ChangedInputError":
+        after = self._after
+        advice = f". Omit the option, and list the messages with --from {after.sequence + 1}" if after.sequence else ""
+        return ChangedInputError(f"{after.option} does not fit this input: {reason}{advice}")
+
+
+class ChangedInputError(ServerError):
+    """The input differs from that of the run which is being resumed."""
+
+
+def _fields(line: str) -> dict[str, object] | None:
+    try:
+        fields = json.loads(line.removesuffix(","))
+    except (ValueError, RecursionError):
+        return None
+    return fields if isinstance(fields, dict) else None
+
+
+def _sequence(fields: dict[str, object]) -> int:
+    sequence = fields.get("sequence")
+    return sequence if type(sequence) is int and sequence > 0 else 0
+
+
+def _message(number: int, line: str) -> ListedMessage:
+    fields = _fields(line)
+    if fields is None:
+        raise ServerError(f"line {number} is not a complete JSON object: {format_value(line)}, allowed: {_ALLOWED}")
+
+    def invalid(name: str, allowed: str) -> ServerError:
+        problem = f"cannot be {format_value(fields[name])}" if name in fields else "is missing"
+        return ServerError(f'line {number}: "{name}" {problem}, allowed: {allowed}')
+
+    def encoded(name: str) -> bytes:
+        if not isinstance(value := fields.get(name), str):
+            raise invalid(name, "a string")
+        try:
+            return value.encode()
+        except UnicodeEncodeError:
+            raise invalid(name, "text in UTF-8, or in UTF-16 with a byte order mark") from None
+
+    data = encoded("data")
+    if fields.get("encoding") == "base64":
+        try:
+            data = b64decode(data, validate=True)
+        except ValueError:
+            raise invalid("data", "base64") from None
+    elif fields.get("encoding") != "text":
+        raise invalid("encoding", '"text" or "base64"')
+    if fields.get("size", len(data)) != len(data):  # for example, a shell has converted the character set
+        raise invalid("size", f'{len(data)}, the bytes in "data" (if you changed "data" on purpose, remove "size")')
+    return ListedMessage(Place(number, _sequence(fields)), data, encoded("reply").decode() if "reply" in fields else "")

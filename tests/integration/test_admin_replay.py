@@ -1,0 +1,85 @@
+"""`stan-admin` publishes listed messages to a real server, and replays messages to connected clients."""
+
+import asyncio
+import signal
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from tests.support.admin_process import TIMEOUT_S, environment, stan_admin
+from tests.support.raw_client import RawClient
+from tests.support.warm_python import WarmProcess
+from tests.support.work_queues import BOUNDED, admin, served, wait_stored
+
+pytestmark = pytest.mark.asyncio
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with served(tmp_path_factory.mktemp("replay"), f"jobs {{ {BOUNDED}, max_msgs: 2 }}") as running:
+        yield running
+
+
+@contextmanager
+def publishing(server, channel, text):
+    """Run `messages publish` on a pipe that stays open after `text`."""
+    words = ("messages", "publish", channel, "--server", server.url)
+    process = WarmProcess("server.admin", words, environment=environment(), stdin=subprocess.PIPE)
+    with process.stdin, process.stdout:
+        try:
+            print(text, file=process.stdin, flush=True)
+            yield process
+        finally:
+            process.kill()
+
+
+async def test_copy_waits_for_a_full_queue_and_resumes_after_a_signal(server, tmp_path):
+    """O997."""
+    messages = [(b"", ""), (bytes(range(256)), "answer"), ("é\n".encode(), ""), *((b"%d" % n, "") for n in range(5))]
+    async with await RawClient.connect(server.url, "me") as client:
+        for data, reply in messages:
+            await client.publish("source", data, reply=reply)
+        listing = (await admin(server.url, "messages", "ls", "source", "--json")).out
+        with publishing(server, "jobs", listing) as process:
+            assert "is full at line 4" in await asyncio.to_thread(process.stdout.readline)
+            process.terminate()
+            assert await asyncio.to_thread(process.wait, TIMEOUT_S) == 128 + signal.SIGTERM
+            assert process.stdout.read().endswith("To continue, repeat the command with --resume-after 3:2\n")
+        worker = await client.subscribe("jobs", durable_name="d", start=pb.First)
+        (path := tmp_path / "messages.json").write_text(listing, encoding="utf-8")
+        words = ("messages", "publish", "jobs", str(path), "--resume-after", "3:2", "--server", server.url)
+        assert (await asyncio.to_thread(stan_admin, *words)).out == 'published: 6 messages to channel "jobs"\n'
+        assert [(one.data, one.reply) for one in await worker.take(8)] == messages
+
+
+async def test_copy_can_be_interrupted_while_its_pipe_is_idle(server):
+    async with await RawClient.connect(server.url, "idle") as client:
+        await client.publish("idle", b"")
+    with publishing(server, "idle", '{"encoding": "text", "data": "x"}') as process:
+        await wait_stored(server, "idle", 2, 2)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(TIMEOUT_S) == 128 + signal.SIGINT
+        assert "1 message published, up to line 1. To continue" in process.stdout.read()
+
+
+async def test_reset_lists_and_closes_the_clients_of_an_online_durable(server):
+    """O998."""
+    reset = ("durables", "reset", "bills", "d", "--to", "2", "--close-clients")
+    async with await RawClient.connect(server.url, "a") as one, await RawClient.connect(server.url, "b") as two:
+        for client in (one, two):
+            await client.subscribe("bills", durable_name="d", queue_group="g")
+            await client.publish("bills", b"x")
+        await one.subscribe("other")
+        preview = (await admin(server.url, *reset, "--dry-run")).out
+        assert [line.split() for line in preview.splitlines()[1:3]] == [["a", "1"], ["b", "0"]]
+        assert "It closes 2 clients, which also ends 1 other subscription. Dry run" in preview
+        assert not (await one.ping()).error
+        assert (await admin(server.url, *reset, "--yes")).out.endswith("resumes at message 2; 2 clients closed\n")
+        for client in (one, two):
+            assert (await client.ping()).error == responses.CLIENT_REPLACED
+    async with await RawClient.connect(server.url, "c") as client:
+        message = await (await client.subscribe("bills", durable_name="d", queue_group="g")).next()
+        assert (message.sequence, message.redelivered) == (2, False)

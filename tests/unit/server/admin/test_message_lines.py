@@ -1,0 +1,68 @@
+"""Parsing the output of `messages ls --json`."""
+
+import pytest
+
+from server.admin import message_lines
+from server.admin.message_lines import MessageLines, Place
+from server.admin.messages import document
+from server.admin.output import show_each
+from server.errors import ServerError
+from server.protocol.stan_pb2 import MsgProto
+
+GOOD = b'{"sequence": 7, "encoding": "text", "data": "x"},\n'
+
+
+def parsed(data, *after, step=1000):
+    lines = MessageLines(Place(*after))
+    for start in (*range(0, len(data), step), len(data)):
+        yield from lines.feed(data[start : start + step])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_listing_is_read_back_whatever_its_encoding_and_chunks(encoding, capsys):
+    """O997."""
+    payloads = [b"", bytes(range(256)), "é\u2028\r\n\0😀\U000e0001".encode(), b"]"]
+    show_each(document(MsgProto(sequence=9, data=data, reply="r")) for data in payloads)
+    text = "\ufeff" + capsys.readouterr().out.replace("\n", "\r\n")
+    for step in (1, 1000):
+        found = list(parsed(text.encode(encoding), step=step))
+        assert found == [((line, 9), data, "r") for line, data in enumerate(payloads, 2)]
+
+
+@pytest.mark.parametrize(
+    ("rest", "error"),
+    [
+        (b"", "cut off: it ends at line 2"),
+        (b"[\n", "line 3 begins a list"),
+        (GOOD[:20], "line 3 is not a complete JSON object"),
+        (b"stan-admin: message 8 is unreadable\n", "line 3 is not a complete JSON object"),
+        (b'{"data": "x"}', 'line 3: "encoding" is missing'),
+        (b'{"data": null}', 'line 3: "data" cannot be null'),
+        (b'{"data": "\xe9", "encoding": "text"}', "line 3: .* allowed: text in UTF-8"),
+        (b'{"data": "e!A==", "encoding": "base64"}', "line 3: .* allowed: base64"),
+        (b'{"data": "?", "encoding": "text", "size": 2}', 'line 3: "size" cannot be 2, allowed: 1'),
+        (b"x" * 101, "line 3 exceeds 100 characters"),
+    ],
+)
+def test_bad_line_is_named_after_the_earlier_messages(rest, error, monkeypatch):
+    monkeypatch.setattr(message_lines, "LINE_MAX_CHARS", 100)
+    messages = parsed(b"[\n" + GOOD + rest)
+    assert next(messages).data == b"x"
+    with pytest.raises(ServerError, match=error):
+        next(messages)
+
+
+def test_empty_list_is_valid_but_empty_input_is_not():
+    assert not list(parsed(b"[]\n"))
+    with pytest.raises(ServerError, match="the input is empty"):
+        list(parsed(b""))
+
+
+def test_resuming_requires_the_same_message_on_the_line():
+    """O997."""
+    data = b"bad\n" + GOOD + GOOD
+    assert [one.place.line for one in parsed(data, 2, 7)] == [3]
+    assert not list(parsed(data, 3, 7))
+    for line, sequence in ((2, 6), (4, 7)):
+        with pytest.raises(ServerError, match=f"does not fit this input: .* --from {sequence + 1}"):
+            next(parsed(data, line, sequence))
