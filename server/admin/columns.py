@@ -41,6 +41,8 @@ class Column:
     heading: str
     is_number: bool = False
     rank: int = 0
+    is_minor: bool = False
+    """Whether to drop the column rather than narrow any other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +97,13 @@ class Columns:
 def fit(columns: Sequence[tuple[Column, int]], available_width: int, *, narrowest: int) -> list[int]:
     """Return column widths that fit `available_width`, given each column with the width of its longest cell.
 
-    Text columns shrink to `narrowest` before any column is dropped. A dropped column has the width 0.
+    Text columns shrink to `narrowest` before any but a minor column is dropped. A dropped one has the width 0.
     """
     widths = [width for _, width in columns]
     while (excess := sum(widths) + len(GAP) * (sum(map(bool, widths)) - 1) - available_width) > 0:
+        if minor := [n for n, (column, _) in enumerate(columns) if column.is_minor and widths[n]]:
+            widths[minor[0]] = 0
+            continue
         texts = [n for n, (column, _) in enumerate(columns) if not column.is_number and widths[n] > narrowest]
         if texts:
             widest = max(texts, key=lambda n: widths[n])

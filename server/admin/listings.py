@@ -8,6 +8,7 @@ stored messages that have not been sent yet.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed, wait
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Annotated, Final, TypeVar
@@ -65,7 +66,7 @@ SUBSCRIPTION_COLUMNS: Final = (
     Column("CHANNEL"),
     Column("SUBSCRIPTION"),
     Column("CLIENT", rank=4),
-    Column("SENT", is_number=True, rank=5),
+    Column("SENT", is_number=True, is_minor=True),
     Column("UNACKED", is_number=True),
     Column("LAG", is_number=True),
     Column("LOST", is_number=True),
@@ -340,7 +341,12 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
         for subscription in subscriptions
     ]
     styles = {number: style for number, style in enumerate(map(_style, subscriptions)) if style}
-    return Columns(PENDING_COLUMNS if has_rates else SUBSCRIPTION_COLUMNS, rows, row_styles=styles, truncate=truncate)
+    has_losses = any(subscription.get("lost_count") for subscription in subscriptions)
+    columns = [
+        replace(column, is_minor=not has_losses) if column.heading == "LOST" else column
+        for column in (PENDING_COLUMNS if has_rates else SUBSCRIPTION_COLUMNS)
+    ]
+    return Columns(columns, rows, row_styles=styles, truncate=truncate)
 
 
 def _style(subscription: Entry) -> Style | None:

@@ -96,7 +96,6 @@ async def test_pending_lists_only_lagging_subscriptions_worst_first(server, clie
         ["2", "8", "0", "busy"],
         ["0", "3", "0", "offline"],
     ]
-    assert all(len(line) <= 100 for line in shown.out.splitlines())
 
 
 async def test_status_of_a_healthy_node(server, client):

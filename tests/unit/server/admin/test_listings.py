@@ -73,3 +73,10 @@ def test_pending_shows_rates_and_highlights_only_consumers_that_need_attention()
         ("-", "-", "late acks"),
     ]
     assert list(table.row_styles) == [3, 4, 5]
+
+
+def test_pending_fits_80_columns_without_wrapping_ordinary_names():
+    row = subscription("shipping-1", last_sent=123456, durable_name="shipping", state="late_acks")
+    table = subscriptions_table([row | {"channel": "orders", "lag": 9999, "is_falling_behind": True}], has_rates=True)
+    _, line = Console(width=80).render_lines(table)
+    assert line[0].text.endswith("growing  late acks")
