@@ -183,10 +183,10 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
         await check_status(leader.monitoring_url, shown)
         consumers = {
             ("slow", "1", "0", "0", "offline, behind, see problems"),
-            ("graphs", "0", "0", "1", "online, gave up 1"),
-            ("bill\\u202egnp\\n", "0", "1", "0", "online, gave up 1"),
+            ("graphs", "0", "0", "1", "idle, gave up 1"),
+            ("bill\\u202egnp\\n", "0", "1", "0", "idle, gave up 1"),
         }
-        await page.until(ROWS.format("consumers"), lambda found: consumers == {(r[0], *r[5:8], r[9]) for r in found})
+        await page.until(ROWS.format("consumers"), lambda found: consumers == {(r[0], *r[5:8], r[-1]) for r in found})
         assert await page.run(FAINT) == []
         await page.resize(390)
         assert await page.run(OVERFLOWING) == []
@@ -319,9 +319,9 @@ async def test_console_lists_the_busiest_channel_first_and_labels_lagging_or_off
             return bool(found) and found[0][0] == "orders"
 
         await page.until(ROWS.format("channels"), is_on_top)
-        await page.until(ROWS.format("consumers"), lambda found: "online, behind" in [row[-1] for row in found])
+        await page.until(ROWS.format("consumers"), lambda found: "busy" in [row[-1] for row in found])
         shown = {(row[0], row[-1]) for row in await page.run(ROWS.format("consumers"))}
-        others = {("d\norders", "offline, behind"), ("idle\naudit", "online"), ("d:late\ninvoices", "offline")}
+        others = {("d\norders", "offline, behind"), ("idle\naudit", "idle"), ("d:late\ninvoices", "offline")}
         assert others <= shown
 
 

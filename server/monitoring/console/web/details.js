@@ -115,6 +115,7 @@ class Details {
       this[list].show(consumer?.[list] ?? [])
       showOmitted(byId(list), consumer ? consumer[total] - consumer[list].length : 0)
     }
-    this.browser.setPending(consumer?.pending ?? [])
+    // The messages of a late consumer are healthy, so there is no reason to offer to skip them.
+    this.browser.setPending(consumer && activity.state !== "late_acks" ? consumer.pending : [])
   }
 }
