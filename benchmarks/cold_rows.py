@@ -32,6 +32,8 @@ WATCH_S: Final = 20.0
 TIMEOUT_S: Final = 900
 EXPIRED_SHARE: Final = 0.75
 ORDERS: Final = 200_000
+CALM_MS: Final = 60
+CALM_ATTEMPTS: Final = 6
 
 QUIET: Final = ("-allow_data_requests", "-file_scrub_interval", "0", "-file_compact_enabled=false")
 """Options for this server. Scrubs and compactions would add their reads to those of the measured work."""
@@ -201,8 +203,12 @@ def _find(trial: Trial, channel: str, text: str) -> list[int]:
 
 def search(trial: Trial) -> None:
     with trial.rebooted():
-        with trial.measured("search: none"):  # The service has stalls just after the start, even without a search.
-            time.sleep(WATCH_S)
+        # After gigabytes have left its page cache, a virtual machine can stall all fsyncs every few seconds.
+        for _ in range(CALM_ATTEMPTS):
+            with trial.measured("search: none") as figures:
+                time.sleep(WATCH_S)
+            if figures["max ms"] < CALM_MS:
+                break
         with trial.measured("search") as figures:
             assert not _find(trial, trial.contents.names[3], "order-4711"), "the search has invented a match"
     figures["MB/s"] = trial.contents.count * len(PAYLOAD) / 1e6 / figures["s"]
