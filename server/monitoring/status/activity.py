@@ -166,7 +166,7 @@ class Lateness:
 
         A consumer that fails on a message acknowledges later ones. One that is only late has yet to reach it.
         """
-        if sample.at_ns <= self.sample.at_ns:  # an overlapping survey was faster
+        if sample.at_ns <= self.sample.at_ns:  # it is the first sample, or an overlapping survey was faster
             return
         reordering = min(oldest - self.oldest, pending // 4)  # concurrent handlers finish slightly out of order
         progress = sample.progress_since(self.sample)

@@ -85,6 +85,7 @@ class Meters:
         pending = max(sum(window.held.values()), 0) if isinstance(window, GroupWindow) else window.pending_count()
         ack_wait_ns = next(iter(dispatcher.subscribers.values())).ack_wait_ns
         sample = Sample(now_ns, dispatcher.acks, window.next_seq - pending - dispatcher.log.lost, channel.last_seq)
+        previous_ns = meter.samples[-1].at_ns if meter.samples else now_ns
         meter.samples = with_sample(meter.samples, sample, ack_wait_ns)
         meter.backlog = pending + max(channel.last_seq + 1 - max(window.next_seq, channel.first_seq), 0)
         if window.counts:
@@ -93,7 +94,7 @@ class Meters:
         elif meter.episode and (not pending or now_ns - meter.episode.redelivered_ns > 2 * ack_wait_ns):
             meter.episode = None
         if meter.episode is not None:
-            yield from self._judge(meter, meter.episode, pending)
+            yield from self._judge(meter, meter.episode, pending, previous_ns)
         else:
             self.late.pop(key, None)
             first = meter.samples[0]
@@ -101,7 +102,7 @@ class Meters:
                 self._forget(key)
         yield SAMPLE_US
 
-    def _judge(self, meter: Meter, episode: Episode, pending: int) -> Iterator[float]:
+    def _judge(self, meter: Meter, episode: Episode, pending: int, previous_ns: int) -> Iterator[float]:
         dispatcher, sample = meter.dispatcher, meter.samples[-1]
         oldest = next(dispatcher.pending_seqs(), dispatcher.window.next_seq)
         waited_ns = self._waited_ns(dispatcher, oldest)
@@ -111,7 +112,8 @@ class Meters:
         is_overdue = False
         for one in list(dispatcher.subscribers.values()):
             number = one.record.subscription_id
-            handler = episode.handlers.get(number) or Handler(one.record.max_in_flight, one.ack_wait_ns, one.acks)
+            known = 0 if one.active_ns > previous_ns else one.acks  # surveys can be over an ack wait apart
+            handler = episode.handlers.get(number) or Handler(one.record.max_in_flight, one.ack_wait_ns, known)
             handlers[number] = handler
             if handler.observe(one.acks, one.active_ns):
                 position = one.last_acked if position is None else min(position, one.last_acked)

@@ -136,6 +136,17 @@ def test_late_consumer_is_never_stuck_and_the_advice_cures_it(leader, jobs_s, ma
         assert late.suggested_max_in_flight * max(jobs_s) <= 0.6 * ack_wait_s
 
 
+def test_consumer_that_works_through_copies_is_not_stuck_even_if_surveys_are_rare(leader):
+    """O986."""
+    service = Service(leader, 9, [1000], ack_wait_s=5)
+    (worker,) = service.workers
+    worker.client.ack(worker.record, 1)
+    assert service.run(2) == ["busy"]
+    leader.loop.move(20)
+    worker.client.ack(worker.record, 1)
+    assert service.run(2) == ["busy"]
+
+
 def test_late_consumer_that_hangs_is_stuck(leader):
     """O986."""
     service = Service(leader, 100, [0.5], max_in_flight=14, ack_wait_s=2)
