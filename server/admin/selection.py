@@ -88,7 +88,7 @@ class Selection:
 
     @contextmanager
     def listing(self, *, as_json: bool) -> Iterator[Iterator[MsgProto]]:
-        """Yield the messages to print. Afterwards, say what was left out, and exit with an error if any was wanted."""
+        """Yield the messages to print. Afterwards, say what was left out, and exit with an error after damage."""
         cursor = self._cursor
 
         def is_line_open() -> bool:  # a JSON element's line ends only when the next one is known
@@ -121,8 +121,7 @@ class Selection:
                 yield found
                 continue
             warn(str(found))
-            # Other gaps existed before the listing began: removed messages at its start, and lost ones anywhere.
-            if found.damage or (found.first >= self._cursor.first and found.first < self._oldest()):
+            if found.damage:  # removals are no error, because a busy channel at its limit always has them
                 self._missed += found.last + 1 - found.first
 
     def _oldest(self) -> int:
