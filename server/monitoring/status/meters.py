@@ -17,6 +17,7 @@ from .facts import LateAcks
 KEY_US: Final = 0.3
 SAMPLE_US: Final = 4.0
 HANDLER_US: Final = 8.0
+RELEASE_US: Final = 5.0
 
 
 @dataclass(slots=True)
@@ -43,7 +44,7 @@ class Meter:
 
 
 class Meters:
-    """Keeps the meters of one leadership. Its generators yield the CPU time of each step, in microseconds."""
+    """Keeps the consumers' meters. Its generators yield the CPU time of each step, in microseconds."""
 
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
         self._source = source
@@ -66,6 +67,7 @@ class Meters:
         for key in list(self.by_id):
             if (meter := self.by_id.get(key)) and meter.dispatcher is not self._source.dispatchers().get(key):
                 self._forget(key)
+                yield RELEASE_US
             yield KEY_US
 
     def _forget(self, key: int) -> None:

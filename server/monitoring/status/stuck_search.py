@@ -37,10 +37,10 @@ class _Hang(NamedTuple):
 class StuckSearch:
     """Keeps the sightings of one leadership. Its generators yield the CPU time of each step, in microseconds."""
 
-    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int], meters: Meters | None = None) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
-        self.meters = Meters(source, monotonic_ns)
+        self.meters = meters or Meters(source, monotonic_ns)
         self.problems: dict[int, str] = {}
         """The kind of the last finding, by the ID of each consumer that is stuck or acknowledges too late."""
         self._sightings: dict[int, Sighting] = {}

@@ -24,6 +24,7 @@ from store.machine.state import Channel, Group, State, Subscription
 from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
 from .facts import Backlog, FutureTimestamp, LateAcks, LeaderFacts, Loss, Move
+from .meters import Meters
 from .problems import REFUSALS, SAME_KIND_MAX, copy_name
 from .stuck_search import StuckSearch
 
@@ -60,7 +61,7 @@ class _Worst(Generic[Item]):
 class Survey:
     """Runs the surveys of one leadership, and keeps the totals of lost messages between them. Surveys may overlap."""
 
-    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int], meters: Meters | None = None) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self._lost: dict[int | str, tuple[Loss, RecentCount]] = {}
@@ -69,7 +70,7 @@ class Survey:
         """The applied log index at the last survey. While it stays the same, no consumer needs to be examined again."""
         self._has_totals = False
         self._search: BacklogSearch | None = None
-        self._stuck = StuckSearch(source, monotonic_ns)
+        self._stuck = StuckSearch(source, monotonic_ns, meters)
         self.latest: LeaderFacts | None = None
         """The findings of the last survey, or None if it failed or none has finished yet."""
 

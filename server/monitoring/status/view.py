@@ -20,6 +20,7 @@ from store.entries.operations import SetActiveMember
 from .activities import UNCHECKED, Activities, reported
 from .backlogs import work_queue_settings
 from .facts import Facts, LateAcks, LeaderFacts, Member, NodeFacts, Report, copy_document
+from .meters import Meters
 from .problems import find_problems
 from .reports import Reports
 from .survey import Survey
@@ -39,6 +40,8 @@ class StatusView:
         self._monotonic_ns = monotonic_ns
         self._survey: tuple[int, Survey] | None = None
         """The Raft term in which this node last served clients, and the object that runs that term's surveys."""
+        self._meters = Meters(source, monotonic_ns)
+        """All terms share the meters, so that a new term's first survey releases the previous term's dispatchers."""
         self.reports: Reports | None = None
         """The reports of the other nodes; None until this node is connected to a cluster."""
         self.monitoring_url = ""
@@ -118,7 +121,7 @@ class StatusView:
             return None
         term = 0 if internals.raft is None else internals.raft.term
         if self._survey is None or self._survey[0] != term:
-            self._survey = term, Survey(self._source, self._monotonic_ns)
+            self._survey = term, Survey(self._source, self._monotonic_ns, self._meters)
         return self._survey[1]
 
     def _report(self, internals: Internals, status: NodeStatus) -> Report:

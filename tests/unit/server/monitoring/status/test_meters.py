@@ -13,8 +13,10 @@ from server.monitoring.status.facts import Facts, NodeFacts, Report
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import Reports
 from server.monitoring.status.survey import Survey
+from server.monitoring.status.view import StatusView
 from tests.support.leader_harness import leading
 from tests.support.monitored_leader import losses, source_of
+from tests.unit.server.monitoring.overview_harness import LEADER
 
 TICK_S = 0.5
 SURVEY_S = 2
@@ -217,3 +219,18 @@ def test_follower_takes_states_from_the_report_unless_it_omits_problems(leader):
     assert received.backlogs[0].late_acks == service.survey.latest.backlogs[0].late_acks
     assert service.activity(reported(received)) == Activity("late_acks")
     assert service.activity(reported(replace(received, backlogs=[]))) == Activity()
+
+
+@pytest.mark.parametrize("is_reelected", [False, True])
+def test_next_survey_releases_the_dispatchers_of_an_ended_leadership(leader, is_reelected):
+    """A discarded survey is in a reference cycle, which the server's frozen garbage collector does not free."""
+    Service(leader, 1, [1])
+    source = source_of(leader)
+    view = StatusView(source, leader.monotonic_ns)
+    list(view.survey())
+    meters = view._survey[1]._stuck.meters.by_id
+    assert meters
+    source.served, source.rest = {}, replace(source.rest, raft=LEADER)
+    source.process = replace(source.process, is_serving=is_reelected)
+    list(view.survey())
+    assert not meters
