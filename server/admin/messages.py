@@ -68,7 +68,7 @@ def list_messages(  # noqa: PLR0913, PLR0917  options of a command
     """List or search the messages of a channel in sequence order.
 
     A search runs on the server, and covers the whole channel unless you limit it. The exit status is 1 if a selected
-    message is unreadable, or is removed before the listing reaches it.
+    message is unreadable. Messages that are removed before the listing reaches them only cause a warning.
     """
 
     def line(message: MsgProto) -> str:
