@@ -182,6 +182,7 @@ class Traffic:
                 ("channels.purge", of_channel | {"first": random.randrange(channel.last_seq + 3)}),
                 ("durables.remove", of_durable),
                 ("durables.reset", of_durable | {"to": random.choice(("first", "last", "new"))}),
+                ("durables.close_and_reset", of_durable | {"next": random.randrange(channel.last_seq + 2)}),
             )
         )
         sent = Sent(verb="change", client="", reply=f"r.{self._number()}", data=f"{verb} {fields}".encode())

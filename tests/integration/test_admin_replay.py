@@ -10,7 +10,7 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.admin_process import TIMEOUT_S, environment, stan_admin
-from tests.support.raw_client import RawClient
+from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.warm_python import WarmProcess
 from tests.support.work_queues import BOUNDED, admin, served, wait_stored
 
@@ -83,3 +83,20 @@ async def test_reset_lists_and_closes_the_clients_of_an_online_durable(server):
     async with await RawClient.connect(server.url, "c") as client:
         message = await (await client.subscribe("bills", durable_name="d", queue_group="g")).next()
         assert (message.sequence, message.redelivered) == (2, False)
+
+
+async def test_reset_warns_of_each_client_that_sends_no_pings(server):
+    """O998."""
+    reset = ("durables", "reset", "mail", "d", "--to", "first", "--close-clients")
+    warning = 'stan-admin: client "old" sends no pings, so it cannot notice the close: restart it afterwards\n'
+    identity = ClientIdentity("old", conn_id=b"", protocol=0, ping_interval_s=0, ping_max_out=0)
+    async with (
+        await RawClient.connect(server.url, "old", identity=identity) as old,
+        await RawClient.connect(server.url, "new") as new,
+    ):
+        for client in (old, new):
+            await client.subscribe("mail", durable_name="d", queue_group="g")
+        assert (await admin(server.url, *reset, "--dry-run")).err == warning
+        done = await admin(server.url, *reset, "--yes", "--json")
+        assert done.err == warning
+        assert {one["client"]: one["sends_pings"] for one in done.document["closed"]} == {"old": False, "new": True}
