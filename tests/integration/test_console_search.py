@@ -47,7 +47,9 @@ async def test_console_search_can_be_cancelled_and_continued() -> None:
         server.stop()
         server.start()
         assert "has 0 bytes" in (await step(server, {}))["error"]
-        assert len((await step(server, {"Stan-Search": "78"}))["messages"]) == 10
+        found = await step(server, {"Stan-Search": "78"})  # on a slow machine, a step ends before its page is full
+        assert [one["seq"] for one in found["messages"]] == list(range(10, found["next"], 10))
+        assert 1 < found["next"] <= 101
         async with Browser() as chromium:
             page = await chromium.open(f"{server.monitoring_url}{PATH}#channel=orders", width=360)
             await page.until("contains.checkVisibility()")

@@ -52,7 +52,10 @@ async def test_publishes_are_refused_after_the_forecast_amount(tmp_path: Path) -
         ServerProcess(directory=disk, monitoring=True, options=("--encrypt",), environment=keys("k" * 32)) as server,
     ):
         await grow(server, "orders", 64)
-        found = await wait_disk(server, lambda one: one["total_bytes"] > 4 * MIB and agrees_with_du(one))
+        # Until the store has written the messages, the forecast assumes their cost instead of measuring it.
+        found = await wait_disk(
+            server, lambda one: one["volumes"][0]["parts"]["messages"] > 4 * MIB and agrees_with_du(one)
+        )
         expected = found["volumes"][0]["full_in_s"] * found["channels"][0]["growth_bytes_per_s"]
         accepted, deadline = 0, time.monotonic() + 90
         async with await RawClient.connect(server.url, "app") as client:
@@ -103,10 +106,10 @@ async def test_store_without_files_has_no_forecast(store: str, place: str) -> No
 async def test_console_shows_disk_use_and_growth() -> None:
     """O990, O991."""
     with ServerProcess(monitoring=True, options=("-mb", "1MB")) as server:
-        await grow(server, AWKWARD, 2)
         async with browser.Browser() as chromium:
             page = await chromium.open(server.monitoring_url + PATH)
-            ((name, *_, stops),) = await page.until(ROWS.format("growth"))
+            await grow(server, AWKWARD, 2)  # after the browser's start, because growth is forgotten within a minute
+            ((name, *_, stops),) = await page.until(ROWS.format("growth"), lambda found: "max_bytes" in str(found))
             assert name == AWKWARD_SHOWN
             assert stops.endswith("at 1.0 MiB (max_bytes)")
             await page.until("/Journal.*the limits stop growth/s.test(volumes.innerText)")
