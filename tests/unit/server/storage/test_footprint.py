@@ -13,6 +13,7 @@ UNIT = 256 * 1024
 
 
 @pytest.mark.linux
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "journal", "roots"),
     [
