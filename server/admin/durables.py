@@ -130,6 +130,7 @@ def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
     document = found.document("refused") | {"next": sequence}
     effect = f"Resetting {_full_name(found, channel)} to message {sequence} {reset_effect(found)}"
     if close_clients:
+        _check_skipping(found, position, sequence)
         document["closed"] = [one.document() for one in clients]
         effect += f". {_closing_effect(clients)}"
     if clients and (not as_json if dry_run else not yes):
@@ -159,6 +160,16 @@ async def _reset(
     return await data.request(
         ResetDurable(channel=channel, id=found.id, offline_since_ns=since_ns, to="sequence", value=sequence)
     )
+
+
+def _check_skipping(found: DurableInfo, position: "SeekTarget", sequence: int) -> None:
+    """Refuse a time that skips messages: an operator who replays the last hour does not mean to drop older jobs."""
+    if not found.skipped:
+        return
+    text = f"--to {position.text} skips {counted(found.skipped, 'unfinished message')}"
+    if position.time_ns:
+        fail(f"{text}, so nothing was reset. Choose an earlier time or, to skip on purpose, pass --to {sequence}")
+    warn(text)
 
 
 def _closing_effect(clients: Sequence[DurableClient]) -> str:

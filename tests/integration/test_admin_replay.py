@@ -100,3 +100,19 @@ async def test_reset_warns_of_each_client_that_sends_no_pings(server):
         done = await admin(server.url, *reset, "--yes", "--json")
         assert done.err == warning
         assert {one["client"]: one["sends_pings"] for one in done.document["closed"]} == {"old": False, "new": True}
+
+
+async def test_replay_from_a_time_does_not_discard_the_backlog_of_a_service_that_is_behind(server):
+    """O998."""
+    reset = ("durables", "reset", "behind", "d", "--close-clients", "--yes", "--to")
+    async with await RawClient.connect(server.url, "slow") as client:
+        await client.subscribe("behind", durable_name="d", auto_ack=False)
+        for _ in range(3):
+            await client.publish("behind", b"x")
+        third = (await admin(server.url, "messages", "ls", "behind", "--json")).document[2]["time"]
+        refused = await asyncio.to_thread(stan_admin, *reset, third, "--server", server.url)
+        assert refused.status == 1
+        assert "skips 2 unfinished messages" in refused.err
+        assert refused.err.endswith("pass --to 3\n")
+        assert not (await client.ping()).error
+        assert (await admin(server.url, *reset, "3")).err == "stan-admin: --to 3 skips 2 unfinished messages\n"

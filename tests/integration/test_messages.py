@@ -143,3 +143,11 @@ async def test_commands_select_the_same_range_by_sequence_and_by_time(server, cl
         assert copy.document == {"copied": len(expected)}
         words = ("channels", "purge", "orders", "--to", end, "--dry-run", "--json", "--server", server.url)
         assert [one["last"] for one in (await asyncio.to_thread(in_process, *words)).document] == expected[-1:]
+
+
+async def test_purge_does_not_take_a_date_without_dashes_for_the_whole_channel(server, client):
+    """O995."""
+    words = ("channels", "purge", "orders", "--to", "20260131", "--dry-run", "--server", server.url)
+    done = await asyncio.to_thread(in_process, *words)
+    assert (done.status, done.out) == (1, "")
+    assert "allowed: a sequence up to 4, " in done.err

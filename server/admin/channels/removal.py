@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, NoReturn
 import typer
 from rich.console import Console
 
+from server.admin.arguments import TIME_FORMS
 from server.admin.columns import Column, Columns
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, run_requests
@@ -100,6 +101,9 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
         to_seq, before_ns = last.sequence, None if last.time_ns is None else last.time_ns + 1
     found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
+        newest = max((channel.first_kept - 1 for channel in found.channels), default=to_seq)
+        if end is not None and to_seq > newest:  # it may be a date without dashes, or a Unix time
+            fail(f"--to cannot be {end!r}, allowed: a sequence up to {newest}, {TIME_FORMS}")
         for channel in found.channels:
             channel.first_kept = max(channel.first, min(channel.first_kept, to_seq + 1))
     wanted = [channel for channel in found.channels if channel.first_kept > channel.first]
