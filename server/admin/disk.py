@@ -120,7 +120,7 @@ def _outlook(volume: Entry) -> str:
         case "limited":
             return f"never at these rates, the limits stop growth at {_size(volume['stops_at_bytes'])}"
         case "steady":
-            return "never at these rates, no channel or stream is growing here"
+            return "never at these rates, no channel or stream is growing on this volume"
         case _:
             return "unknown"
 

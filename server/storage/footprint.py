@@ -3,6 +3,7 @@
 import os
 import re
 import stat
+import sys
 from collections import Counter
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
@@ -108,7 +109,9 @@ class _Walk:
         return footprint
 
     def _count(self, footprint: Footprint, part: Part, status: os.stat_result) -> None:
-        size = status.st_blocks * 512 if hasattr(status, "st_blocks") else status.st_size
+        size = status.st_size
+        if sys.platform != "win32":
+            size = status.st_blocks * 512
         inode = status.st_dev, status.st_ino
         if part is Part.MESSAGES:
             footprint.store_bytes = size

@@ -19,7 +19,7 @@ const PART_LABELS = {
 
 const OUTLOOKS = {
   unknown: () => "unknown",
-  steady: () => "never at these rates, no channel or stream is growing here",
+  steady: () => "never at these rates, no channel or stream is growing on this volume",
   limited: (one) => `never at these rates, the limits stop growth at ${bytes(one.stops_at_bytes)}`,
   filling: (one) => `in ${duration(one.full_in_s)}, now growing by ${growthText(one)}`,
   full: () => "now",
