@@ -32,6 +32,12 @@ INTERVALS_MAX: Final = 15
 VERDICTS_MAX: Final = 5
 LATE_VERDICTS_MIN: Final = 3
 
+PAUSES_MIN: Final = 2
+"""This many consecutive intervals with only repeats show that the handler spends time on them."""
+
+SHARE_EXACT: Final = 0.9
+"""A `job_share` above this differs from 1 only by the error of measurement."""
+
 HEADROOM: Final = 2
 """The suggested settings still fit if the handler becomes this many times slower."""
 
@@ -78,7 +84,7 @@ def with_sample(samples: tuple[Sample, ...], new: Sample, ack_wait_ns: int) -> t
         samples = samples[:-1]
     long_ns = min(max(2 * ack_wait_ns, SPAN_NS), SPAN_MAX_NS)
     while len(samples) > 1:
-        span_ns = SPAN_NS if new.acks - samples[1].acks >= ACKS_MIN else long_ns
+        span_ns = SPAN_NS if new.acks - samples[0].acks >= ACKS_MIN else long_ns
         if new.at_ns - samples[1].at_ns < span_ns:
             break
         samples = samples[1:]
@@ -129,7 +135,7 @@ class Handler:
         rate = sum(counts) / sum(seconds)
         return 0 if is_late(self._acked_ns, max(self.ack_wait_ns, int(HEADROOM * SECOND_NS / rate)), now_ns) else rate
 
-    def advice(self, rate: float, pending: int) -> LateAcks | None:
+    def advice(self, rate: float, pending: int, *, excludes_repeats: bool) -> LateAcks | None:
         """Return settings for `rate` jobs per second, or None if the current ones fit.
 
         The first subscriber to resume receives all of the consumer's `pending` messages, whatever its MaxInflight.
@@ -145,7 +151,38 @@ class Handler:
             ack_wait_s=ack_wait_s,
             suggested_max_in_flight=max(min(fitting, self.max_in_flight // 2), 1),
             suggested_ack_wait_s=max(ack_wait_s, ceil(HEADROOM * max(pending, 1) / rate)),
+            excludes_repeats=excludes_repeats,
         )
+
+
+@dataclass(slots=True)
+class Copy:
+    """A redelivery of the oldest pending message, on its way through the buffer of the subscriber that received it.
+
+    If the first ack was lost, as in a failover, the subscriber seems to fail on the message until it reaches the copy.
+    """
+
+    seq: int
+    subscription_id: int
+    seen_ns: int
+    acks: int
+    """The subscriber's total at `seen_ns`."""
+    next_seq: int
+    """The messages from this sequence on were sent after the copy."""
+    _is_passed: bool = False
+    _acked_ns: int | None = None
+    _job_ns: int = 0
+
+    def observe(self, acks: int, last_acked: int, acked_ns: int) -> None:
+        if acks > self.acks:
+            self._is_passed |= last_acked >= self.next_seq
+            self._acked_ns, self._job_ns = acked_ns, (acked_ns - self.seen_ns) // (acks - self.acks)
+
+    def buffered_ns(self, now_ns: int) -> int:
+        """Return for how long the subscriber has worked on earlier deliveries, or 0 if it no longer does."""
+        if self._is_passed or self._acked_ns is None or is_late(self._acked_ns, HEADROOM * self._job_ns, now_ns):
+            return 0
+        return self._acked_ns - self.seen_ns
 
 
 @dataclass(slots=True)

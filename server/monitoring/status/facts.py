@@ -111,6 +111,8 @@ class LateAcks:
     ack_wait_s: int
     suggested_max_in_flight: int
     suggested_ack_wait_s: int
+    excludes_repeats: bool = False
+    """Whether `handled_per_s` omits the acks of copies, because they may have taken no time."""
 
 
 @dataclass(frozen=True)

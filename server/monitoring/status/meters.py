@@ -11,7 +11,19 @@ from server.config.units import SECOND_NS
 from server.monitoring import consumers
 from server.monitoring.source import MonitoringSource
 
-from .activity import INTERVAL_MIN_NS, SPAN_NS, Activity, Handler, Lateness, Sample, rates_between, with_sample
+from .activity import (
+    INTERVAL_MIN_NS,
+    PAUSES_MIN,
+    SHARE_EXACT,
+    SPAN_NS,
+    Activity,
+    Copy,
+    Handler,
+    Lateness,
+    Sample,
+    rates_between,
+    with_sample,
+)
 from .facts import LateAcks
 
 KEY_US: Final = 0.3
@@ -31,6 +43,7 @@ class Episode:
     """The online subscribers, by subscription ID."""
     position: int | None = None
     """The lowest of the subscribers' latest acks, or None if there was no ack between the last two samples."""
+    copy: Copy | None = None
 
 
 @dataclass(slots=True)
@@ -41,6 +54,8 @@ class Meter:
     samples: tuple[Sample, ...] = ()
     backlog: int = 0
     episode: Episode | None = None
+    pauses: int = 0
+    """The number of consecutive intervals in which all acks were repeats. It stays at PAUSES_MIN once it gets there."""
 
 
 class Meters:
@@ -63,6 +78,13 @@ class Meters:
         episode = meter.episode if (meter := self.by_id.get(key)) else None
         return episode is not None and episode.position is not None and episode.position < seq
 
+    def is_buffered(self, key: int, seq: int) -> bool:
+        """Return whether a subscriber is still working towards the redelivery of `seq`."""
+        meter = self.by_id.get(key)
+        if meter is None or meter.episode is None or (copy := meter.episode.copy) is None:
+            return False
+        return copy.seq == seq and copy.buffered_ns(meter.samples[-1].at_ns) > 0
+
     def forget_offline(self) -> Iterator[float]:
         for key in list(self.by_id):
             if (meter := self.by_id.get(key)) and meter.dispatcher is not self._source.dispatchers().get(key):
@@ -80,6 +102,8 @@ class Meters:
             return
         meter = self.by_id.get(key)
         if meter is None or meter.dispatcher is not dispatcher:
+            if dispatcher.redelivery.in_first_pass and not dispatcher.redelivery.resent:
+                return  # it may still be counting the pending messages that it has inherited
             meter = self.by_id[key] = Meter(dispatcher)
         elif now_ns - meter.samples[-1].at_ns < INTERVAL_MIN_NS:
             return
@@ -87,7 +111,9 @@ class Meters:
         pending = max(sum(window.held.values()), 0) if isinstance(window, GroupWindow) else window.pending_count()
         ack_wait_ns = next(iter(dispatcher.subscribers.values())).ack_wait_ns
         sample = Sample(now_ns, dispatcher.acks, window.next_seq - pending - dispatcher.log.lost, channel.last_seq)
-        previous_ns = meter.samples[-1].at_ns if meter.samples else now_ns
+        previous = meter.samples[-1] if meter.samples else sample
+        if meter.pauses < PAUSES_MIN and sample.acks > previous.acks:
+            meter.pauses = meter.pauses + 1 if pending and not sample.progress_since(previous) else 0
         meter.samples = with_sample(meter.samples, sample, ack_wait_ns)
         meter.backlog = pending + max(channel.last_seq + 1 - max(window.next_seq, channel.first_seq), 0)
         if window.counts:
@@ -96,7 +122,7 @@ class Meters:
         elif meter.episode and (not pending or now_ns - meter.episode.redelivered_ns > 2 * ack_wait_ns):
             meter.episode = None
         if meter.episode is not None:
-            yield from self._judge(meter, meter.episode, pending, previous_ns)
+            yield from self._judge(meter, meter.episode, pending, previous.at_ns)
         else:
             self.late.pop(key, None)
             first = meter.samples[0]
@@ -108,10 +134,12 @@ class Meters:
         dispatcher, sample = meter.dispatcher, meter.samples[-1]
         oldest = next(dispatcher.pending_seqs(), dispatcher.window.next_seq)
         waited_ns = self._waited_ns(dispatcher, oldest)
+        if episode.copy is None or episode.copy.seq != oldest:
+            episode.copy = _copy_of(dispatcher, oldest, sample.at_ns)
         handlers: dict[int, Handler] = {}
         position: int | None = None
         rates: list[tuple[float, int]] = []
-        is_overdue = False
+        is_overdue = is_copy_late = False
         for one in list(dispatcher.subscribers.values()):
             number = one.record.subscription_id
             known = 0 if one.active_ns > previous_ns else one.acks  # surveys can be over an ack wait apart
@@ -120,17 +148,21 @@ class Meters:
             if handler.observe(one.acks, one.active_ns):
                 position = one.last_acked if position is None else min(position, one.last_acked)
                 is_overdue |= min(waited_ns, sample.at_ns - one.subscribed_ns) >= one.ack_wait_ns
+                if (copy := episode.copy) and copy.subscription_id == number:
+                    copy.observe(one.acks, one.last_acked, one.active_ns)
+                    is_copy_late = copy.buffered_ns(sample.at_ns) >= one.ack_wait_ns
             if rate := handler.rate(sample.at_ns):
                 rates.append((rate, number))
             yield HANDLER_US
         episode.handlers, episode.position = handlers, position
         if position is not None:
+            position = 0 if is_copy_late else position  # it has yet to reach the oldest message again
             episode.lateness.observe(sample, oldest=oldest, pending=pending, position=position, is_overdue=is_overdue)
         advice = None
         if rates and episode.lateness.is_steady:
             slowest, number = min(rates)
-            share = episode.lateness.job_share(sum(rate for rate, _ in rates))
-            advice = handlers[number].advice(slowest * share, pending)
+            share = 1 if meter.pauses >= PAUSES_MIN else episode.lateness.job_share(sum(rate for rate, _ in rates))
+            advice = handlers[number].advice(slowest * share, pending, excludes_repeats=share < SHARE_EXACT)
         if advice is not None and self.by_id.get(dispatcher.key) is meter:
             self.late[dispatcher.key] = advice
         else:
@@ -142,3 +174,10 @@ class Meters:
         if not dispatcher.window.counts.get(seq) or (promise is not None and promise.reason is not Reason.BACKOFF):
             return 0
         return consumers.age_s(dispatcher, seq) * SECOND_NS
+
+
+def _copy_of(dispatcher: Dispatcher, seq: int, now_ns: int) -> Copy | None:
+    window = dispatcher.window
+    slot = window.holder_of(seq) if window.counts.get(seq) else None
+    holder = None if slot is None else dispatcher.subscribers.get(slot)
+    return None if holder is None else Copy(seq, holder.record.subscription_id, now_ns, holder.acks, window.next_seq)

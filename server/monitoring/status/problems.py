@@ -407,7 +407,7 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
         duration = format_duration(backlog.no_progress_s * SECOND_NS)
         if backlog.kind == "stuck" and backlog.hung_client:
             text = f'its member "{backlog.hung_client}" has acknowledged nothing for {duration}, and delays messages'
-            advice = "Restart that client. Its messages reach other members only after the ack wait"
+            advice = "Restart that client. If a message is the cause, it is reported when it fails on another member"
         elif backlog.kind == "stuck":
             deliveries = f" after {backlog.deliveries} deliveries" if backlog.deliveries > 1 else ""
             text = f"it has been stuck on message {oldest} for {duration}{deliveries}, with a lag of {count}"
@@ -434,9 +434,10 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
 
 
 def _late_acks(late: LateAcks) -> tuple[str, str]:
+    unit = "per second apart from repeats" if late.excludes_repeats else "per second"
     text = (
         f"it acknowledges too late, so it receives messages repeatedly. A subscriber handles {late.handled_per_s:g}"
-        f" per second, too few for a MaxInflight of {late.max_in_flight} and an ack wait of {late.ack_wait_s}s"
+        f" {unit}, too few for a MaxInflight of {late.max_in_flight} and an ack wait of {late.ack_wait_s}s"
     )
     settings = f"a `MaxInflight` of at most {late.suggested_max_in_flight}"
     if late.suggested_ack_wait_s > late.ack_wait_s:

@@ -33,6 +33,8 @@ class Pending(NamedTuple):
     ack_wait_ns: int | None
     """The ack wait of its holder, or None if that is offline."""
     excuse: Excuse | None = None
+    holder_id: int = 0
+    """The subscription ID of its holder, or 0 if that is offline."""
 
     @property
     def failures(self) -> int:
@@ -52,6 +54,8 @@ class Sighting:
     """The time since which it has also had an online holder."""
     forgiven: Mapping[int, int] = field(default_factory=dict)
     """The failures that do not count, by sequence. It has an entry for each examined message, including `last`."""
+    has_moved: bool = False
+    """Whether `last` has left a subscriber that was seen to hold it."""
 
     def is_stuck(self, now_ns: int) -> bool:
         last = self.last
@@ -81,6 +85,6 @@ def observe(before: Sighting, messages: Sequence[Pending], now_ns: int) -> Sight
     }
     is_same = before.last.seq == last.seq and before.last.excuse is None
     was_online = is_same and before.last.ack_wait_ns is not None
-    return Sighting(
-        last, before.since_ns if is_same else now_ns, before.online_since_ns if was_online else now_ns, forgiven
-    )
+    has_moved = before.last.seq == last.seq and (before.has_moved or before.last.holder_id not in (0, last.holder_id))
+    since_ns = before.since_ns if is_same else now_ns
+    return Sighting(last, since_ns, before.online_since_ns if was_online else now_ns, forgiven, has_moved)

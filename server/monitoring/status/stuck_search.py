@@ -80,14 +80,16 @@ class StuckSearch:
                     break
         now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, NOTHING)
         if messages:
-            if messages[-1].seq == sighting.last.seq and self.meters.is_working_below(key, sighting.last.seq):
+            if messages[-1].seq == sighting.last.seq and self._starts_again(key, sighting, messages[-1]):
                 messages[-1] = messages[-1]._replace(excuse=messages[-1].excuse or Excuse.WAITING)
             sighting = self._sightings[key] = observe(sighting, messages, now_ns)
         yield CONSUMER_US
         late = self.meters.late.get(key)
-        if messages and late is None and sighting.is_stuck(now_ns):
+        is_stuck = bool(messages) and sighting.is_stuck(now_ns) and not self.meters.is_buffered(key, sighting.last.seq)
+        hang = (yield from self._hung_holder(key, sighting)) if is_stuck else None
+        if is_stuck and late is None and hang is None:
             seq, since_ns, deliveries, client = sighting.last.seq, sighting.since_ns, sighting.last.deliveries, ""
-        elif hang := (yield from self._hung_member(record, channel, now_ns)):
+        elif hang := hang or (yield from self._hung_member(record, channel, sighting.last.seq, now_ns)):
             self._hangs[key] = hang
             seq, since_ns, deliveries, client = hang.seq, hang.since_ns, 0, consumers.shortened(hang.client_id)
         else:
@@ -97,26 +99,55 @@ class StuckSearch:
         seconds = (now_ns - since_ns) // SECOND_NS
         return Backlog("stuck", channel.name, lag, seq, name, key, seconds, deliveries=deliveries, hung_client=client)
 
-    def _hung_member(self, record: Record, channel: Channel, now_ns: int) -> Generator[float, None, _Hang | None]:
-        """Find a queue member that has stopped acknowledging. Its messages move to others, so none becomes stuck.
+    def _starts_again(self, key: int, before: Sighting, blocker: Pending) -> bool:
+        """Return whether the blocker has had no chance yet: it was with a hung member, or is behind older messages."""
+        is_first_move = not before.has_moved and blocker.holder_id != before.last.holder_id
+        return (is_first_move and key in self._hangs) or self.meters.is_working_below(key, blocker.seq)
 
-        Only a first delivery is evidence, because a message that was redelivered may itself be the cause. With
-        `single_active` the leader replaces a hung member, which has nothing to acknowledge as a standby.
+    def _hung_holder(self, key: int, sighting: Sighting) -> Generator[float, None, _Hang | None]:
+        """Return the only queue member that has had the blocker, if it acknowledges nothing while another one does."""
+        dispatcher = self._source.dispatchers().get(key)
+        if dispatcher is None or dispatcher.role is not None or sighting.has_moved:
+            return None
+        hang, is_any_working, since_ns = None, False, sighting.online_since_ns
+        for member in list(dispatcher.subscribers.values()):
+            record = member.record
+            if member.active_ns > since_ns:
+                is_any_working |= member.acks > 0
+            elif record.subscription_id == sighting.last.holder_id:
+                silent_ns = since_ns if member.unacked_since_ns is None else min(member.unacked_since_ns, since_ns)
+                hang = _Hang(record.slot, record.client_id, silent_ns, sighting.last.seq)
+            yield KEY_US
+        return hang if is_any_working else None
+
+    def _hung_member(
+        self, record: Record, channel: Channel, blocker: int, now_ns: int
+    ) -> Generator[float, None, _Hang | None]:
+        """Find a queue member that has stopped acknowledging, even if its messages move to others.
+
+        A redelivered message may itself be the cause, so it is evidence only if it is not the `blocker`, and the member
+        is at its MaxInflight while another one works.
+
+        With `single_active` the leader replaces a hung member, which has nothing to acknowledge as a standby.
         """
         key = consumers.id_of(record)
         dispatcher = self._source.dispatchers().get(key)
         if dispatcher is None or len(dispatcher.subscribers) < 2 or dispatcher.role is not None:
             return None
         silent: dict[int, int] = {}
+        is_any_working = False
         for member in list(dispatcher.subscribers.values()):
             if (since_ns := member.unacked_since_ns) is not None and is_late(since_ns, member.ack_wait_ns, now_ns):
                 silent[member.record.slot] = since_ns
+            is_any_working |= member.acks > 0 and not is_late(member.active_ns, 0, now_ns)
             yield KEY_US
         if (known := self._hangs.get(key)) and silent.get(known.slot) == known.since_ns:
             return known
         for message, holder in self._scan(record, channel) if silent else ():
-            if message and holder and holder.record.slot in silent and not message.excuse and message.deliveries == 1:
-                return _Hang(holder.record.slot, holder.record.client_id, silent[holder.record.slot], message.seq)
+            if message and holder and holder.record.slot in silent and not message.excuse:
+                is_full = dispatcher.held(holder) >= holder.record.max_in_flight
+                if message.deliveries == 1 or (is_full and is_any_working and message.seq != blocker):
+                    return _Hang(holder.record.slot, holder.record.client_id, silent[holder.record.slot], message.seq)
             yield MESSAGE_US
         return None
 
@@ -137,7 +168,8 @@ class StuckSearch:
                 working.add(holder)
             counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
             deliveries = counts.get(seq, 0) + 1
-            yield Pending(seq, deliveries, None if holder is None else holder.ack_wait_ns, excuse), holder
+            ack_wait_ns, holder_id = (holder.ack_wait_ns, holder.record.subscription_id) if holder else (None, 0)
+            yield Pending(seq, deliveries, ack_wait_ns, excuse, holder_id), holder
 
 
 def _late_finding(record: Record, channel: Channel, late: LateAcks) -> Backlog:

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from server.broker.delivery.redelivery import Redelivery
 from server.config.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.status.activities import reported
@@ -71,6 +72,17 @@ class Service:
             Worker(self.leader.client(f"w{number}"), job_s, group=group, **options)
             for number, job_s in enumerate(self.jobs_s)
         ]
+
+    def change_leader(self):
+        leader = self.leader
+        leader.crash()
+        leader.restart()
+        self.survey = Survey(replace(source_of(leader), clock=leader.wall_ns), leader.monotonic_ns)
+
+    def advice(self, seconds):
+        """Return the first sentence of each advice that is given in that time."""
+        states = (self.run(SURVEY_S)[0] for _ in range(seconds // SURVEY_S))
+        return {self.problem().advice.split(".")[0] for state in states if state in ("stuck", "late_acks")}
 
     def run(self, seconds, published_per_s=0):
         """Return the state after each survey."""
@@ -147,6 +159,94 @@ def test_consumer_that_works_through_copies_is_not_stuck_even_if_surveys_are_rar
     leader.loop.move(20)
     worker.client.ack(worker.record, 1)
     assert service.run(2) == ["busy"]
+
+
+@pytest.mark.parametrize(
+    ("job_s", "max_in_flight", "ack_wait_s"),
+    [(0.5, 1, 4), *(pytest.param(*one, 30, marks=pytest.mark.slow) for one in [(0.2, 1), (0.02, 1024), (0.5, 10)])],
+)
+@pytest.mark.parametrize("hung", [0, 1])
+def test_hung_member_is_blamed_instead_of_its_message(leader, job_s, max_in_flight, ack_wait_s, hung):
+    """O850."""
+    service = Service(leader, int(200 / job_s), [job_s] * 2, max_in_flight=max_in_flight, ack_wait_s=ack_wait_s)
+    service.workers[hung].job_s = 1000
+    assert service.advice(ack_wait_s + 14) == {"Restart that client"}
+    assert service.advice(3 * ack_wait_s) == {"Restart that client"}
+    assert f'"w{hung}"' in service.problem().text
+    service.workers.pop(hung).client.close()
+    assert "stuck" not in service.run(ack_wait_s + 14)
+
+
+def test_message_is_blamed_once_it_has_failed_on_a_second_member(leader):
+    """O850."""
+    service = Service(leader, 200, [0.5] * 3, max_in_flight=1, ack_wait_s=4)
+    for worker in service.workers:
+        worker.fails = lambda message: message.sequence == 2
+    assert service.advice(18) == {"Restart that client"}
+    service.workers.pop(1).client.close()
+    assert service.advice(24) == {"Fix or restart the consumer"}
+    assert "messages skip foo 2 " in service.problem().advice
+
+
+@pytest.mark.parametrize(
+    ("jobs_s", "max_in_flight", "ack_wait_s"),
+    [([0.5], 60, 6), *(pytest.param(jobs_s, 1024, 30, marks=pytest.mark.slow) for jobs_s in ([0.1], [0.1, 0.2]))],
+)
+def test_late_consumer_is_not_stuck_on_a_message_whose_ack_was_lost(leader, jobs_s, max_in_flight, ack_wait_s):
+    """O986."""
+    service = Service(leader, 3 * max_in_flight, jobs_s, max_in_flight=max_in_flight, ack_wait_s=ack_wait_s)
+    service.run(2 * ack_wait_s + 4)
+    for worker in service.workers:
+        worker.buffer.popleft()
+    service.change_leader()
+    assert "stuck" not in service.run(ack_wait_s + 8)
+    assert set(service.run(2 * ack_wait_s)) == {"late_acks"}
+
+
+@pytest.mark.parametrize("backlog", [14, 200])
+def test_poison_message_is_blamed_once_the_worker_has_passed_its_copy(leader, backlog):
+    """O986."""
+    service = Service(leader, backlog, [0.5], max_in_flight=6, ack_wait_s=4)
+    service.workers[0].fails = lambda message: message.sequence == 1
+    assert service.advice(22) == {"Fix or restart the consumer"}
+
+
+def test_rates_wait_until_a_new_leader_has_counted_the_pending_messages(leader, monkeypatch):
+    """O985."""
+    service = Service(leader, 100, [0.5, 0.5])
+    service.run(2)
+    postponed = []
+    with monkeypatch.context() as patch:
+        patch.setattr(Redelivery, "step", lambda one, *_: postponed.append(one) or leader.monotonic_ns() + SECOND_NS)
+        service.change_leader()
+        losses(service.survey)
+    assert postponed
+    service.run(8)
+    assert service.activity().acks_per_s == pytest.approx(2, rel=0.1)
+    assert service.activity().drain_s
+
+
+def test_rate_forgets_a_fast_run_that_ended_on_a_poison_message(leader):
+    """O985."""
+    service = Service(leader, 60, [0.01], max_in_flight=10, ack_wait_s=300)
+    service.workers[0].fails = lambda message: message.sequence > 50
+    losses(service.survey)
+    service.run(44)
+    assert service.activity().acks_per_s == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("before_s", "is_exact"), [(166, True), (220, False)])
+def test_new_leader_reports_the_speed_of_a_handler_or_that_it_excludes_repeats(leader, before_s, is_exact):
+    """O986."""
+    service = Service(leader, 6000, [0.1])
+    service.run(before_s)
+    service.change_leader()
+    service.run(40)
+    for _ in range(30):
+        service.run(SURVEY_S)
+        text = service.problem().text
+        assert "handles 10 per second," in text or (not is_exact and "apart from repeats" in text)
 
 
 def test_late_consumer_that_hangs_is_stuck(leader):
