@@ -46,10 +46,10 @@ ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options
 
 OURS = Release(COMMIT)
 
-ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c19e3f": 6, "fd849eb": 6}
+ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c19e3f": 6, "fd849eb": 6, "92c9f53": 6}
 """The feature level of each earlier release that announces one."""
 
-REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0", "fd849eb": "0.8.0"}
+REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0", "fd849eb": "0.8.0", "92c9f53": "0.9.0"}
 """The version of each earlier release whose nodes send reports to each other."""
 
 

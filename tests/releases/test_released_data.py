@@ -6,7 +6,7 @@ last), the sequences that the durable `billing` and the queue group `crew` ackno
 members received first. The tests of the other archives describe their own workloads.
 
 Journal files consist mostly of preallocated zeros, which are slow to unpack. Most archives therefore store them as
-holes (`cp --sparse=always`, then `tar --sparse`). The encrypted ones and those of fd849eb keep the zeros.
+holes (`cp --sparse=always`, then `tar --sparse`). The encrypted ones and those since fd849eb keep the zeros.
 """
 
 import asyncio
