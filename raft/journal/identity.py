@@ -57,6 +57,27 @@ def is_incarnation(text: str) -> bool:
     return len(text) == INCARNATION_DIGITS and set(text) <= set("0123456789abcdef")
 
 
+def encode_identity(identity: JournalIdentity, extent: Extent | None) -> bytes:
+    line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
+    if extent is not None:
+        line = f'{{"{_VERSION_KEY}": {json.dumps(extent)}, '.encode() + line.removeprefix(b"{")
+    return line + b"\n" + _checksum_line(line)
+
+
+def decode_identity(content: bytes, file: Path) -> tuple[JournalIdentity, Extent | None]:
+    """Parse the content of an identity file. Raises a CorruptionError or VersionError that names `file`."""
+    line, _, rest = content.partition(b"\n")
+    if rest != _checksum_line(line):
+        raise CorruptionError(file, len(line) + 1, expected=_checksum_line(line).decode().strip(), found=repr(rest))
+    pairs = json.loads(line, object_pairs_hook=list)
+    fields = dict(pairs)
+    version = fields.pop(_VERSION_KEY)
+    if version != JOURNAL_FORMAT_VERSION:
+        raise VersionError(file, found=version, supported=JOURNAL_FORMAT_VERSION)
+    _, first_value = pairs[0]
+    return JournalIdentity(**fields), Extent(*first_value) if isinstance(first_value, list) else None
+
+
 def lock_directory(directory: Path) -> int:
     """Lock `directory` and return the descriptor that holds the lock until it is closed. Raises JournalInUseError."""
     descriptor = open_file(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT)
@@ -70,32 +91,19 @@ def read_identity(directory: Path) -> JournalIdentity | None:
     """Return the identity in `directory`, or None if it has no journal. Raises CorruptionError or VersionError."""
     file = directory / IDENTITY_FILE
     try:
-        line = _read_line(file)
+        return decode_identity(file.read_bytes(), file)[0]
     except FileNotFoundError:
         if _has_been_written(directory) and not file.exists():  # another process may have just created the journal
             raise CorruptionError(
                 file, 0, expected="an identity file for the existing segments", found="no file"
             ) from None
         return None
-    fields = json.loads(line)
-    version = fields.pop(_VERSION_KEY)
-    if version != JOURNAL_FORMAT_VERSION:
-        raise VersionError(file, found=version, supported=JOURNAL_FORMAT_VERSION)
-    return JournalIdentity(**fields)
 
 
 def read_paired_extent(directory: Path) -> Extent:
-    """Return the extent in the identity file, or an empty one. Raises CorruptionError or OSError."""
-    pairs = json.loads(_read_line(directory / IDENTITY_FILE), object_pairs_hook=list)
-    _, value = pairs[0]
-    return Extent(*value) if isinstance(value, list) else Extent()
-
-
-def _read_line(file: Path) -> bytes:
-    line, _, rest = file.read_bytes().partition(b"\n")
-    if rest != _checksum_line(line):
-        raise CorruptionError(file, len(line) + 1, expected=_checksum_line(line).decode().strip(), found=repr(rest))
-    return line
+    """Return the extent in the identity file, or an empty one. Raises CorruptionError, VersionError or OSError."""
+    file = directory / IDENTITY_FILE
+    return decode_identity(file.read_bytes(), file)[1] or Extent()
 
 
 def _has_been_written(directory: Path) -> bool:
@@ -111,13 +119,10 @@ def write_identity(
     directory: Path, identity: JournalIdentity, fence: Fence = NO_FENCE, extent: Extent | None = None
 ) -> None:
     """Write the identity file to `directory` atomically. It is durable once the caller has fsynced the directory."""
-    line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
-    if extent is not None:
-        line = f'{{"{_VERSION_KEY}": {json.dumps(extent)}, '.encode() + line.removeprefix(b"{")
     file = directory / IDENTITY_FILE
     temporary = file.with_suffix(".tmp")
     with fence.creating(temporary) as place, place.open("wb") as output:
-        output.write(line + b"\n" + _checksum_line(line))
+        output.write(encode_identity(identity, extent))
         output.flush()
         sync_file(output.fileno())
     fence.rename(temporary, file)

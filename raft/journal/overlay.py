@@ -10,7 +10,7 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from raft.errors import CorruptionError
+from raft.errors import CorruptionError, VersionError
 from store.files.fence import Fence
 
 from .extent import Extent, is_paired, lowest_extent, read_extent, recorded_extents, write_extent
@@ -44,7 +44,7 @@ def find_extent(directory: Path) -> tuple[Extent, bool]:
     """Return the journal's own extent, and whether the directory has files that are left over from another state."""
     try:
         paired = read_paired_extent(directory)
-    except (CorruptionError, FileNotFoundError):  # a salvage needs no identity file
+    except (CorruptionError, VersionError, FileNotFoundError):  # a salvage needs no identity file
         return read_extent(directory), False
     recorded = recorded_extents(directory)
     own = [extent for file, extent in recorded.items() if extent == paired or not is_paired(file)]

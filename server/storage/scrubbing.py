@@ -53,6 +53,25 @@ class History:
     repair: str = ""
 
 
+def encode_state(history: History, position: ScrubPosition | None, damages: dict[ScrubPosition, Damage]) -> bytes:
+    def encode(place: ScrubPosition) -> tuple[int, str, int]:
+        return place.stage, place.key.hex(), place.last_seq
+
+    texts = [(encode(place), damage.text) for place, damage in damages.items()]
+    return records.seal(b"", json.dumps([vars(history), position and encode(position), texts]).encode())
+
+
+def decode_state(content: bytes) -> tuple[History, ScrubPosition | None, dict[ScrubPosition, Damage]]:
+    """Parse the content of STATE_FILE. Raises CorruptionError, TypeError or ValueError."""
+
+    def decode(stage: int, key: str, last_seq: int) -> ScrubPosition:
+        return ScrubPosition(stage, bytes.fromhex(key), last_seq)
+
+    history, position, texts = json.loads(records.unseal(b"", content, STATE_FILE))
+    damages = {decode(*place): Damage(decode(*place), text) for place, text in texts}
+    return History(**history), position and decode(*position), damages
+
+
 def pause_after(busy_s: float, allowed_s: float) -> float:
     """Return the pause after a step that took `busy_s`, and may take `allowed_s` for the pass to end in time. Pure."""
     return min(max(busy_s / SHARE_MAX, min(allowed_s, busy_s / SHARE_MIN)) - busy_s, PAUSE_MAX_S)
@@ -146,12 +165,8 @@ class Scrubber:
             await self.save()
 
     async def save(self) -> None:
-        def encode(position: ScrubPosition) -> tuple[int, str, int]:
-            return position.stage, position.key.hex(), position.last_seq
-
-        damages = [(encode(position), damage.text) for position, damage in self.damages.items()]
-        content = json.dumps([vars(self.history), self.position and encode(self.position), damages]).encode()
-        await asyncio.wrap_future(self._thread.submit(self._write, content, is_synced=bool(damages)))
+        content = encode_state(self.history, self.position, self.damages)
+        await asyncio.wrap_future(self._thread.submit(self._write, content, is_synced=bool(self.damages)))
 
     def _begin(self) -> None:
         self.position, self.history.began_ns = ScrubPosition(), now_ns()
@@ -191,13 +206,8 @@ class Scrubber:
         return step
 
     def _load(self) -> None:
-        def decode(stage: int, key: str, last_seq: int) -> ScrubPosition:
-            return ScrubPosition(stage, bytes.fromhex(key), last_seq)
-
         try:
-            history, position, damages = json.loads(records.unseal(b"", self._path.read_bytes(), str(self._path)))
-            self.history, self.position = History(**history), position and decode(*position)
-            self.damages = {decode(*place): Damage(decode(*place), text) for place, text in damages}
+            self.history, self.position, self.damages = decode_state(self._path.read_bytes())
         except FileNotFoundError:
             pass
         except (CorruptionError, OSError, TypeError, ValueError):  # a power cut can leave the file incomplete
@@ -208,7 +218,7 @@ class Scrubber:
         try:
             new = fence.workspace(self._path.parent) / f"{STATE_FILE}.new"
             with os.fdopen(open_file(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "wb") as file:
-                file.write(records.seal(b"", content))
+                file.write(content)
                 file.flush()
                 if is_synced:
                     sync_data(file.fileno())

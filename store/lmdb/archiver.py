@@ -182,7 +182,7 @@ class Archiver:
             if archived_to != first_seq:
                 deletable.append((channel_id, archived_to))
                 key = layout.archived_key(channel_id)
-                transaction.put(key, records.seal(key, layout.ID_KEY.pack(archived_to)), db=meta)
+                transaction.put(key, records.seal(key, records.encode_archived(archived_to)), db=meta)
         for end in ends:
             if end.is_deleted:
                 self._open.pop(end.channel_id, None)
@@ -218,7 +218,7 @@ class Archiver:
         record = transaction.get(key, db=meta)
         with suppress(CorruptionError):  # a damaged record only causes a few messages to be archived again
             if record is not None:
-                (archived_to,) = layout.ID_KEY.unpack(records.unseal(key, bytes(record), str(self._directory)))
+                archived_to = records.decode_archived(records.unseal(key, bytes(record), str(self._directory)))
                 first_seq = max(first_seq, archived_to)
         return OpenSlice.at(first_seq)
 

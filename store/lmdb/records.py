@@ -20,6 +20,7 @@ from store.machine.state import Channel, State
 
 CHECKSUM: Final = struct.Struct("<I")
 APPLIED: Final = struct.Struct("<QQ")
+ARCHIVED: Final = struct.Struct(">Q")
 CHANNEL: Final = struct.Struct("<QQQqQQQ")
 LEADER_LIMITS: Final = struct.Struct("<QQQ")
 VERSION: Final = struct.Struct("<I")
@@ -83,6 +84,15 @@ def encode_applied(index: int, term: int) -> bytes:
 def decode_applied(content: bytes) -> tuple[int, int]:
     index, term = APPLIED.unpack(content)
     return index, term
+
+
+def encode_archived(next_seq: int) -> bytes:
+    return ARCHIVED.pack(next_seq)
+
+
+def decode_archived(content: bytes) -> int:
+    """Return the first sequence of a channel that is not yet archived."""
+    return int(ARCHIVED.unpack(content)[0])
 
 
 def encode_cluster(state: State) -> bytes:

@@ -116,8 +116,8 @@ class PendingTable:
                 pending.add(seq)
             else:
                 is_single = False
-                pending.update(_sequences(added))
-                pending.difference_update(_sequences(acked))
+                pending.update(decode_array(added))
+                pending.difference_update(decode_array(acked))
         last_sent = max(last_sent, max(pending, default=0))
         written = _Written(last_sent, frozenset(pending), next_row, row_count, is_single)
         self._written[subscription_id] = written
@@ -136,7 +136,7 @@ class PendingTable:
         if written.last_sent == last_sent and written.pending == wanted:
             return
         if self._is_caching:
-            self._put_arrays(subscription_id, written, last_sent, wanted)
+            self._putencode_arrays(subscription_id, written, last_sent, wanted)
         else:
             self._put_single(subscription_id, written, last_sent, wanted)
         written.last_sent, written.pending = last_sent, wanted
@@ -148,7 +148,9 @@ class PendingTable:
         self._rows.pop(subscription_id, None)
         self._changes.last_sent.pop(subscription_id, None)
 
-    def _put_arrays(self, subscription_id: int, written: _Written, last_sent: int, wanted: frozenset[int]) -> None:
+    def _putencode_arrays(
+        self, subscription_id: int, written: _Written, last_sent: int, wanted: frozenset[int]
+    ) -> None:
         added, acked = wanted - written.pending, written.pending - wanted
         is_delta = (
             len(wanted) > FULL_REWRITE_MAX
@@ -162,7 +164,7 @@ class PendingTable:
             written.next_row, written.row_count = 1, 0
             added, acked = wanted, frozenset()
         rows = self._rows.setdefault(subscription_id, [])
-        for some_added, some_acked in zip_longest(_arrays(added), _arrays(acked)):
+        for some_added, some_acked in zip_longest(encode_arrays(added), encode_arrays(acked)):
             rows.append((subscription_id, written.next_row, 0, last_sent, some_added, some_acked))
             written.next_row += 1
             written.row_count += 1
@@ -184,7 +186,7 @@ class PendingTable:
         changes.last_sent[subscription_id] = last_sent
 
 
-def _arrays(sequences: frozenset[int]) -> Iterator[bytes | None]:
+def encode_arrays(sequences: frozenset[int]) -> Iterator[bytes | None]:
     """Yield the sequences as JSON arrays of at most ARRAY_MAX elements, or a single None if there are none."""
     if not sequences:
         yield None
@@ -193,7 +195,7 @@ def _arrays(sequences: frozenset[int]) -> Iterator[bytes | None]:
         yield json.dumps(ascending[start : start + ARRAY_MAX], separators=(",", ":")).encode()
 
 
-def _sequences(data: bytes | None) -> Sequence[int]:
+def decode_array(data: bytes | None) -> Sequence[int]:
     """Parse a JSON array of sequences. Raises ValueError if `data` is anything else."""
     if not data:
         return ()

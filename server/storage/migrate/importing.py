@@ -5,7 +5,7 @@ the next import of the same source resumes in it. The store itself shows how far
 """
 
 import json
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -72,21 +72,29 @@ def import_data(
         return _report(source, state, changes, (destination.directory, node))
 
 
+def encode_progress(fingerprint: str, log_path: str, member: Member) -> bytes:
+    fields = {"source": fingerprint, "cluster_log_path": log_path}
+    return json.dumps(fields | {"node_id": member.node_id, "incarnation": member.incarnation}).encode()
+
+
+def decode_progress(content: bytes) -> tuple[str, str, Member]:
+    fields = json.loads(content)
+    return fields["source"], fields["cluster_log_path"], Member(fields["node_id"], fields["incarnation"])
+
+
 def _resume_or_reset(destination: NewDirectory, node: NewNode, fingerprint: str) -> NewNode:
     """Resume an interrupted import of the same source, or else clear the staging directory to start again.
 
     Returns the node identity to use: that of the interrupted import, or else `node`.
     """
     file = destination.staging / PROGRESS_FILE
-    wanted = {"source": fingerprint, "cluster_log_path": str(node.log_path)}
-    known = json.loads(file.read_bytes()) if file.exists() else {}
-    if wanted.items() <= known.items():
-        member = Member(known["node_id"], known["incarnation"])
-        return replace(node, member=member)
+    with suppress(FileNotFoundError, KeyError):
+        source, log_path, member = decode_progress(file.read_bytes())
+        if (source, log_path) == (fingerprint, str(node.log_path)):
+            return replace(node, member=member)
     destination.clear()
-    known = wanted | {"node_id": node.member.node_id, "incarnation": node.member.incarnation}
     unfinished = file.with_suffix(".new")
-    unfinished.write_text(json.dumps(known))
+    unfinished.write_bytes(encode_progress(fingerprint, str(node.log_path), node.member))
     unfinished.rename(file)
     return node
 

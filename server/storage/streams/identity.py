@@ -51,7 +51,7 @@ def _conflict(directory: Path, identity: Identity) -> str:
         return "with replicas, which a standalone NATS server cannot open: add the routes" if is_replicated else ""
     if not (peer_files := list(directory.glob(f"{groups}/_meta_/peers.idx"))):
         return "of a standalone NATS server, which a clustered one would delete: start without -cluster and -routes"
-    if (recorded := _recorded(directory)) is not None:
+    if (recorded := recorded_identity(directory)) is not None:
         return _difference(recorded, identity)
     if all(_lacks_peer(file.read_bytes(), identity.server_name) for file in peer_files):  # as after an earlier release
         return (
@@ -90,7 +90,7 @@ def _lacks_peer(content: bytes, server_name: str) -> bool:
     return bool(listed) and "".join(_PEER_DIGITS[byte % len(_PEER_DIGITS)] for byte in digest).encode() not in listed
 
 
-def _recorded(directory: Path) -> Identity | None:
+def recorded_identity(directory: Path) -> Identity | None:
     with suppress(FileNotFoundError, ValueError, TypeError):
         return Identity(*json.loads((directory / CONFIG_FILE).read_text("utf-8").rpartition(_RECORD)[2]))
     return None
