@@ -1,7 +1,7 @@
 """The reference model's rules for creating and deleting the durables of a work queue (B473, B476, B477)."""
 
 from tests.model.groups import Group
-from tests.model.rules import Rules, Subscription
+from tests.model.rules import Channel, Rules, Subscription
 
 Place = Subscription | Group
 
@@ -21,6 +21,18 @@ def first_unfinished(place: Place) -> int:
 def is_waiting(consumers: list[Place], rules: Rules) -> bool:
     names = {full_name(one) for one in consumers if one.durable}
     return not names or not names.issuperset(rules.keep_for)
+
+
+def first_visible(channel: Channel, consumers: list[Place], rules: Rules, now_ns: int) -> int:
+    """Return the sequence after the messages that only positions keep, which a new consumer skips (B477)."""
+    needed = [channel.last + 1, *(one.oldest_unacked for one in consumers)]
+    if is_waiting(consumers, rules):
+        needed.append(channel.mark + 1)
+    first = channel.first
+    if rules.remove_acked and any(position < min(needed) for position in channel.positions.values()):
+        while first < min(needed) and now_ns - channel.timestamps[first] >= rules.min_age_ns:
+            first += 1
+    return first
 
 
 def begin(place: Place, asked: int, others: list[Place], rules: Rules) -> None:

@@ -268,7 +268,9 @@ class Model:
 
     def _begin(self, place: Subscription | Group, start: str, value: int) -> None:
         asked = place.channel.start(start, value, self.now_ns)
-        durables.begin(place, asked, self.consumers(place.channel), self.rules)
+        others = self.consumers(place.channel)
+        asked = max(asked, durables.first_visible(place.channel, others, self.rules, self.now_ns))
+        durables.begin(place, asked, others, self.rules)
 
     def _join(self, member: Subscription, start: str, value: int) -> Subscription:
         """Add a queue member. The first one determines where the queue group starts (B303, B222)."""

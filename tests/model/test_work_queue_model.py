@@ -184,12 +184,13 @@ def test_the_rules_keep_their_promises_in_every_state(scope):
         ("furthest", lambda queue, same: dict(queue.last_floors).get(same[0].name, 0), "7"),
         ("online_floors", lambda *_: [], "8"),
         ("an_hour_later", model.remove_acked, "9"),
+        ("hidden_to", lambda _: 0, "10"),
     ],
 )
 def test_a_promise_is_broken_without_each_rule_about_positions(rule, replacement, promise, monkeypatch):
     monkeypatch.setattr(model, rule, replacement)
     _, broken = explore("three clients" if promise == "8" else "two clients", stops_early=True)
-    assert [text[0] for text in broken] == [promise]
+    assert [text.partition(".")[0] for text in broken] == [promise]
 
 
 @seeds(quick=4, slow=80)

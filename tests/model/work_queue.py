@@ -104,6 +104,7 @@ def subscribe(queue, name, client, start_after, closed):
     """A new durable skips no job that waits for its client, for its name, or for a service that has yet to come."""
     same = [one for one in queue.durables if one.name == name]
     own = own_floors(queue, name, client)
+    start_after = max(start_after, hidden_to(queue))
     if own:
         queue = queue._replace(positions=without(queue.positions, name, client))
     for one in same:
@@ -116,6 +117,11 @@ def subscribe(queue, name, client, start_after, closed):
     elif not same and is_waiting(queue):
         start_after = min(start_after, queue.mark)
     return changed(queue, None, Durable(name, client, max(min([start_after, *own]), queue.first - 1), "subscribed"))
+
+
+def hidden_to(queue):
+    """The jobs that only positions keep are as good as removed for everyone else."""
+    return first_needed(queue) - 1 if first_kept(queue) < first_needed(queue) else 0
 
 
 def own_floors(queue, name, client):
@@ -287,7 +293,11 @@ def broken_by_start(before, event, one):
     if any(item[:2] == one[:2] and one.floor > max(item[2], queue.first - 1) for item in before.expected):
         yield RETURN_PROMISE
     same = [other for other in queue.durables if other.name == one.name]
-    if not same or event.endswith("all") or any(item[:2] == one[:2] for item in queue.positions):
+    if any(item[:2] == one[:2] for item in queue.positions):
+        return
+    if queue == remove_acked(queue) and one.floor + 1 < first_needed(queue):
+        yield "10. A position does not make another client repeat finished jobs."
+    if not same or event.endswith("all"):
         return
     online = [other for other in same if f"closed:{other.name}/{other.client}" not in event]
     if not online and one.floor < max(dict(before.finished).get(one.name, 0), *(other.floor for other in same)):

@@ -173,7 +173,7 @@ class Subscriptions:
         key = (channel.channel_id, request.durableName, request.qGroup)
         is_joining = self.unapplied.will_exist(key)
         is_new = durable is None and not is_joining
-        last_sent = self.resolve_start(request, channel, received_ns) if is_new else 0
+        last_sent = self._visible_start(request, channel, received_ns) if is_new else 0
         subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
         maybe_sent_to = 0
         if is_new and request.durableName and self.channels.limits_of(channel.name).is_work_queue:
@@ -295,6 +295,16 @@ class Subscriptions:
                 self.delivery.start(record, channel)
 
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
+
+    def _visible_start(self, request: SubscriptionRequest, channel: LiveChannel, now_ns: int) -> int:
+        """Like `resolve_start`, but skip the finished jobs that are kept only for a durable that may return (B477)."""
+        requested = self.resolve_start(request, channel, now_ns)
+        if requested >= channel.seq or (hidden_to := self.work_queues.hidden_to(channel)) <= requested:
+            return requested
+        if min_age_ns := self.channels.limits_of(channel.name).min_age_ns:
+            young = SubscriptionRequest(startPosition=stan_pb2.TimeDeltaStart, startTimeDelta=min_age_ns - 1)
+            hidden_to = min(hidden_to, self.resolve_start(young, channel, now_ns))
+        return max(requested, hidden_to)
 
     def resolve_start(self, request: SubscriptionRequest, channel: LiveChannel, now_ns: int = 0) -> int:
         """Return the sequence before a new subscription's first message (B220).

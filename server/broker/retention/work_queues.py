@@ -9,7 +9,8 @@ A *service* is a durable's name, whatever its client ID. With `keep_for`, only t
 3. An unsubscribe deletes a durable, unless it is a service's last one and is listed or has unfinished jobs. A name
    that has stopped being a service keeps the jobs that it had by then.
 4. A deleted durable that was listed or had unfinished jobs leaves its position, which takes the place of its namesakes
-   in rule 2 if it returns. The position delays `remove_acked` for an hour, but never a publish.
+   in rule 2 if it returns. The position delays `remove_acked` for an hour, but never a publish. Other new
+   subscriptions start as if that removal had happened.
 
 The mark is brought up to date before each change of the durables or of `keep_for`, and precedes it in the log.
 """
@@ -127,6 +128,19 @@ class WorkQueues:
         """Return the oldest sequence that `remove_acked` must keep, for which every subscription counts (B470)."""
         oldest = oldest_hold(self.state, channel, self.channels.limits_of(channel.name), self.channels)
         return min([oldest.seq, *(one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))])
+
+    def hidden_to(self, live: LiveChannel) -> int:
+        """Rule 4: return the last sequence that only a position keeps from `remove_acked`, or 0. Ignores `min_age`."""
+        channel = self.state.channels_by_id.get(live.channel_id)
+        if live.mark is None or channel is None or not self.channels.limits_of(live.name).remove_acked:
+            return 0
+        self.review_positions(live)
+        held = [one.floor for one in live.mark.departures.positions.values() if one.held_until_s]
+        if not held:
+            return 0
+        others = (self._floor(one) for one in self._consumers(live) if not one.durable_name)
+        finished_to = min([self.first_job(channel) - 1, *others])
+        return finished_to if min(held) < finished_to else 0
 
     def review_positions(self, live: LiveChannel) -> None:
         """End the holds that have lasted an hour, and forget the positions that are no longer of use.
@@ -437,8 +451,11 @@ class WorkQueues:
                 return
 
     def _describe(self, one: Record | Subscribe, latest: AnySubscription | Group, live: LiveChannel) -> Durable:
-        floor = max(one.last_sent if isinstance(one, Subscribe) else self.flush_acks(one), self._removed_to(live))
+        floor = max(self._floor(one), self._removed_to(live))
         return Durable(*_identity(one), floor, self._sent_to(one, live), self._is_certain(one), latest)
+
+    def _floor(self, one: Record | Subscribe) -> int:
+        return one.last_sent if isinstance(one, Subscribe) else self.flush_acks(one)
 
     def _is_certain(self, one: Record | Subscribe) -> bool:
         return self.unapplied.lasts(one) if isinstance(one, Group) else isinstance(one, Subscription)

@@ -114,15 +114,16 @@ def test_the_oldest_position_makes_room_for_a_new_one(caplog):
     with leading(limits=limits()) as leader:
         billing, *_ = share(leader)
         billing.end("unsub", "foo", "billing")
+        billing.publish("foo")
         for number in range(POSITIONS_MAX):
             assert not given_up(caplog)
             other = leader.client(f"c{number}")
             other.subscribe("foo", "in", durable="d", start=pb.LastReceived)
             other.end("unsub", "foo", "in")
         wait(leader)
-        assert leader.channel("foo").first_seq == 3
+        assert leader.channel("foo").first_seq == 4
         (message,) = given_up(caplog)
-        assert '2 job(s) for "d" of client "billing"' in message
+        assert '3 job(s) for "d" of client "billing"' in message
 
 
 def test_full_tables_fit_into_one_value_that_a_later_release_may_extend():
@@ -249,3 +250,30 @@ def test_a_renamed_service_gets_the_flag_on_the_jobs_of_its_former_name(is_remov
             administration(leader).remove_durable(*leader.store.state.groups.values(), lambda _: None)
             leader.loop.run()
         assert receives(leader, me, group="new") == ["1r1", "2r1", 3]
+
+
+@pytest.mark.parametrize("start", [pb.First, pb.LastReceived])
+@pytest.mark.parametrize("options", [{}, {"durable": "other"}, {"durable": ""}, {"durable": "", "group": "g"}])
+def test_a_position_keeps_finished_jobs_for_no_other_subscriber(start, options):
+    """B477."""
+    with leading(limits=limits()) as leader:
+        billing, *_ = share(leader)
+        billing.end("unsub", "foo", "billing")
+        wait(leader)
+        assert receives(leader, leader.client("next"), start=start, **options) == []
+        assert receives(leader, billing, start=start) == ["2r1", "3r1"]
+
+
+def test_a_position_hides_neither_unfinished_jobs_nor_those_within_min_age():
+    """B477."""
+    with leading(limits=limits(min_age_ns=60 * 10**9)) as leader:
+        billing, mail, durable = share(leader)
+        billing.end("unsub", "foo", "billing")
+        wait(leader, 100)
+        mail.publish("foo", 2)
+        mail.ack(durable, 4)
+        early = leader.client("early")
+        assert receives(leader, early, durable="", start=pb.First) == [4, 5]
+        early.close()
+        wait(leader, 100)
+        assert receives(leader, leader.client("late"), durable="", start=pb.First) == [5]
