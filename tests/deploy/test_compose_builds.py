@@ -1,5 +1,6 @@
 """The compose files build the server's image from the checkout, once."""
 
+import subprocess
 from pathlib import Path
 from typing import Final
 
@@ -10,10 +11,24 @@ ROOT: Final = Path(__file__).parents[2]
 FILES: Final = (ROOT / "docker-compose.yml", *sorted(ROOT.glob("deploy/**/docker-compose.yml")))
 
 
+def assert_one_service_builds_each_tag(text: str, directory: Path) -> None:
+    """With Docker's containerd image store, services that export one tag at once can fail with `already exists`."""
+    services = yaml.safe_load(text)["services"].values()
+    builds = [(one["image"], (directory / one["build"]).resolve()) for one in services if "build" in one]
+    node_images = {one["image"] for one in services if "profiles" not in one}
+    assert sorted(builds) == [(image, ROOT) for image in sorted(node_images)], f"{len(builds)} services build an image"
+
+
 @pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.relative_to(ROOT)))
 def test_one_service_builds_each_tag(file: Path) -> None:
-    """With Docker's containerd image store, services that export one tag at once can fail with `already exists`."""
-    services = yaml.safe_load(file.read_text())["services"].values()
-    builds = [(one["image"], (file.parent / one["build"]).resolve()) for one in services if "build" in one]
-    node_images = {one["image"] for one in services if "profiles" not in one}
-    assert sorted(builds) == [(image, ROOT) for image in sorted(node_images)]
+    assert_one_service_builds_each_tag(file.read_text(), file.parent)
+
+
+@pytest.mark.parametrize(("directory", "builds"), [(".", 3), ("deploy/docker/three-groups", 9)])
+def test_files_of_0_8_0_fail_because_every_node_builds_the_image(directory: str, builds: int) -> None:
+    command = ["git", "show", f"fd849eb:{directory}/docker-compose.yml"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    if done.returncode:
+        pytest.skip(f"{' '.join(command)}: {done.stderr}")
+    with pytest.raises(AssertionError, match=f"^{builds} services build an image"):
+        assert_one_service_builds_each_tag(done.stdout, ROOT / directory)

@@ -1,7 +1,10 @@
-"""On a machine without the image, the manual's `docker compose up -d` builds it and starts a working cluster."""
+"""On a machine without the image, the manual's `docker compose up -d` builds it and starts a working cluster.
+
+Docker 26 does not reproduce the race between services that build the same tag, so tests/deploy/test_compose_builds.py
+checks the files for that.
+"""
 
 import asyncio
-import os
 
 import pytest
 
@@ -21,10 +24,9 @@ def assert_ready() -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.timeout(330)
-@pytest.mark.parametrize("_repetition", range(int(os.environ.get("FIRST_STARTS", "1"))))
 @pytest.mark.parametrize("file", FILES.values(), ids=list(FILES))
 async def test_first_start_builds_the_image_and_serves_a_client_on_every_port(
-    file: str, _repetition: int, monkeypatch: pytest.MonkeyPatch
+    file: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("STREAMING_IMAGE")
     compose = ("docker", "compose", "-f", file)
