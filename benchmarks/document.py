@@ -3,6 +3,7 @@
 usage: python benchmarks/document.py [FILE ...]
 
 Each FILE is the output of `run.py --json`. The suites in it replace those in results.json, and the others are kept.
+The time to catch up after a reboot comes from the row `reboot-4` in benchmarks/README.md.
 """
 
 import argparse
@@ -34,6 +35,7 @@ README: Final = """## Speed
 Ordinary stan.go programs ran against this server and the original, **both with their default options**, on {cores}
 cores that the servers shared with the clients. On three nodes, only this server fsyncs a message before it acknowledges
 it. The original does so with `--cluster_sync`. Compare only within a row, as rows can come from different machines.
+The last row has its own setup, which its link describes.
 
 {table}
 
@@ -45,6 +47,7 @@ and store, and slower in {losses}.
 HEADLINES: Final = (
     ("median latency of a service, file store", "file/alone", "delivery_p50_us"),
     ("the same, beside a bulk import", "file/beside-bulk", "delivery_p50_us"),
+    ("median latency of a service, three nodes", "cluster/alone", "delivery_p50_us"),
     ("CPU at 20 messages/s, file store", "file/light-20", "cpu_percent"),
     ("CPU at 20 messages/s, three nodes", "cluster/light-20", "cpu_percent"),
     ("one synchronous publisher, three nodes", "cluster/sync", "messages_per_s"),
@@ -305,6 +308,17 @@ def _conditions(results: dict[str, Row]) -> str:
     return "\n## Conditions\n" + "".join(f"\n**{'; '.join(names)}.**{text}" for text, names in titles.items())
 
 
+def _reboot_headline() -> list[str]:
+    """The README's row for the result of `rejoin.py`, which does not run the original."""
+    page = "benchmarks/README.md"
+    row = r"(?m)^\| `reboot-4` \|[^|]+\| this server \|[^|]+\| ([\d.]+) \|"
+    found = re.search(row, (REPOSITORY / page).read_text())
+    if not found:
+        raise ValueError(f"{page} has no row `reboot-4` with this server's time")
+    title = f"[catching up after a reboot]({page}#a-node-rejoins-its-cluster), a node with 4 GB that missed 60 MB (s)"
+    return [title, found[1], "not measured"]
+
+
 def _headlines(loads: Row) -> str:
     lines = []
     for title, name, figure in HEADLINES:
@@ -312,7 +326,7 @@ def _headlines(loads: Row) -> str:
             ours, original, syncing = (_cell(loads[name], one, figure) for one in ("ours", "original", "original-sync"))
             original += f" ({syncing} with `--cluster_sync`)" if syncing else ""
             lines.append([f"{title} ({UNITS[figure]})", ours, original])
-    return _table(["figure", "this server", "original"], lines)
+    return _table(["figure", "this server", "original"], [*lines, _reboot_headline()])
 
 
 def suites_of(run: Row) -> dict[str, Row]:

@@ -411,6 +411,8 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     assert "| 5.0 | 10 | 0.50 (0.50 to 0.50) | 20 | 0.25 (0.25 to 0.25) |" in page
     assert re.search(r"(?s)--cluster_sync<.*>2\.00<", chart)
     assert "three nodes (messages/s) | 500 | 1,000 (250 with `--cluster_sync`) |" in readme
+    assert "service, three nodes (ms) | 2.0 | 4.0 (6.0 with `--cluster_sync`) |" in readme
+    assert re.search(r"catching up after a reboot.* \(s\) \| [\d.]+ \| not measured \|", readme)
     assert "beside a bulk import (ms) | 2.0 | 4.0 |" in readme
     assert "three nodes (% of a core) | 4.0 | 8.0 (12 with `--cluster_sync`) |" in readme
     assert re.search(r"(?s)faster in 1 of \[24 .* slower in 22\.", readme)
