@@ -104,6 +104,7 @@ nav:
       - docs/reference/problems.md
       - docs/reference/errors.md
       - docs/reference/subjects.md
+      - docs/reference/work-queues.md
       - docs/reference/sizing.md
       - docs/reference/migration.md
       - docs/reference/builds.md

@@ -115,13 +115,19 @@ def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
     for name, part in (("stan.conf", "store_limits"), ("publish.py", "client.publish"), ("worker.py", "job.ack")):
         (tmp_path / name).write_text(*page.take(part))
     library = stan_client().environment["PYTHONPATH"]
-    terminal.run(f'python() {{ PYTHONPATH={library} exec {sys.executable} "$@"; }}')
-    terminal.start("nats-streaming-server -c stan.conf", READY)
-    terminal.run(*page.take("python publish.py"))
-    terminal.run(*page.take("python worker.py"))
-    terminal.run("kill $!; wait $!; stan-admin status")
-    terminal.run(*page.take("durables rm"))
-    assert page.blocks == []
+    python = tmp_path / "bin/python"
+    python.write_text(f'#!/bin/sh\nPYTHONPATH={library} exec {sys.executable} "$@"\n')
+    python.chmod(0o755)
+    config = tmp_path / "stan.conf"
+    reload = page.take("-sl reload")
+    for block, *shown in page.blocks:
+        if block == "stan-admin status":  # the server looks for problems periodically
+            terminal.run("until stan-admin status | grep 'laundry.* 2 messages .* offline'; do sleep 0.2; done")
+        if block.startswith("jobs:"):
+            config.write_text(re.sub(r"jobs:.*", block, config.read_text()))
+            terminal.run(*reload, *shown)
+        else:
+            terminal.run(block, *shown)
 
 
 def test_migration(terminal: Terminal, tmp_path: Path) -> None:
