@@ -108,4 +108,5 @@ nav:
       - docs/reference/sizing.md
       - docs/reference/migration.md
       - docs/reference/builds.md
+      - docs/reference/feature-levels.md
       - docs/reference/earlier-releases.md
