@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+import shlex
 from collections.abc import Awaitable
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
+from server.config.units import quote
 from server.errors import ServerError, SubjectError
 from server.nats.link import Link, NoRespondersError
 
@@ -19,6 +21,7 @@ RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
 POLL_INTERVAL_S: Final = 0.02
 NOT_CONNECTED: Final = "not connected to NATS"
 
+CONSUMER_LIMIT_REACHED: Final = 10026
 NO_MESSAGE_FOUND: Final = 10037
 STREAM_NOT_FOUND: Final = 10059
 
@@ -58,8 +61,20 @@ class JetStream:
                 f"JetStream did not respond within {REQUEST_TIMEOUT_S:.0f} s: it may be disabled or have no leader"
             ) from error
         if "error" in answer:
-            raise error_from_reply(answer["error"])
+            refusal = error_from_reply(answer["error"])
+            if refusal.code == CONSUMER_LIMIT_REACHED and verb.startswith("CONSUMER.CREATE."):
+                raise JetStreamError(f"{refusal}: {_consumer_limit_advice(verb.split('.')[2])}", refusal.code)
+            raise refusal
         return answer
+
+
+def _consumer_limit_advice(stream: str) -> str:
+    """JetStream does not say which limit applies, and reports -1 for a stream that has the server's default (O751)."""
+    return (
+        f"stream {quote(stream)} needs room for one more (NATS 2.15 allows 1,000 by default). Delete unused consumers,"
+        f" or run `nats stream edit {shlex.quote(stream)} --max-consumers N` with a higher number."
+        " If the NATS account has max_consumers, raise that first"
+    )
 
 
 async def if_found(request: Awaitable[dict[str, Any]], code: int = NO_MESSAGE_FOUND) -> dict[str, Any]:
