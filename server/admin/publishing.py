@@ -9,6 +9,7 @@ import os
 import re
 import secrets
 import signal
+import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future
@@ -175,18 +176,21 @@ async def _run(copy: Copy, descriptor: int, options: ClientOptions | None) -> st
     """Copy the input, or only check it if `options` is None. Return the reason for an early stop, or ""."""
 
     def interrupt(number: int) -> None:
-        if copy.signal or copy.uncertain is None:
+        is_repeated, copy.signal = bool(copy.signal), number  # first, because `warn` fails on a closed terminal
+        if is_repeated or copy.uncertain is None:
             task.cancel()
         else:
             warn(f"waiting for the server's answer to {copy.uncertain}; a second signal stops at once")
-        copy.signal = number
 
     async with AsyncExitStack() as stack:
         if (console := Console(stderr=True, highlight=False)).is_terminal:
             count = Live(console=console, transient=True, get_renderable=lambda: counted(copy.count, "message"))
             stack.enter_context(count)
         task = asyncio.create_task(_copy_all(copy, descriptor, options, stack))
-        for number in (signal.SIGINT, signal.SIGTERM):
+        numbers = [signal.SIGINT, signal.SIGTERM]
+        if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
+            numbers.append(signal.SIGHUP)
+        for number in numbers:
             asyncio.get_running_loop().add_signal_handler(number, interrupt, number)
         try:
             await task

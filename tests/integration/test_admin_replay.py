@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
@@ -63,6 +64,30 @@ async def test_copy_can_be_interrupted_while_its_pipe_is_idle(server):
         process.send_signal(signal.SIGINT)
         assert process.wait(TIMEOUT_S) == 128 + signal.SIGINT
         assert "1 message published, up to line 1. To continue" in process.stdout.read()
+
+
+@pytest.mark.parametrize("action", ["SIG_DFL", "SIG_IGN"])
+async def test_sighup_interrupts_a_copy_unless_it_runs_under_nohup(server, action):
+    """O997."""
+    async with await RawClient.connect(server.url, action) as client:
+        await client.publish(action, b"")
+    script = f"import signal, server.admin.main as m; signal.signal(signal.SIGHUP, signal.{action}); m.main()"
+    words = ("-c", script, "messages", "publish", action, "--server", server.url)
+    line, pipe = b'{"encoding": "text", "data": "x"}\n', subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(sys.executable, *words, env=environment(), stdin=pipe, stderr=pipe)
+    try:
+        process.stdin.write(line)
+        await wait_stored(server, action, 2, 2)
+        process.send_signal(signal.SIGHUP)
+        if action == "SIG_IGN":
+            process.stdin.write(line)
+            await wait_stored(server, action, 3, 3)
+        else:
+            assert (await asyncio.wait_for(process.stderr.read(), TIMEOUT_S)).endswith(b"--resume-after 1\n")
+    finally:
+        process.stdin.close()
+        status = await asyncio.wait_for(process.wait(), TIMEOUT_S)
+    assert status == (0 if action == "SIG_IGN" else 128 + signal.SIGHUP)
 
 
 async def test_reset_lists_and_closes_the_clients_of_an_online_durable(server):
