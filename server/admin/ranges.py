@@ -10,6 +10,7 @@ from typing import Annotated, Final
 
 import typer
 
+from server.admin.arguments import USAGE_STATUS
 from server.admin.connection import ClusterAddress
 from server.admin.data_requests import send_request
 from server.admin.output import fail, warn
@@ -30,8 +31,8 @@ To = Annotated[
     ),
 ]
 
-_INTEGER: Final = re.compile(r"(?!\d{8}_)\s*\+?(\d(?:_?\d){0,29})(?:\.0+)?\s*", re.ASCII)
-"""The other spellings of a number, which earlier releases accept. `20260131_0830` is a time."""
+_INTEGER: Final = re.compile(r"(?!\d{8}_)\s*([-+]?\d(?:_?\d){0,99})(?:\.0+)?\s*", re.ASCII)
+"""The other spellings of a number, for the options that were integers. `20260131_0830` is a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,23 +52,35 @@ class Bound:
 
 
 def parse_range(
-    address: ClusterAddress, channel: str, begin: str | None, end: str | None, *, is_strict: bool = False
+    address: ClusterAddress,
+    channel: str,
+    begin: str | None,
+    end: str | None,
+    *,
+    is_strict: bool = False,
+    is_listing: bool = False,
 ) -> tuple[Bound, Bound]:
-    """Parse --from and --to, or exit with an error. A command that destroys data sets `is_strict` (O670)."""
+    """Parse --from and --to, or exit with an error. A command that destroys data sets `is_strict` (O670).
+
+    Scripts rely on the exit status, which is 1 for such a command and for a listing, and 2 for the others.
+    """
+    was_integer = not (is_listing or is_strict)
+    status = USAGE_STATUS if was_integer else 1
 
     def parse(option: str, text: str | None) -> Bound:
         if text is None:
             return Bound()
         sequence = parse_sequence(text)
-        if not is_strict and (match := _INTEGER.fullmatch(text)):
-            sequence = int(match[1])
+        if was_integer and (match := _INTEGER.fullmatch(text)):
+            sequence = max(int(match[1]), 0)
+        if sequence == 0 and not (is_listing and option == "--from"):  # other tools take it for "unlimited"
+            fail(f"{option} cannot be {text!r}, allowed: a sequence of at least 1, or a time", status)
         if sequence is not None:
             return Bound(sequence=min(sequence, INTEGER_MAX))
-        return Bound(time_ns=past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict))
+        time_ns = past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict, status=status)
+        return Bound(time_ns=time_ns)
 
     first, last = parse("--from", begin), parse("--to", end)
-    if last.sequence == 0:  # other tools take it for "unlimited"
-        fail(f"--to cannot be {end!r}, allowed: a sequence of at least 1, or a time")
     # Durations are easily swapped. Reversed sequences are normal for a script that copies whatever is new.
     if first.time_ns and last.time_ns and first.time_ns > last.time_ns:
         warn(f"the range is empty, because --from {begin} is after --to {end}")

@@ -69,7 +69,7 @@ class Selection:
         begin, end = bounds[0] or None, bounds[1]  # earlier releases ignore an empty --from
         if last is not None and (begin or count is not None):
             fail("--last cannot be used with --from or --count")
-        low, high = parse_range(address, channel, begin, end)
+        low, high = parse_range(address, channel, begin, end, is_listing=True)
         self._address = address
         self._newest = last or (None if begin or end or count or text else DEFAULT_COUNT)
         fields = {"first": low.sequence, "since": low.time_ns, "last": self._newest}

@@ -109,11 +109,18 @@ def _unique_instant(reading_s: int, found: Sequence[int]) -> int:
 
 
 def past_time_ns(
-    address: ClusterAddress, channel: str, option: str, text: str, other_forms: str = "", *, is_strict: bool = True
+    address: ClusterAddress,
+    channel: str,
+    option: str,
+    text: str,
+    other_forms: str = "",
+    *,
+    is_strict: bool = True,
+    status: int = 1,
 ) -> int:
     """Parse the value of a command-line option that names a past time, and return it in Unix nanoseconds.
 
-    If it is invalid, the command exits with an error that lists `other_forms` and the allowed time formats. A timestamp
+    If it is invalid, the command exits with `status` and lists `other_forms` and the allowed time formats. A timestamp
     copied from the server's text log has no time zone, and is read in that of the server that has `channel`.
     A command that destroys no data turns off `is_strict`, and accepts ambiguous values.
     """
@@ -135,7 +142,7 @@ def past_time_ns(
             is_strict=is_strict,
         )
     except AmbiguousError as error:
-        fail(f"{option} cannot be {text!r}, {error}")
+        fail(f"{option} cannot be {text!r}, {error}", status)
     if found is None or not 0 < found <= now:
-        fail(f"{option} cannot be {text!r}, allowed: {other_forms}{TIME_FORMS}")
+        fail(f"{option} cannot be {text!r}, allowed: {other_forms}{TIME_FORMS}", status)
     return found

@@ -8,6 +8,7 @@ import pytest
 from server.admin.connection import ClusterAddress
 from server.admin.data_requests import DataLink
 from server.admin.ranges import Bound, parse_range
+from server.admin.selection import Selection
 from server.errors import ServerError
 from server.protocol.stan_pb2 import MsgProto
 from tests.support.admin_process import in_process
@@ -54,3 +55,28 @@ def test_sequences_keep_the_spellings_of_earlier_releases():
     for text in ("1000", "seq:1000", "+1000", " 1000\n", "1_000", "1000.0"):
         assert parse_range(ClusterAddress(), "foo", text, text) == (Bound(1000), Bound(1000))
     assert parse_range(ClusterAddress(), "foo", "20200131_0830", None)[0].time_ns
+
+
+@pytest.mark.parametrize(
+    ("command", "status"),
+    [
+        ("messages copy a b --from", 2),
+        ("messages copy a b --to", 2),
+        ("dead-letters replay a --to", 2),
+        ("jetstream verify a --from", 2),
+        ("jetstream verify a --to", 2),
+        ("messages ls a --from", 1),
+        ("dead-letters ls a --from", 1),
+    ],
+)
+def test_invalid_range_keeps_the_exit_status_of_earlier_releases(monkeypatch, command, status):
+    """O995."""
+    monkeypatch.setattr("server.admin.connection.connected", lambda *_: pytest.fail("the value was accepted"))
+    for text in ("soon", "-1", "1.5", "2999-01-01", *(("0", "-0", "") if status == 2 else ())):
+        done = in_process(*command.split(), text)
+        assert (done.status, f"cannot be {text!r}" in done.err) == (status, True)
+
+
+def test_listing_may_start_at_sequence_0():
+    """O995."""
+    assert Selection(ClusterAddress(), "foo", ("0", None), None, None, b"").request.first == 0
