@@ -78,17 +78,44 @@ class Sample(NamedTuple):
         return max(min(self.acks - before.acks, self.settled - before.settled), 0)
 
 
-def with_sample(samples: tuple[Sample, ...], new: Sample, ack_wait_ns: int) -> tuple[Sample, ...]:
-    """Append `new`, and drop the samples that the rates no longer need."""
-    if len(samples) > 1 and samples[-1].at_ns - samples[-2].at_ns < SPACING_NS:
-        samples = samples[:-1]
-    long_ns = min(max(2 * ack_wait_ns, SPAN_NS), SPAN_MAX_NS)
-    while len(samples) > 1:
-        span_ns = SPAN_NS if new.acks - samples[0].acks >= ACKS_MIN else long_ns
-        if new.at_ns - samples[1].at_ns < span_ns:
-            break
-        samples = samples[1:]
-    return (*samples, new)
+_WIDTH: Final = len(Sample._fields)
+
+
+class Samples:
+    """A consumer's recent samples, oldest first.
+
+    They are stored as consecutive numbers. If each survey replaced an object per consumer, the number of objects would
+    not grow, so no garbage collection would start meanwhile, and the next one would visit them all in one pause.
+    """
+
+    __slots__ = ("_numbers",)
+
+    def __init__(self, first: Sample) -> None:
+        self._numbers = list(first)
+
+    def first(self) -> Sample:
+        return Sample(*self._numbers[:_WIDTH])
+
+    def last(self) -> Sample:
+        return Sample(*self._numbers[-_WIDTH:])
+
+    def last_numbers(self) -> list[int]:
+        """Return the fields of the last sample, without the cost of creating it."""
+        return self._numbers[-_WIDTH:]
+
+    def add(self, new: Sample, ack_wait_ns: int) -> None:
+        """Append `new`, and drop the samples that the rates no longer need."""
+        numbers = self._numbers
+        if len(numbers) > _WIDTH and numbers[-_WIDTH] - numbers[-2 * _WIDTH] < SPACING_NS:
+            del numbers[-_WIDTH:]
+        while len(numbers) > _WIDTH:
+            first_acks, second_ns = numbers[1], numbers[_WIDTH]
+            span_ns = new.at_ns - second_ns
+            is_sparse = new.acks - first_acks < ACKS_MIN
+            if span_ns < SPAN_NS or (is_sparse and span_ns < 2 * ack_wait_ns and span_ns < SPAN_MAX_NS):
+                break
+            del numbers[:_WIDTH]
+        numbers += new
 
 
 def rates_between(first: Sample, last: Sample, backlog: int) -> Activity:

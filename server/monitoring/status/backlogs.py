@@ -85,17 +85,18 @@ class BacklogSearch:
 
     def _consumer_steps(self, state: State) -> Iterator[float]:
         yield from self._stuck.forget_removed(state)
-        meters, recent_ns = self._stuck.meters, self._source.now_ns() - SPAN_NS
+        search, meters, recent_ns = self._stuck, self._stuck.meters, self._source.now_ns() - SPAN_NS
         for records in (state.subscriptions, state.groups):
             consumers: list[Record] = list(records.values())
             for record in consumers:
                 channel = state.channels_by_id.get(record.channel_id)
                 if channel is not None and not (isinstance(record, Subscription) and record.group_id):
-                    key, oldest = id_of(record), unsettled(record).start
-                    self._examine(record, channel, key, oldest)
-                    if oldest <= channel.last_seq or channel.last_timestamp_ns > recent_ns or key in meters.by_id:
+                    key, sent = id_of(record), unsettled(record)
+                    self._examine(record, channel, key, sent.start)
+                    is_active = sent.start <= channel.last_seq or channel.last_timestamp_ns > recent_ns
+                    if key in meters.by_id or (is_active and is_online(record)):
                         yield from meters.measure(key)
-                    if self._stuck.concerns(record) and (stuck := (yield from self._stuck.examine(record, channel))):
+                    if (sent or search.remembers(key)) and (stuck := (yield from search.examine(record, channel, key))):
                         self._found(stuck)
                 yield STEP_US
 
@@ -150,8 +151,8 @@ class BacklogSearch:
         return replace(backlog, retry_ns=promise.until_ns) if promise and retry_in_s(promise, now_ns) else backlog
 
     def _examine(self, record: Record, channel: Channel, key: int, oldest: int) -> None:
-        if record.durable_name:
-            self._processed[channel.channel_id] = max(self._processed.get(channel.channel_id, 0), oldest - 1)
+        if record.durable_name and oldest - 1 > self._processed.get(channel.channel_id, 0):
+            self._processed[channel.channel_id] = oldest - 1
         if oldest > channel.last_seq:
             return
         self._cost_us += FINDING_US

@@ -1,6 +1,6 @@
 """Reads the leader's counters of acks for the rules in `activity.py` (O985, O986)."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -21,8 +21,8 @@ from .activity import (
     Handler,
     Lateness,
     Sample,
+    Samples,
     rates_between,
-    with_sample,
 )
 from .facts import LateAcks
 
@@ -30,6 +30,8 @@ KEY_US: Final = 0.3
 SAMPLE_US: Final = 4.0
 HANDLER_US: Final = 8.0
 RELEASE_US: Final = 5.0
+
+BATCH_KEYS: Final = 25
 
 
 @dataclass(slots=True)
@@ -51,7 +53,7 @@ class Meter:
     """The recent samples of one dispatcher. A durable that resumes has a new dispatcher, and starts again."""
 
     dispatcher: Dispatcher
-    samples: tuple[Sample, ...] = ()
+    samples: Samples
     backlog: int = 0
     episode: Episode | None = None
     pauses: int = 0
@@ -71,7 +73,9 @@ class Meters:
 
     def rates(self, key: int) -> Activity:
         meter = self.by_id.get(key)
-        return Activity() if meter is None else rates_between(meter.samples[0], meter.samples[-1], meter.backlog)
+        return (
+            Activity() if meter is None else rates_between(meter.samples.first(), meter.samples.last(), meter.backlog)
+        )
 
     def is_working_below(self, key: int, seq: int) -> bool:
         """Return whether a subscriber has just acknowledged an older message, and so may not have reached `seq`."""
@@ -83,14 +87,16 @@ class Meters:
         meter = self.by_id.get(key)
         if meter is None or meter.episode is None or (copy := meter.episode.copy) is None:
             return False
-        return copy.seq == seq and copy.buffered_ns(meter.samples[-1].at_ns) > 0
+        return copy.seq == seq and copy.buffered_ns(meter.samples.last().at_ns) > 0
 
     def forget_offline(self) -> Iterator[float]:
-        for key in list(self.by_id):
-            if (meter := self.by_id.get(key)) and meter.dispatcher is not self._source.dispatchers().get(key):
-                self._forget(key)
-                yield RELEASE_US
-            yield KEY_US
+        for keys in key_batches(self.by_id):
+            dispatchers, cost_us = self._source.dispatchers(), len(keys) * KEY_US
+            for key in keys:
+                if (meter := self.by_id.get(key)) and meter.dispatcher is not dispatchers.get(key):
+                    self._forget(key)
+                    cost_us += RELEASE_US
+            yield cost_us
 
     def _forget(self, key: int) -> None:
         del self.by_id[key]
@@ -100,21 +106,23 @@ class Meters:
         dispatcher, now_ns = self._source.dispatchers().get(key), self._monotonic_ns()
         if dispatcher is None or not dispatcher.subscribers:
             return
-        meter = self.by_id.get(key)
-        if meter is None or meter.dispatcher is not dispatcher:
-            if dispatcher.redelivery.in_first_pass and not dispatcher.redelivery.resent:
-                return  # it may still be counting the pending messages that it has inherited
-            meter = self.by_id[key] = Meter(dispatcher)
-        elif now_ns - meter.samples[-1].at_ns < INTERVAL_MIN_NS:
-            return
         window, channel = dispatcher.window, dispatcher.channel
         pending = max(sum(window.held.values()), 0) if isinstance(window, GroupWindow) else window.pending_count()
         ack_wait_ns = next(iter(dispatcher.subscribers.values())).ack_wait_ns
         sample = Sample(now_ns, dispatcher.acks, window.next_seq - pending - dispatcher.log.lost, channel.last_seq)
-        previous = meter.samples[-1] if meter.samples else sample
-        if meter.pauses < PAUSES_MIN and sample.acks > previous.acks:
-            meter.pauses = meter.pauses + 1 if pending and not sample.progress_since(previous) else 0
-        meter.samples = with_sample(meter.samples, sample, ack_wait_ns)
+        meter = self.by_id.get(key)
+        if meter is None or meter.dispatcher is not dispatcher:
+            if dispatcher.redelivery.in_first_pass and not dispatcher.redelivery.resent:
+                return  # it may still be counting the pending messages that it has inherited
+            meter = self.by_id[key] = Meter(dispatcher, Samples(sample))
+            previous_ns = now_ns
+        else:
+            previous_ns, acks, settled, _ = meter.samples.last_numbers()
+            if now_ns - previous_ns < INTERVAL_MIN_NS:
+                return
+            meter.samples.add(sample, ack_wait_ns)
+            if meter.pauses < PAUSES_MIN and sample.acks > acks:
+                meter.pauses = meter.pauses + 1 if pending and sample.settled <= settled else 0
         meter.backlog = pending + max(channel.last_seq + 1 - max(window.next_seq, channel.first_seq), 0)
         if window.counts:
             meter.episode = meter.episode or Episode(Lateness(sample, window.oldest), now_ns)
@@ -122,16 +130,16 @@ class Meters:
         elif meter.episode and (not pending or now_ns - meter.episode.redelivered_ns > 2 * ack_wait_ns):
             meter.episode = None
         if meter.episode is not None:
-            yield from self._judge(meter, meter.episode, pending, previous.at_ns)
+            yield from self._judge(meter, meter.episode, pending, previous_ns)
         else:
             self.late.pop(key, None)
-            first = meter.samples[0]
-            if not meter.backlog and first.acks == sample.acks and now_ns - first.at_ns >= SPAN_NS:
+            first = None if meter.backlog else meter.samples.first()
+            if first and first.acks == sample.acks and now_ns - first.at_ns >= SPAN_NS:
                 self._forget(key)
         yield SAMPLE_US
 
     def _judge(self, meter: Meter, episode: Episode, pending: int, previous_ns: int) -> Iterator[float]:
-        dispatcher, sample = meter.dispatcher, meter.samples[-1]
+        dispatcher, sample = meter.dispatcher, meter.samples.last()
         oldest = next(dispatcher.pending_seqs(), dispatcher.window.next_seq)
         waited_ns = self._waited_ns(dispatcher, oldest)
         if episode.copy is None or episode.copy.seq != oldest:
@@ -174,6 +182,13 @@ class Meters:
         if not dispatcher.window.counts.get(seq) or (promise is not None and promise.reason is not Reason.BACKOFF):
             return 0
         return consumers.age_s(dispatcher, seq) * SECOND_NS
+
+
+def key_batches(known: Iterable[int]) -> Iterator[list[int]]:
+    """Yield the current keys in batches, because a step for each key would cost more than its check."""
+    keys = list(known)
+    for start in range(0, len(keys), BATCH_KEYS):
+        yield keys[start : start + BATCH_KEYS]
 
 
 def _copy_of(dispatcher: Dispatcher, seq: int, now_ns: int) -> Copy | None:

@@ -42,20 +42,42 @@ class Pending(NamedTuple):
         return self.deliveries - (self.ack_wait_ns is not None)
 
 
-@dataclass(frozen=True, slots=True)
+_NO_MESSAGE: Final = Pending(0, 0, None)
+
+
+@dataclass(slots=True)
 class Sighting:
     """What the surveys know about one consumer. The times are monotonic, and mean nothing if `last` has an excuse."""
 
-    last: Pending
+    last: Pending = _NO_MESSAGE
     """The blocker, or else the last message that was examined."""
-    since_ns: int
+    since_ns: int = 0
     """The time since which `last` has been the blocker."""
-    online_since_ns: int
-    """The time since which it has also had an online holder."""
+    online_since_ns: int = 0
+    """The time since which it has also had an online holder. It means nothing while the holder is offline."""
     forgiven: Mapping[int, int] = field(default_factory=dict)
     """The failures that do not count, by sequence. It has an entry for each examined message, including `last`."""
     has_moved: bool = False
     """Whether `last` has left a subscriber that was seen to hold it."""
+
+    def observe(self, messages: Sequence[Pending], now_ns: int) -> None:
+        """Record the oldest pending messages, up to and including the blocker."""
+        before, last = self.last, messages[-1]
+        if last == before and last.excuse is None and len(messages) == len(self.forgiven) == 1:
+            return
+        # A message that was not examined before was behind `before`, so it had at most as many failures.
+        self.forgiven = {
+            one.seq: one.failures
+            if one.excuse is Excuse.WAITING
+            else self.forgiven.get(one.seq, min(one.failures, before.failures))
+            for one in messages
+        }
+        if before.seq != last.seq or before.excuse is not None:
+            self.since_ns = self.online_since_ns = now_ns
+        elif before.ack_wait_ns is None:
+            self.online_since_ns = now_ns
+        self.has_moved = before.seq == last.seq and (self.has_moved or before.holder_id not in (0, last.holder_id))
+        self.last = last
 
     def is_stuck(self, now_ns: int) -> bool:
         last = self.last
@@ -65,26 +87,5 @@ class Sighting:
         return is_overdue or last.failures - self.forgiven[last.seq] >= FAILURES_MIN
 
 
-NOTHING: Final = Sighting(Pending(0, 0, None), 0, 0)
-"""The sighting of a consumer that had no pending messages."""
-
-
 def is_late(since_ns: int, ack_wait_ns: int, now_ns: int) -> bool:
     return now_ns - since_ns >= ack_wait_ns + GRACE_NS
-
-
-def observe(before: Sighting, messages: Sequence[Pending], now_ns: int) -> Sighting:
-    """Return the next sighting. `messages` are the oldest pending ones, up to and including the blocker."""
-    # A message that was not examined before was behind `before.last`, so it had at most as many failures.
-    inherited, last = before.last.failures, messages[-1]
-    forgiven = {
-        one.seq: one.failures
-        if one.excuse is Excuse.WAITING
-        else before.forgiven.get(one.seq, min(one.failures, inherited))
-        for one in messages
-    }
-    is_same = before.last.seq == last.seq and before.last.excuse is None
-    was_online = is_same and before.last.ack_wait_ns is not None
-    has_moved = before.last.seq == last.seq and (before.has_moved or before.last.holder_id not in (0, last.holder_id))
-    since_ns = before.since_ns if is_same else now_ns
-    return Sighting(last, since_ns, before.online_since_ns if was_online else now_ns, forgiven, has_moved)

@@ -11,16 +11,16 @@ from server.config.units import SECOND_NS
 from server.monitoring import consumers
 from server.monitoring.consumers import Record
 from server.monitoring.source import MonitoringSource
-from store.machine.state import Channel, State
+from store.machine.state import Channel, Group, State
 
 from .facts import Backlog, LateAcks
-from .meters import Meters
-from .stuck import NOTHING, Excuse, Pending, Sighting, is_late, observe
+from .meters import Meters, key_batches
+from .stuck import Excuse, Pending, Sighting, is_late
 
 SCAN_MAX: Final = 1024
 """The most pending messages of one consumer that a survey examines. It is the clients' default MaxInflight."""
 
-CONSUMER_US: Final = 5.0
+CONSUMER_US: Final = 6.0
 MESSAGE_US: Final = 5.0
 KEY_US: Final = 0.5
 
@@ -51,45 +51,57 @@ class StuckSearch:
     def forget_removed(self, state: State) -> Iterator[float]:
         yield from self.meters.forget_offline()
         for known in (self._sightings, self._hangs, self.problems):
-            for key in list(known):
-                if key not in state.groups and key not in state.subscriptions:
-                    known.pop(key, None)
-                yield KEY_US
+            for keys in key_batches(known):
+                for key in keys:
+                    if key not in state.subscriptions and key not in state.groups:
+                        known.pop(key, None)
+                yield len(keys) * KEY_US
 
-    def concerns(self, record: Record) -> bool:
-        """Return whether a consumer needs to be examined. Most have nothing pending, and do not."""
-        key = consumers.id_of(record)
-        return bool(consumers.unsettled(record)) or key in self._sightings or key in self.problems
+    def remembers(self, key: int) -> bool:
+        """Return whether a consumer needs to be examined even if it has nothing pending."""
+        return key in self._sightings or key in self.problems
 
-    def examine(self, record: Record, channel: Channel) -> Generator[float, None, Backlog | None]:
+    def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, Backlog | None]:
         """Update what is known about a consumer, and return a finding if it is stuck or acknowledges too late."""
-        finding = yield from self._finding(record, channel)
+        unsettled = consumers.unsettled(record)
+        oldest = self._look_up(record, channel, key, unsettled.start)[0] if unsettled else None
+        messages = [oldest] if oldest and oldest.excuse is None else (yield from self._up_to_blocker(record, channel))
+        now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, None) or Sighting()
+        if messages:
+            if messages[-1].seq == sighting.last.seq and self._starts_again(key, sighting, messages[-1]):
+                messages[-1] = messages[-1]._replace(excuse=messages[-1].excuse or Excuse.WAITING)
+            sighting.observe(messages, now_ns)
+            self._sightings[key] = sighting
+        yield CONSUMER_US
+        is_stuck = bool(messages) and sighting.is_stuck(now_ns) and not self.meters.is_buffered(key, sighting.last.seq)
+        finding = None
+        if is_stuck or key in self.meters.late or isinstance(record, Group):
+            finding = yield from self._finding(record, channel, sighting, now_ns, is_stuck=is_stuck)
         if finding is None:
-            self.problems.pop(consumers.id_of(record), None)
+            self.problems.pop(key, None)
         else:
-            self.problems[finding.consumer_id] = finding.kind
+            self.problems[key] = finding.kind
         return finding
 
-    def _finding(self, record: Record, channel: Channel) -> Generator[float, None, Backlog | None]:
-        key, messages = consumers.id_of(record), list[Pending]()
+    def _up_to_blocker(self, record: Record, channel: Channel) -> Generator[float, None, list[Pending]]:
+        messages = []
         for message, _ in self._scan(record, channel):
             yield MESSAGE_US
             if message is not None:
                 messages.append(message)
                 if message.excuse is None:
                     break
-        now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, NOTHING)
-        if messages:
-            if messages[-1].seq == sighting.last.seq and self._starts_again(key, sighting, messages[-1]):
-                messages[-1] = messages[-1]._replace(excuse=messages[-1].excuse or Excuse.WAITING)
-            sighting = self._sightings[key] = observe(sighting, messages, now_ns)
-        yield CONSUMER_US
-        late = self.meters.late.get(key)
-        is_stuck = bool(messages) and sighting.is_stuck(now_ns) and not self.meters.is_buffered(key, sighting.last.seq)
-        hang = (yield from self._hung_holder(key, sighting)) if is_stuck else None
+        return messages
+
+    def _finding(
+        self, record: Record, channel: Channel, sighting: Sighting, now_ns: int, *, is_stuck: bool
+    ) -> Generator[float, None, Backlog | None]:
+        key = consumers.id_of(record)
+        late, blocker, blocked_ns = self.meters.late.get(key), sighting.last, sighting.since_ns  # surveys may overlap
+        hang = (yield from self._hung_holder(key, sighting)) if is_stuck and isinstance(record, Group) else None
         if is_stuck and late is None and hang is None:
-            seq, since_ns, deliveries, client = sighting.last.seq, sighting.since_ns, sighting.last.deliveries, ""
-        elif hang := hang or (yield from self._hung_member(record, channel, sighting.last.seq, now_ns)):
+            seq, since_ns, deliveries, client = blocker.seq, blocked_ns, blocker.deliveries, ""
+        elif hang := hang or (yield from self._hung_member(record, channel, blocker.seq, now_ns)):
             self._hangs[key] = hang
             seq, since_ns, deliveries, client = hang.seq, hang.since_ns, 0, consumers.shortened(hang.client_id)
         else:
@@ -109,14 +121,14 @@ class StuckSearch:
         dispatcher = self._source.dispatchers().get(key)
         if dispatcher is None or dispatcher.role is not None or sighting.has_moved:
             return None
-        hang, is_any_working, since_ns = None, False, sighting.online_since_ns
+        hang, is_any_working, blocker, since_ns = None, False, sighting.last, sighting.online_since_ns
         for member in list(dispatcher.subscribers.values()):
             record = member.record
             if member.active_ns > since_ns:
                 is_any_working |= member.acks > 0
-            elif record.subscription_id == sighting.last.holder_id:
+            elif record.subscription_id == blocker.holder_id:
                 silent_ns = since_ns if member.unacked_since_ns is None else min(member.unacked_since_ns, since_ns)
-                hang = _Hang(record.slot, record.client_id, silent_ns, sighting.last.seq)
+                hang = _Hang(record.slot, record.client_id, silent_ns, blocker.seq)
             yield KEY_US
         return hang if is_any_working else None
 
@@ -155,21 +167,29 @@ class StuckSearch:
         """Yield the oldest pending messages with their online holders, and None for any that has been settled since."""
         key, working = consumers.id_of(record), set[Subscriber | None]()
         for seq in islice(consumers.pending(record), SCAN_MAX):
-            dispatcher = self._source.dispatchers().get(key)  # it may change between two steps
-            slot = None if dispatcher is None else dispatcher.window.holder_of(seq)
-            if seq < channel.first_seq or (dispatcher is not None and slot is None):
-                yield None, None
-                continue
-            holder = None if dispatcher is None or slot is None else dispatcher.subscribers.get(slot)
-            promise = consumers.promise_in_force(record, dispatcher, seq, self._source.now_ns())
-            excuse = Excuse.WAITING if promise is not None or holder in working else None
-            if promise is not None and promise.reason is Reason.IN_PROGRESS:
-                excuse = Excuse.IN_PROGRESS
+            message, holder = self._look_up(record, channel, key, seq)
+            if message and message.excuse is Excuse.IN_PROGRESS:
                 working.add(holder)
-            counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
-            deliveries = counts.get(seq, 0) + 1
-            ack_wait_ns, holder_id = (holder.ack_wait_ns, holder.record.subscription_id) if holder else (None, 0)
-            yield Pending(seq, deliveries, ack_wait_ns, excuse, holder_id), holder
+            elif message and holder in working:
+                message = message._replace(excuse=Excuse.WAITING)
+            yield message, holder
+
+    def _look_up(
+        self, record: Record, channel: Channel, key: int, seq: int
+    ) -> tuple[Pending | None, Subscriber | None]:
+        """Return a message that is replicated as pending, unless it has been settled since, and its online holder."""
+        dispatcher = self._source.dispatchers().get(key)
+        slot = None if dispatcher is None else dispatcher.window.holder_of(seq)
+        if seq < channel.first_seq or (dispatcher is not None and slot is None):
+            return None, None
+        holder = None if dispatcher is None or slot is None else dispatcher.subscribers.get(slot)
+        excuse = None
+        may_have_promise = dispatcher is None or dispatcher.redelivery.retries is not None
+        if may_have_promise and (promise := consumers.promise_in_force(record, dispatcher, seq, self._source.now_ns())):
+            excuse = Excuse.IN_PROGRESS if promise.reason is Reason.IN_PROGRESS else Excuse.WAITING
+        counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
+        ack_wait_ns, holder_id = (holder.ack_wait_ns, holder.record.subscription_id) if holder else (None, 0)
+        return Pending(seq, counts.get(seq, 0) + 1, ack_wait_ns, excuse, holder_id), holder
 
 
 def _late_finding(record: Record, channel: Channel, late: LateAcks) -> Backlog:

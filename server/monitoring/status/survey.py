@@ -6,7 +6,6 @@ if a total has grown since an earlier survey, so the first survey of a leadershi
 
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from server.broker.recent_counts import Consumer, RecentCount
@@ -31,7 +30,6 @@ from .stuck_search import StuckSearch
 Item = TypeVar("Item")
 
 ROWS_MAX: Final = 50
-RELEASES_MAX: Final = 100
 
 CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
@@ -85,9 +83,8 @@ class Survey:
 
     def release_dispatchers(self) -> Fragments:
         """Drop the meters of a leadership that has ended, which would keep its dispatchers in memory."""
-        steps = self._stuck.meters.forget_offline()
-        while costs_us := list(islice(steps, RELEASES_MAX)):
-            yield Fragment("", sum(costs_us))
+        for cost_us in self._stuck.meters.forget_offline():
+            yield Fragment("", cost_us)
 
     def activities(self) -> Activities:
         if self.latest is None:

@@ -1,5 +1,6 @@
 """States, rates and advice for modelled clients that handle deliveries in order, with a leader in virtual time."""
 
+import gc
 from collections import deque
 from dataclasses import replace
 
@@ -334,3 +335,22 @@ def test_next_survey_releases_the_dispatchers_of_an_ended_leadership(leader, is_
     source.process = replace(source.process, is_serving=is_reelected)
     list(view.survey())
     assert not meters
+
+
+def test_survey_keeps_no_new_objects_for_consumers_that_have_not_changed(leader):
+    """The next garbage collection would visit all of them in one pause."""
+    client, count = leader.client(), 100
+    client.publish("foo", 2)
+    for number in range(count):
+        client.subscribe("foo", f"inbox{number}", max_in_flight=1)
+    survey = Survey(source_of(leader), leader.monotonic_ns)
+    leader.loop.move(SURVEY_S)
+    losses(survey)
+    leader.loop.move(SURVEY_S)
+    gc.collect(0)
+    gc.disable()
+    try:
+        losses(survey)
+        assert len(gc.get_objects(0)) < count
+    finally:
+        gc.enable()

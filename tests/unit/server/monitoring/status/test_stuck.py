@@ -1,7 +1,7 @@
 """The rule that decides when a consumer is stuck on a message."""
 
 from server.config.units import SECOND_NS
-from server.monitoring.status.stuck import NOTHING, Excuse, Pending, observe
+from server.monitoring.status.stuck import Excuse, Pending, Sighting
 
 
 def online(seq, deliveries=1, excuse=None):
@@ -14,9 +14,9 @@ def offline(seq, deliveries):
 
 def listed(*phases):
     """Survey once a second, and return the seconds at which the consumer is stuck. A phase is (seconds, *messages)."""
-    sighting, found = NOTHING, []
+    sighting, found = Sighting(), []
     for second, messages in enumerate(messages for seconds, *messages in phases for _ in range(seconds)):
-        sighting = observe(sighting, messages, second * SECOND_NS)
+        sighting.observe(messages, second * SECOND_NS)
         if sighting.is_stuck(second * SECOND_NS):
             found.append(second)
     return found
