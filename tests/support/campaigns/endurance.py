@@ -8,20 +8,21 @@ nodes' data and what the clients observed.
 
 import argparse
 import math
+import shutil
 import signal
 import sys
 import tempfile
 from pathlib import Path
 
 from tests.support.client_builds import ToolMissingError
-from tests.support.cluster.capabilities import Capability, missing
 from tests.support.endurance.applications import build_programs
 from tests.support.endurance.run import Endurance, EnduranceError
+from tests.support.hosts import missing_prerequisite
 from tests.support.installations import InstallationError, install
 from tests.support.releases import NEWEST
 
 
-def endure(commit: str | None, minutes: float, seed: int, scratch: Path) -> None:
+def endure(commit: str | None, minutes: float, cycles: int, seed: int, scratch: Path) -> None:
     programs = build_programs()
     print(f"Seed {seed}: installing {commit or f'{NEWEST} and the checkout'}", flush=True)
     tested = install(scratch / "tested", commit)
@@ -30,7 +31,7 @@ def endure(commit: str | None, minutes: float, seed: int, scratch: Path) -> None
     with Endurance(former, tested, directory, seed) as endurance:
         endurance.say(f"the logs are in {directory}")
         try:
-            endurance.run(programs, minutes)
+            endurance.run(programs, minutes, cycles)
         except BaseException as error:
             endurance.say(f"FAILED: {error if isinstance(error, EnduranceError) else repr(error)}")
             endurance.keep_data()
@@ -44,18 +45,23 @@ def endure(commit: str | None, minutes: float, seed: int, scratch: Path) -> None
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/soak endurance", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--minutes", type=float, default=60.0, help="start no cycle after this time (default: 60)")
+    parser.add_argument("--cycles", type=int, default=1, help="but run at least this many cycles (default: 1)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--commit", help=f"run this commit alone, instead of upgrading from {NEWEST} to the checkout")
     options = parser.parse_args()
     if not 0 <= options.minutes < math.inf:
         parser.error(f"--minutes: must be at least 0, got {options.minutes:g}")
-    if reason := missing().get(Capability.IMAGE_DISKS):
-        parser.error(f"this machine cannot pause disks: {reason}")
+    if options.cycles < 1:
+        parser.error(f"--cycles: must be at least 1, got {options.cycles}")
+    if reason := missing_prerequisite():
+        parser.error(reason)
+    if not shutil.which("fincore"):
+        parser.error("the run needs fincore, which is part of util-linux")
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)  # so that the volumes are thawed and unmounted
     try:
         with tempfile.TemporaryDirectory() as scratch:
-            endure(options.commit, options.minutes, options.seed, Path(scratch))
+            endure(options.commit, options.minutes, options.cycles, options.seed, Path(scratch))
     except (InstallationError, ToolMissingError) as error:
         parser.error(str(error))
     except EnduranceError:

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -74,6 +75,7 @@ class Applications:
     ) -> None:
         self.checker = Checker(READERS)
         self.traffic = "idle"
+        self.is_replaying = False
         self._all = {"go": Application(programs["go"], (",".join(urls), CLUSTER_ID), directory / "go", stack)}
         self._next_numbers = dict.fromkeys(LIBRARIES, 0)
         """The next number of each library that has no publish in flight."""
@@ -86,6 +88,11 @@ class Applications:
     def set_traffic(self, traffic: str) -> None:
         self.traffic = traffic
         self._all["go"].send(traffic)
+
+    def replay(self, channel: str, seqs: range, payload: bytes) -> None:
+        """Start to read old messages, which must all have this payload."""
+        self.is_replaying = True
+        self._all["go"].send(f"replay {channel} {seqs.start} {seqs.stop} {zlib.crc32(payload)}")
 
     def poll(self) -> list[str]:
         """Read the new events, let the libraries publish, and return the new violations."""
@@ -109,6 +116,8 @@ class Applications:
             case {"event": "message", "name": channel, "data": data, "redelivered": is_marked}:
                 self.checker.record("finished", channel, name, _number(data))
                 return [] if is_marked else self.checker.record("unmarked", channel, name, _number(data))
+            case {"event": "replayed"}:
+                self.is_replaying = False
             case {"event": "lost" | "error"}:
                 return [f"client {name}: {event}"]
         return []

@@ -1,15 +1,19 @@
-"""An installed cluster node with its embedded NATS server, on a volume that can be paused."""
+"""An installed cluster node with its embedded NATS server, on a host with a memory limit and its own volume."""
 
+import os
 import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from store.files.directory import STORE_DIRECTORY
+from store.lmdb.environment import DATA_FILE
 from tests.support.cluster.commands import run
-from tests.support.cluster.disks import ImageDisk
 from tests.support.endurance import verdicts
+from tests.support.hosts import Host
 from tests.support.installations import installed_environment
-from tests.support.pages import fetch
+from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.three_nodes import CLUSTER_ID, ClusterNode
 
@@ -17,15 +21,16 @@ from tests.support.three_nodes import CLUSTER_ID, ClusterNode
 class InstalledNode(ClusterNode):
     """A node with default timing. `routes` has the route URL of every node. The log is copied next to `conf`."""
 
-    def __init__(self, name: str, disk: ImageDisk, routes: Mapping[str, str], conf: Path) -> None:
+    def __init__(self, name: str, host: Host, routes: Mapping[str, str], conf: Path) -> None:
         options = (
             *("-c", str(conf), "-cluster_peers", ",".join(routes), "-cluster_allow_add_remove_node"),
             *("-cluster", routes[name], "-routes", ",".join(routes.values()), "-allow_data_requests"),
         )
-        super().__init__(name, None, disk.path / name, cluster_id=CLUSTER_ID, options=options)
-        self.disk = disk
+        super().__init__(name, None, host.directory / name, cluster_id=CLUSTER_ID, options=options)
+        self.host = host
         self.monitoring_port = free_port()
         self.environment = installed_environment()
+        self._store_file = self.directory / STORE_DIRECTORY / DATA_FILE
         self._log_file = conf.with_name(f"{name}.log")
         self._checked_lines = 0
         self._nats: dict[int, Path] = {}
@@ -36,6 +41,36 @@ class InstalledNode(ClusterNode):
             return fetch(f"{self.monitoring_url}/healthz?kind=ready&leader=1").status == 200
         except OSError:
             return False
+
+    def metric(self, name: str) -> float:
+        """Return the value of a metric, or 0 if the node does not report it now."""
+        with suppress(OSError):
+            if found := re.search(rf"^{name}\b.* (\S+)$", fetch(f"{self.monitoring_url}/metrics").text, re.MULTILINE):
+                return float(found[1])
+        return 0
+
+    def has_processes(self) -> bool:
+        return bool((self.host.cgroups["memory"] / "cgroup.procs").read_text())
+
+    def cached_bytes(self) -> int:
+        """Return how much of the store is in the page cache, whichever cgroup is charged for it."""
+        return int(run("fincore", "--bytes", "--noheadings", "--output=RES", str(self._store_file)))
+
+    def reboot(self) -> None:
+        """Empty the page cache. Remounting is not enough while another test's mount namespace has the volume too."""
+        with self._store_file.open("rb") as file:
+            os.fsync(file)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        self.host.reboot()
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Block all writes to the volume, as a snapshot tool does."""
+        run("fsfreeze", "--freeze", str(self.host.directory))
+        try:
+            yield
+        finally:
+            run("fsfreeze", "--unfreeze", str(self.host.directory))
 
     def watch_nats(self) -> None:
         """Find the NATS server of a node that has become ready. It must run as long as the node does."""
@@ -57,8 +92,19 @@ class InstalledNode(ClusterNode):
         return found
 
     def sample(self) -> dict[str, int]:
-        """Measure the quantities in `TOLERANCES`. Memory excludes mapped files, which the kernel can reclaim."""
-        values = {"disk MiB": shutil.disk_usage(self.disk.path).used >> 20}
+        """Measure the store and the quantities in `TOLERANCES`.
+
+        Memory excludes mapped files, which the kernel can reclaim. Disk use excludes the store's free pages: the
+        slowest backup so far determines their number, and they are too few for a compaction.
+        """
+        (volume,) = wait_page(f"{self.monitoring_url}/streaming/diskz", bool)["volumes"]
+        free_bytes = volume["parts"]["free_pages"]
+        values = {
+            "stored MiB": volume["parts"]["messages"] >> 20,
+            "cached MiB": self.cached_bytes() >> 20,
+            "free pages MiB": free_bytes >> 20,
+            "disk MiB": (shutil.disk_usage(self.host.directory).used - free_bytes) >> 20,
+        }
         for prefix, process in (("", Path(f"/proc/{self.pid}")), ("NATS ", self._nats[self.runs[-1].started_ns])):
             sizes = re.findall(r"(?:RssAnon|VmSwap):\s*(\d+) kB", (process / "status").read_text())
             values[f"{prefix}memory MiB"] = sum(map(int, sizes)) >> 10

@@ -9,28 +9,44 @@ import subprocess
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.cold_stores import AGE_NS, PAYLOAD, Contents, Period, add_messages
 from tests.support.client_builds import ClientProgram
 from tests.support.cluster.base import ClusterBase
-from tests.support.cluster.disks import ImageDisk, run_directory
+from tests.support.cluster.disks import run_directory
 from tests.support.endurance import verdicts
 from tests.support.endurance.applications import CHANNEL_LIMITS, PUBLISHED, Applications
 from tests.support.endurance.nodes import InstalledNode
+from tests.support.hosts import Host, create_image, running_host
 from tests.support.installations import installed_environment
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import SIGTERM_STATUS
 from tests.support.three_nodes import CLUSTER_ID, NODE_IDS
 
 DEADLINE_S: Final = 180.0
-"""The deadline of every wait. It allows for a busy machine, and for problems that `status` lists for a minute."""
+"""The deadline of a wait. It allows for a busy machine, and for problems that `status` lists for a minute."""
+
+WHOLE_STORE_S: Final = 900.0
+"""The deadline of work that can read the whole store."""
 
 SATURATED_WAIT_S: Final = 20.0
 POLL_S: Final = 0.25
 COMMAND_POLL_S: Final = 3.0
-VOLUME_BYTES: Final = 2 << 30
+VOLUME_BYTES: Final = 3 << 30
+MEMORY_MIB: Final = 384
+HISTORY: Final = Contents(channels=20, count=9400)
+REPLAYED_COUNT: Final = 4000
+CYCLES_PER_BACKUP: Final = 6
+
+LONG_LOG: Final = ("-cluster_trailing_logs", "1000000")
+"""Options of the former release. If a slow restart outlasted its log, there would be no room for a whole snapshot."""
+
+COPIED_TEXT: Final = "copied the missing messages"
+SCRUBBED_METRIC: Final = "stan_store_scrub_finished_timestamp_seconds"
 
 SPARED: Final = "a"
 """The node that is never restarted after the upgrade, because a restart would hide a leak."""
@@ -66,24 +82,27 @@ class Endurance(ClusterBase[InstalledNode]):
         routes = {name: f"nats://{HOST}:{free_port()}" for name in NODE_IDS}
         self._configure()
         for name in NODE_IDS:
-            disk = ImageDisk(images / name, VOLUME_BYTES)
-            self._stack.callback(disk.close)
-            self.nodes[name] = InstalledNode(name, disk, routes, self._conf)
+            create_image(images / name, VOLUME_BYTES)
+            host = self._stack.enter_context(running_host(images / name, memory_bytes=MEMORY_MIB << 20))
+            self.nodes[name] = InstalledNode(name, host, routes, self._conf)
             self._stack.callback(self[name].kill)
 
     def close(self) -> None:
         self._stack.close()
 
-    def run(self, programs: Mapping[str, ClientProgram], minutes: float) -> None:
-        """Run at least one cycle, and start none after `minutes`. Raises EnduranceError at the first violation."""
-        self._launch(self._former, *self.nodes.values())
+    def run(self, programs: Mapping[str, ClientProgram], minutes: float, cycles: int) -> None:
+        """Run cycles until both `minutes` and `cycles` are reached. Raises EnduranceError at the first violation."""
+        self._fill()
+        filled_s = time.time()
+        self._launch(self._former, *self.nodes.values(), options=LONG_LOG)
         urls = [node.url for node in self.nodes.values()]
         self._applications = Applications(programs, urls, self._directory, self._stack)
         self._serve("light", 3)
-        self._serve("saturated", 3)
+        self._serve("saturated", 0)
         self._upgrade()
-        while not self._counts["cycle"] or time.monotonic() < self._started_s + minutes * 60:
+        while self._counts["cycle"] < cycles or time.monotonic() < self._started_s + minutes * 60:
             self._cycle()
+        self._await_scrubs(filled_s)
         for node in self.nodes.values():
             self._stop(node)
         for node in self.nodes.values():
@@ -120,13 +139,17 @@ class Endurance(ClusterBase[InstalledNode]):
                 return
             time.sleep(min(left_s, POLL_S))
 
-    def _await_none(self, violations: Callable[[], list[str]], poll_s: float = POLL_S) -> None:
-        end_s = time.monotonic() + DEADLINE_S
+    def _await_none(
+        self, violations: Callable[[], list[str]], poll_s: float = POLL_S, deadline_s: float = DEADLINE_S
+    ) -> None:
+        end_s = time.monotonic() + deadline_s
         while (found := violations()) and time.monotonic() < end_s:
             self._pass(poll_s)
-        require_none([f"after {DEADLINE_S:g} s: {text}" for text in found])
+        require_none([f"after {deadline_s:g} s: {text}" for text in found])
 
-    def _await(self, condition: Callable[[], object], failure: str, poll_s: float = POLL_S) -> None:
+    def _await(
+        self, condition: Callable[[], object], failure: str, poll_s: float = POLL_S, deadline_s: float = DEADLINE_S
+    ) -> None:
         """Wait for a node's own work, which saturated traffic on a busy machine could delay indefinitely."""
         ease_s = time.monotonic() + SATURATED_WAIT_S
         while self._applications and self._applications.traffic == "saturated":
@@ -136,7 +159,7 @@ class Endurance(ClusterBase[InstalledNode]):
             if time.monotonic() > ease_s:
                 self._applications.set_traffic("light")
                 self._announce("eased traffic", f"because {failure}")
-        self._await_none(lambda: [] if condition() else [failure], poll_s)
+        self._await_none(lambda: [] if condition() else [failure], poll_s, deadline_s)
 
     def _serve(self, traffic: str, duration_s: float) -> None:
         """Wait until every publisher of this traffic has got a new PubAck, and let them continue for a while."""
@@ -149,11 +172,27 @@ class Endurance(ClusterBase[InstalledNode]):
 
     # ---- the operator's tools
 
-    def _admin(self, *words: str | Path, may_fail: bool = False) -> subprocess.CompletedProcess[str]:
-        command, variables = (self._tested / "stan-admin", *words), installed_environment()
-        done = subprocess.run(
-            command, env=variables, input="", capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False
-        )
+    def _admin(
+        self, *words: str | Path, may_fail: bool = False, host: Host | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        command = [str(word) for word in (self._tested / "stan-admin", *words)]
+        with (
+            ThreadPoolExecutor() as pool,
+            subprocess.Popen(
+                host.command(*command) if host else command,
+                env=installed_environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                text=True,
+            ) as process,
+        ):
+            output = pool.submit(process.communicate)
+            try:
+                self._await(output.done, f"stan-admin {words[0]} is still running", deadline_s=WHOLE_STORE_S)
+            finally:
+                process.kill()
+        done = subprocess.CompletedProcess(command, process.returncode, *output.result())
         self._pass(0)
         if done.returncode:
             text = f"stan-admin {words[0]} exited with status {done.returncode}: {done.stderr.strip()}"
@@ -176,9 +215,9 @@ class Endurance(ClusterBase[InstalledNode]):
         limits = f"max_channels: 0, max_subs: {1000 + self._counts['reload']}, channels {{{CHANNEL_LIMITS}}}"
         self._conf.write_text(f"streaming {{ store_limits {{ {limits} }} }}\n")
 
-    def _launch(self, installation: Path, *nodes: InstalledNode) -> None:
+    def _launch(self, installation: Path, *nodes: InstalledNode, options: Sequence[str] = ()) -> None:
         for node in nodes:
-            node.command = (str(installation / "nats-streaming-server"),)
+            node.command = tuple(node.host.command(str(installation / "nats-streaming-server"), *options))
             node.spawn()
         for node in nodes:
             self._await(node.is_ready, f"{node.name} is not ready")
@@ -210,12 +249,32 @@ class Endurance(ClusterBase[InstalledNode]):
 
     # ---- events
 
+    def _fill(self) -> None:
+        """Form the cluster, stop it, and write the same old messages to every store."""
+        self._launch(self._former, *self.nodes.values())
+        self._pass(3)  # the followers apply the entry that initialises the store
+        for node in self.nodes.values():
+            self._stop(node)
+        period = Period(time.time_ns() - AGE_NS, time.time_ns())
+        for node in self.nodes.values():
+            add_messages(node.directory, HISTORY, period)
+            self._empty_cache(node)
+
+    def _empty_cache(self, node: InstalledNode) -> None:
+        self._await(lambda: not node.has_processes(), f"the NATS server of {node.name} is still running")
+        node.reboot()
+        self.say(f"{node.name} has {node.cached_bytes() >> 20} MiB of its store cached")
+
     def _upgrade(self) -> None:
-        for name in self._chance.sample(NODE_IDS, 3):
+        """Upgrade a follower and let it lead, so that no other node restarts under a leader of the former release."""
+        leader = self.find_leader()
+        nodes = sorted(self._chance.sample(list(self.nodes.values()), 3), key=lambda node: node is leader)
+        for node in nodes:
             self._serve("light", 3)
-            self._announce("restart" if self._former == self._tested else "upgrade", self._described(self[name]))
-            self._stop(self[name])
-            self._launch(self._tested, self[name])
+            self._announce("restart" if self._former == self._tested else "upgrade", self._described(node))
+            self._stop(node)
+            self._launch(self._tested, node)
+            self._let_lead(nodes[0])
 
     def _pause(self, *names: str, shortest_s: float = 0.1) -> None:
         nodes = [self[name] for name in names or self._chance.sample(NODE_IDS, self._chance.randint(1, 3))]
@@ -223,7 +282,7 @@ class Endurance(ClusterBase[InstalledNode]):
         self._announce("disk pause", f"{self._described(*nodes)} for {duration_s:.1f} s")
         with ExitStack() as stack:
             for node in nodes:
-                stack.enter_context(node.disk.frozen())
+                stack.enter_context(node.frozen())
             self._pass(duration_s)
 
     def _kill(self, *, as_leader: bool = False) -> None:
@@ -235,14 +294,51 @@ class Endurance(ClusterBase[InstalledNode]):
         self._pass(self._chance.uniform(0, 8))
         self._launch(self._tested, node)
 
+    def _reboot(self) -> None:
+        """Keep a node down until no other node's log has the entries that it lacks."""
+        node = self[self._chance.choice([name for name in NODE_IDS if name != SPARED])]
+        others, traffic = [one for one in self.nodes.values() if one is not node], self._applications.traffic
+        self._announce("reboot", self._described(node))
+        node.kill()
+        self._empty_cache(node)
+        self._serve("saturated", 0)
+        indexes = [0.0]
+
+        def is_trimmed() -> bool:
+            if not min(indexes):
+                indexes[:] = [one.metric("stan_raft_last_index") for one in others]
+                return False
+            return all(one.metric("stan_journal_first_index") > max(indexes) + 1 for one in others)
+
+        self._await_none(lambda: [] if is_trimmed() else [f"a log still has the entries that {node.name} lacks"], 1)
+        self.say(f"the logs no longer have entry {max(indexes):.0f}, which {node.name} lacks")
+        self._applications.set_traffic(traffic)
+        self._launch(self._tested, node)
+        self._await(lambda: COPIED_TEXT in "".join(node.lines), f"{node.name} has not copied the missing messages")
+        require_none(verdicts.whole_snapshots(node.name, node.lines))
+        self._announce("copy", f"by {node.name}:{node.wait_for_log(COPIED_TEXT).partition(COPIED_TEXT)[2]}")
+
+    def _replay(self) -> None:
+        channel = HISTORY.names[self._counts["replay"] % HISTORY.channels]
+        start = self._chance.randint(1, HISTORY.count - REPLAYED_COUNT)
+        self._announce("replay", f"of {channel} from {start}")
+        host = (self.find_leader() or self[SPARED]).host
+        before = host.reads()
+        self._applications.replay(channel, range(start, start + REPLAYED_COUNT), PAYLOAD)
+        self._await(lambda: not self._applications.is_replaying, f"the replay of {channel} is incomplete")
+        self.say(f"the replay is complete, and the leader has read {(host.reads() - before).bytes >> 20} MiB meanwhile")
+
     def _back_up(self) -> None:
+        """Back a node up within its memory limit. From outside, that would load the whole store into the page cache."""
         node, file = self[self._chance.choice(NODE_IDS)], self._directory / "backup"
         self._announce("backup", self._described(node))
         words = ("backup", file, "--dir", node.directory, self._monitors(), "--wait", f"{DEADLINE_S:g}", "--yes")
-        if self._admin(*words, may_fail=True).returncode:  # it needs a leader, and a busy machine causes elections
+        # It needs a leader, and a busy machine causes elections.
+        if self._admin(*words, may_fail=True, host=node.host).returncode:
             self._serve("light", 5)
             self._announce("repeated backup")
-            self._admin(*words)
+            self._admin(*words, host=node.host)
+        self.say(f"the backup has {file.stat().st_size >> 20} MiB")
         self._admin("verify", file)
         file.unlink()
 
@@ -258,28 +354,29 @@ class Endurance(ClusterBase[InstalledNode]):
         )
 
     def _scrub(self) -> None:
-        if "scrubbed" not in self._status()[0]:
-            self.say("NOT RUN scrub: this commit has no such command")
-            return
+        """Start or continue a scrub. It paces itself, so it runs beside the following events."""
         self._announce("scrub")
-        began_s = time.time()
         self._await(lambda: self._request("scrub"), "the scrub is refused", COMMAND_POLL_S)
 
+    def _await_scrubs(self, since_s: float) -> None:
         def is_done() -> bool:
-            status = self._status()
-            if any(node["scrub_findings"] for node in status):
-                require_none(verdicts.problems(status))
-            return all((node["scrubbed"] or 0) > began_s for node in status)
+            return all(node.metric(SCRUBBED_METRIC) > since_s for node in self.nodes.values())
 
-        self._await(is_done, "a node has not finished its scrub", COMMAND_POLL_S)
+        self._scrub()  # a restart returns a scrub to its slow, scheduled pace
+        self._await(is_done, "a node has not finished a scrub", COMMAND_POLL_S, WHOLE_STORE_S)
+        self._await_none(lambda: verdicts.problems(self._status()), COMMAND_POLL_S)
+        self.say("every node has scrubbed its whole store")
 
     def _cycle(self) -> None:
-        """Run every kind of event, and return to the same state, so that the samples of all cycles are comparable."""
+        """Run the events, and return to the same state, so that the samples of all cycles are comparable."""
         self._announce("cycle", self._counts["cycle"] + 1)
         for name in NODE_IDS * 2:  # repeated, because the effect depends on what the node is doing at that moment
             self._serve("light", 1.5)
             self._pause(name, shortest_s=0.5)
-        events = [self._pause, self._kill, lambda: self._kill(as_leader=True), self._back_up, self._reload, self._scrub]
+        events = [self._pause, self._kill, lambda: self._kill(as_leader=True), self._reboot]
+        events += [self._replay, self._reload, self._scrub]
+        if self._counts["cycle"] % CYCLES_PER_BACKUP == 1:
+            events.append(self._back_up)
         self._chance.shuffle(events)
         for event in events:
             self._serve(self._chance.choice(("idle", "light", "light", "saturated", "saturated")), 2)
@@ -301,9 +398,10 @@ class Endurance(ClusterBase[InstalledNode]):
             self.say(f"use {self._described(node)}: " + ", ".join(f"{key} {value}" for key, value in values.items()))
             with (self._directory / "samples.jsonl").open("a") as file:
                 print(json.dumps({"time": time.time(), "node": name, "pid": node.pid, **values}), file=file)
-            for quantity, value in values.items():
+            require_none(verdicts.fits_in_memory(name, values, MEMORY_MIB))
+            for quantity in verdicts.TOLERANCES:
                 if name == SPARED or quantity == "disk MiB":
-                    self._series[name, quantity].append(value)
+                    self._series[name, quantity].append(values[quantity])
 
     def _judge_growth(self) -> None:
         found = []

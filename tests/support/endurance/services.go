@@ -2,13 +2,14 @@
 //
 // Each line of input selects the traffic: idle, light or saturated. Each publisher numbers its messages, and never
 // sends a number twice. The output is a line of JSON for each range of numbers that was acked, received
-// unmarked or finished.
+// unmarked or finished. The input "replay CHANNEL START STOP CRC" reads old messages whose payloads have that CRC-32.
 package main
 
 import (
 	"bufio"
 	"bytes"
 	"fmt"
+	"hash/crc32"
 	"log"
 	"os"
 	"strconv"
@@ -194,6 +195,33 @@ func visit(count int) {
 	})
 }
 
+// replay reports when it has received every sequence of the span.
+func replay(channel string, wanted span, checksum uint32) {
+	session("historian", func(connection stan.Conn) error {
+		seen, done := map[int64]bool{}, make(chan bool)
+		_, err := connection.Subscribe(channel, func(message *stan.Msg) {
+			number := int64(message.Sequence)
+			if message.Subject != channel || number < wanted.start || crc32.ChecksumIEEE(message.Data) != checksum {
+				log.Fatalf("the replay of %s received a wrong message: %d of %s", channel, number, message.Subject)
+			}
+			if seen[number] && !message.Redelivered {
+				log.Fatalf("the replay of %s received an unmarked duplicate of %d", channel, number)
+			}
+			if number < wanted.stop && !seen[number] {
+				seen[number] = true
+				if int64(len(seen)) == wanted.stop-wanted.start {
+					close(done)
+				}
+			}
+		}, stan.StartAtSequence(uint64(wanted.start)), stan.MaxInflight(256), stan.AckWait(10*time.Second))
+		if err == nil {
+			<-done
+		}
+		return err
+	})
+	fmt.Println(`{"event":"replayed"}`)
+}
+
 func repeat(action func(count int)) {
 	for count := 0; ; count++ {
 		action(count)
@@ -216,6 +244,13 @@ func main() {
 	go repeat(audit)
 	go repeat(visit)
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-		traffic.Store(input.Text())
+		var channel string
+		var wanted span
+		var checksum uint32
+		if _, err := fmt.Sscanf(input.Text(), "replay %s %d %d %d", &channel, &wanted.start, &wanted.stop, &checksum); err == nil {
+			go replay(channel, wanted, checksum)
+		} else {
+			traffic.Store(input.Text())
+		}
 	}
 }

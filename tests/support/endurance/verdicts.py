@@ -19,14 +19,16 @@ FATAL_LINE: Final = re.compile(rf"Traceback|\[FTL\]|^panic: |{STUCK_TEXT}")
 EXPECTED_PROBLEM: Final = ("channel_full", "bulk")
 """The saturating publisher may fill its channel, and `status` rightly remembers that after the recovery."""
 
-TOLERANCES: Final = {"memory MiB": 12, "NATS memory MiB": 24, "descriptors": 1, "NATS descriptors": 5, "disk MiB": 24}
+TOLERANCES: Final = {"memory MiB": 12, "NATS memory MiB": 24, "descriptors": 1, "NATS descriptors": 5, "disk MiB": 32}
 """The rise from one quarter of a run to the next that is still noise.
 
-A journal segment has 16 MiB, and up to ten clients move between the NATS servers.
+A journal segment has 24 MiB, and up to ten clients move between the NATS servers.
 """
 
 SAMPLES_MIN: Final = 12
 """The number of samples that a verdict on growth needs, which is three for each quarter."""
+
+STORE_TO_MEMORY_MIN: Final = 3
 
 
 class Checker:
@@ -70,6 +72,18 @@ def exits(name: str, runs: Iterable[Run]) -> list[str]:
 
 def fatal_lines(name: str, lines: Iterable[str]) -> list[str]:
     return [f"log of {name}: {line}" for line in lines if FATAL_LINE.search(line)]
+
+
+def whole_snapshots(name: str, lines: Iterable[str]) -> list[str]:
+    return [f"whole snapshot: {name} logged {line}" for line in lines if "snapshot transfer started" in line]
+
+
+def fits_in_memory(name: str, sample: Mapping[str, int], limit_mib: int) -> list[str]:
+    """Report a store that is too small for the run's purpose, or that is cached outside its node's memory limit."""
+    stored, cached = sample["stored MiB"], sample["cached MiB"]
+    if stored >= STORE_TO_MEMORY_MIN * limit_mib and cached <= limit_mib:
+        return []
+    return [f"warm store: {name} stores {stored} MiB and has {cached} MiB cached, with a limit of {limit_mib} MiB"]
 
 
 def problems(status: Sequence[Mapping[str, Any]]) -> list[str]:

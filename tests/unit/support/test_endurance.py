@@ -2,7 +2,15 @@
 
 import pytest
 
-from tests.support.endurance.verdicts import Checker, exits, fatal_lines, growth, problems
+from tests.support.endurance.verdicts import (
+    Checker,
+    exits,
+    fatal_lines,
+    fits_in_memory,
+    growth,
+    problems,
+    whole_snapshots,
+)
 from tests.support.processes import Run
 
 
@@ -25,6 +33,16 @@ def test_only_a_second_unmarked_delivery_to_the_same_reader_is_a_duplicate() -> 
     assert checker.record("unmarked", "jobs", "one", range(3, 8)) == [
         "unmarked duplicate: one received 3-4 of jobs again"
     ]
+
+
+@pytest.mark.parametrize(("stored", "cached", "count"), [(300, 100, 0), (299, 10, 1), (400, 101, 1)])
+def test_store_must_be_several_times_the_memory_and_mostly_uncached(stored: int, cached: int, count: int) -> None:
+    assert len(fits_in_memory("a", {"stored MiB": stored, "cached MiB": cached}, 100)) == count
+
+
+def test_only_a_transferred_snapshot_is_whole() -> None:
+    assert whole_snapshots("b", ["copied the missing messages bytes=9", "restoring from snapshot index=5"]) == []
+    assert whole_snapshots("b", ["snapshot transfer started leader=a size=9 index=5"])
 
 
 def test_only_an_exit_that_nobody_caused_fails() -> None:
