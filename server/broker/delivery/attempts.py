@@ -50,8 +50,8 @@ class Buffer:
         self._highest_acked = self._received_below = 0
         self._acks = RecentEvents(ack_wait_ns, ack_wait_ns // ACK_PERIODS)
         self._pending = RecentEvents(ack_wait_ns, 1)
-        """The expiries, redeliveries and extensions. A message in flight has one in each ack wait that no ack restarts,
-        so they show whether an older message was pending during a whole ack wait, without a search."""
+        """The expiries, even of restarted ack waits, redeliveries and extensions. A message in flight has one per ack
+        wait, so they show whether an older message was pending during a whole ack wait, without a search."""
 
     def note_acked(self, seqs: list[int], now_ns: int) -> None:
         self._highest_acked = max(self._highest_acked, *seqs)

@@ -104,6 +104,7 @@ class Retries:
             pending.failed(seq, is_attempt=False)
         elif (restarted_ns := self._buffer_of(subscriber).restarted_until_ns(history)) > min(due_ns, now_ns) + SLACK_NS:
             later.append((seq, slot, restarted_ns))  # even if that has passed, so that older messages are judged first
+            self._buffer_of(subscriber).note_expired(seq, now_ns)  # a newer message ahead of it is not the oldest
         else:
             self._expire(deadline, history, subscriber, now_ns)
         if history.state is State.DUE:

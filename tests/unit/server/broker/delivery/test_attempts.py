@@ -1,4 +1,4 @@
-"""Which deliveries count towards `max_deliveries` if a backoff is shorter than the ack wait, in simulated time."""
+"""Which deliveries count towards `max_deliveries` if an older message is due after them, in simulated time."""
 
 import pytest
 
@@ -102,3 +102,22 @@ def test_short_backoff_is_an_attempt_if_another_queue_member_holds_the_older_mes
     request(leader, "nak", 2)
     leader.loop.move(11.5)
     assert given_up(leader) == [2]
+
+
+@KINDS
+@pytest.mark.parametrize("is_extended", [False, True])
+def test_expired_ack_wait_is_not_an_attempt_while_an_older_message_waits_behind_a_job_in_progress(group, is_extended):
+    """B458, B461: the redelivery of message 1 is behind message 3, whose request restarts only that ack wait."""
+    with leading(limits=limits(3), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", group=group, ack_wait_s=10)
+        me.publish("foo", 3)
+        request(leader, "nak", 1)
+        if is_extended:
+            leader.loop.move(3)
+            request(leader, "in_progress", 1)
+        leader.loop.move(5)
+        request(leader, "in_progress", 3)
+        leader.loop.move(6)
+        assert leader.seqs("in") == [1, 2, 3, "1r1", "2r1"]
+        assert attempts(leader, 2) == 0
