@@ -135,7 +135,7 @@ class WorkQueues:
         if live.mark is None or channel is None or not self.channels.limits_of(live.name).remove_acked:
             return 0
         self.review_positions(live)
-        held = [one.floor for one in live.mark.departures.positions.values() if one.held_until_s]
+        held = [one.floor for one in live.mark.departures.positions.values()]  # removal lags behind the end of a hold
         if not held:
             return 0
         others = (self._floor(one) for one in self._consumers(live) if not one.durable_name)

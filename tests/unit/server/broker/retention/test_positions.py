@@ -277,3 +277,13 @@ def test_a_position_hides_neither_unfinished_jobs_nor_those_within_min_age():
         early.close()
         wait(leader, 100)
         assert receives(leader, leader.client("late"), durable="", start=pb.First) == [5]
+
+
+def test_finished_jobs_stay_hidden_between_the_end_of_the_hour_and_their_removal():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        billing, *_ = share(leader)
+        billing.end("unsub", "foo", "billing")
+        wait(leader)
+        leader.wall_offset_ns += POSITION_HOLD_S * 10**9
+        assert receives(leader, leader.client("next"), start=pb.First) == []
