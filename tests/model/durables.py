@@ -30,7 +30,8 @@ def first_visible(channel: Channel, consumers: list[Place], rules: Rules, now_ns
         needed.append(channel.mark + 1)
     first = channel.first
     if rules.remove_acked and any(position < min(needed) for position in channel.positions.values()):
-        while first < min(needed) and now_ns - channel.timestamps[first] >= rules.min_age_ns:
+        # The timestamps of a burst run ahead of the clock, which matters only with `min_age`.
+        while first < min(needed) and max(now_ns - channel.timestamps[first], 0) >= rules.min_age_ns:
             first += 1
     return first
 

@@ -4,6 +4,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.model.machine import DeliveryMachine
+from tests.model.rules import Rules
+from tests.model.wishes import Wish
 from tests.support.effort import counts
 
 
@@ -11,3 +13,17 @@ from tests.support.effort import counts
 def test_core_agrees_with_the_reference_model(count):
     profile = settings(max_examples=count, stateful_step_count=40, suppress_health_check=list(HealthCheck))
     run_state_machine_as_test(DeliveryMachine, settings=profile)
+
+
+def test_model_hides_finished_jobs_whose_timestamps_are_ahead_of_the_clock():
+    first, second, late = (Wish(name, "foo", "d", "", "First", 0, 60, 1, 0, 0) for name in "abc")
+    machine = DeliveryMachine()
+    try:
+        machine.start(Rules(remove_acked=True), is_on_disk=False, first=[first, second])
+        machine.publish("a", "foo", count=3, other=0, size=0)
+        machine.end(1, is_unsubscribe=True, acks=1, count=0)
+        machine.ack(0, count=3, picks=[], is_in_order=True)
+        machine.connect("c")
+        machine.subscribe(late)
+    finally:
+        machine.teardown()
