@@ -23,11 +23,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import cold_rows
 from benchmarks.cold_rows import Build, HostedServer, Trial
-from benchmarks.cold_stores import PAYLOAD, PREFIX, Contents, Period, fill
 from benchmarks.loads import Load, Target, Traffic
 from benchmarks.results import significant
 from benchmarks.systems import NATS_CONFIGURATION, Streaming, checkout_server, prepare_checkout
 from tests.support import load_programs
+from tests.support.cold_stores import PAYLOAD, PREFIX, Contents, Period, fill
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.installations import REPOSITORY, InstallationError, install
 from tests.support.nats_process import NatsProcess

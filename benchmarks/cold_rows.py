@@ -11,12 +11,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from benchmarks.cold_stores import PAYLOAD, PREFIX, Contents, Period
 from benchmarks.compaction import holds_old_file
 from benchmarks.loads import Load, Target, Traffic
 from benchmarks.service import service, stan_publisher
 from benchmarks.systems import Streaming
 from server.protocol import stan_pb2 as pb
+from tests.support.cold_stores import PAYLOAD, PREFIX, Contents, Period
 from tests.support.hosts import IDLE_S, Host
 from tests.support.log_reader import WaitError
 from tests.support.nats_process import NatsProcess

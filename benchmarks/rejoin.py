@@ -26,13 +26,13 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.cold import GIB, prepare_build, some_of
 from benchmarks.cold_rows import DISK_BYTES_PER_S, DISK_OPERATIONS_PER_S
-from benchmarks.cold_stores import Contents
 from benchmarks.loads import Load, Traffic
 from benchmarks.rejoin_clusters import DATA, Cluster, JetStreamCluster, NodeExitError, StreamingCluster
 from benchmarks.results import significant
 from benchmarks.service import service
 from benchmarks.systems import STREAM
 from tests.support import load_programs
+from tests.support.cold_stores import Contents
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.installations import InstallationError
 from tests.support.processes import wait_until

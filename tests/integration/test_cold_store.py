@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from benchmarks.cold_rows import QUIET, first_message
-from benchmarks.cold_stores import PAYLOAD, Contents, fill
 from server.protocol import stan_pb2 as pb
+from tests.support.cold_stores import PAYLOAD, Contents, fill
 from tests.support.encryption import admin
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.jetstream import configure, stream_of

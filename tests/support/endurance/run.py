@@ -14,10 +14,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cold_stores import AGE_NS, PAYLOAD, Contents, Period, add_messages
 from tests.support.client_builds import ClientProgram
 from tests.support.cluster.base import ClusterBase
 from tests.support.cluster.disks import run_directory
+from tests.support.cold_stores import AGE_NS, PAYLOAD, Contents, Period, add_messages
 from tests.support.endurance import verdicts
 from tests.support.endurance.applications import CHANNEL_LIMITS, PUBLISHED, Applications
 from tests.support.endurance.nodes import InstalledNode

@@ -1,4 +1,4 @@
-"""Fills file stores with old messages, for `cold.py` and for the tests of stores that are not in the page cache.
+"""Fills file stores with old messages, for benchmarks and for the tests of stores that are not in the page cache.
 
 The blocks are written directly to LMDB. That is faster than publishing, gives the same layout on every machine, and
 allows timestamps in the past.
