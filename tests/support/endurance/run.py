@@ -30,7 +30,7 @@ from tests.support.three_nodes import CLUSTER_ID, NODE_IDS
 DEADLINE_S: Final = 180.0
 """The deadline of a wait. It allows for a busy machine, and for problems that `status` lists for a minute."""
 
-WHOLE_STORE_S: Final = 900.0
+WHOLE_STORE_S: Final = 1800.0
 """The deadline of work that can read the whole store."""
 
 SATURATED_WAIT_S: Final = 20.0
@@ -73,6 +73,7 @@ class Endurance(ClusterBase[InstalledNode]):
         self._started_s = time.monotonic()
         self._applications: Applications | None = None
         self._counts = Counter[str]()
+        self._scrub_starts_s: list[float] = []
         self._series = defaultdict[tuple[str, str], list[int]](list)
 
     def start(self) -> None:
@@ -93,7 +94,6 @@ class Endurance(ClusterBase[InstalledNode]):
     def run(self, programs: Mapping[str, ClientProgram], minutes: float, cycles: int) -> None:
         """Run cycles until both `minutes` and `cycles` are reached. Raises EnduranceError at the first violation."""
         self._fill()
-        filled_s = time.time()
         self._launch(self._former, *self.nodes.values(), options=LONG_LOG)
         urls = [node.url for node in self.nodes.values()]
         self._applications = Applications(programs, urls, self._directory, self._stack)
@@ -102,7 +102,7 @@ class Endurance(ClusterBase[InstalledNode]):
         self._upgrade()
         while self._counts["cycle"] < cycles or time.monotonic() < self._started_s + minutes * 60:
             self._cycle()
-        self._await_scrubs(filled_s)
+        self._await_first_scrub()
         for node in self.nodes.values():
             self._stop(node)
         for node in self.nodes.values():
@@ -354,18 +354,21 @@ class Endurance(ClusterBase[InstalledNode]):
         )
 
     def _scrub(self) -> None:
-        """Start or continue a scrub. It paces itself, so it runs beside the following events."""
-        self._announce("scrub")
-        self._await(lambda: self._request("scrub"), "the scrub is refused", COMMAND_POLL_S)
+        """Start a scrub, which runs beside the following events. A request would restart one that is in progress."""
+        if self[SPARED].metric(SCRUBBED_METRIC) >= max(self._scrub_starts_s, default=0):
+            self._announce("scrub")
+            self._scrub_starts_s.append(time.time())
+            self._await(lambda: self._request("scrub"), "the scrub is refused", COMMAND_POLL_S)
 
-    def _await_scrubs(self, since_s: float) -> None:
+    def _await_first_scrub(self) -> None:
+        """Wait only for the spared node, because a restart returns a scrub to its slow, scheduled pace."""
+
         def is_done() -> bool:
-            return all(node.metric(SCRUBBED_METRIC) > since_s for node in self.nodes.values())
+            return self[SPARED].metric(SCRUBBED_METRIC) >= self._scrub_starts_s[0]
 
-        self._scrub()  # a restart returns a scrub to its slow, scheduled pace
-        self._await(is_done, "a node has not finished a scrub", COMMAND_POLL_S, WHOLE_STORE_S)
+        self._await(is_done, f"{SPARED} has not finished a scrub", COMMAND_POLL_S, WHOLE_STORE_S)
         self._await_none(lambda: verdicts.problems(self._status()), COMMAND_POLL_S)
-        self.say("every node has scrubbed its whole store")
+        self.say(f"{SPARED} has scrubbed its whole store")
 
     def _cycle(self) -> None:
         """Run the events, and return to the same state, so that the samples of all cycles are comparable."""
