@@ -152,6 +152,8 @@ class Channels:
     looser: dict[str, Limits] = field(default_factory=dict)
     """The recorded limits of the plain channels for which this node's are tighter, and wait for a quorum (O984)."""
     may_tighten: Callable[[], bool] = lambda: True
+    is_ft: bool = False
+    """An FT server has no quorum to show that its settings are current, so it keeps finished jobs until a reload."""
     awaits_quorum: bool = False
     awaits_confirmation: bool = False
     awaits_reload: bool = False
@@ -445,7 +447,7 @@ class Channels:
         # A cluster group cannot list a channel before it has moved there, so its agreement says nothing about it.
         if self.group and not self.rules.has_entry_for(name) and not protection.keeps_every_job(own, combined):
             return combined
-        if combined != own and not self._lacks_quorum():
+        if combined != own and not (self.is_ft or self._lacks_quorum()):
             combined = protection.without_history(own, combined)
         if combined != own and (self.awaits_reload or not self.is_confirmed()):
             self.awaits_confirmation = True

@@ -408,15 +408,16 @@ async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_pat
             await wait_stored(outdated, "jobs", 1, last=3)
 
 
-async def test_an_ft_server_without_remove_acked_keeps_the_history(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("before", "after"), [(BOUNDED, ""), (f'{BOUNDED}, min_age: "1h"', f"jobs {{ {BOUNDED} }}, ")])
+async def test_an_ft_takeover_keeps_the_history_that_either_server_keeps(tmp_path, before, after) -> None:
     """B478: `other` remains a queue, and shows when the server has looked for acknowledged messages."""
     path = tmp_path / "stan.conf"
-    options = configure(path, f"jobs {{ {BOUNDED} }}, other {{ {BOUNDED} }}")
+    options = configure(path, f"jobs {{ {before} }}, other {{ {BOUNDED} }}")
     with NatsProcess() as nats, FtPair(nats.url, tmp_path / "data", cluster_id="test-cluster", options=options) as pair:
         async with Clients(nats.url) as clients:
             client = await clients.connect()
             workers = {name: await client.subscribe(name, durable_name="d") for name in ("jobs", "other")}
-            configure(path, f"other {{ {BOUNDED} }}")
+            configure(path, f"{after}other {{ {BOUNDED} }}")
             await reload(pair.standby)
             await asyncio.to_thread(pair.take_over, is_killed=False)
             await wait_problem(pair.active, "settings_inherited")

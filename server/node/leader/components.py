@@ -215,6 +215,7 @@ class Components:
             group=options.cluster_group,
             is_confirmed=services.are_limits_confirmed,
             may_tighten=services.may_tighten_limits,
+            is_ft=bool(options.ft_group),
             is_disputed=services.are_limits_disputed,
         )
         work_queues = WorkQueues(state, self.channels, self.unapplied, self._flush_acks, self._last_sent)
