@@ -12,6 +12,7 @@ from io import FileIO
 from pathlib import Path
 from typing import Final
 
+from store.files.regions import SharedRegions
 from store.files.system import open_file, read_at
 from store.files.volume import mount_of
 
@@ -30,6 +31,7 @@ class RandomReads:
     """An open file that several threads can read at once. It stays readable after it is renamed or unlinked."""
 
     def __init__(self, path: Path) -> None:
+        self.regions = SharedRegions()
         self._directory = path.parent
         self._cached_flags: int | None = getattr(os, "RWF_NOWAIT", None)
         """The flags for a read that does not wait for the disk, or None if the file system has no such read."""

@@ -25,6 +25,7 @@ import lmdb
 
 from store.errors import StoreError
 from store.files.directory import private_directory
+from store.files.regions import WholePass
 from store.files.system import allocated_bytes, is_only_user, open_file, sync_data
 from store.files.volume import wait_until_thawed
 from store.lmdb import layout
@@ -91,6 +92,7 @@ class Compaction:
         self._step_bytes = step_bytes
         self._reclaiming = None if directory is None else Reclaiming(source, reserve_bytes, is_withheld=is_withheld)
         self._target: Environment | None = None
+        self._regions = WholePass()
         self._position = (0, b"")
         """The next record that compaction copies: the index of its database in `layout.DATABASES`, and its key."""
 
@@ -240,7 +242,8 @@ class Compaction:
         self._position = (number + 1, b"")
         tree = Tree(self._source, reading, name)
         if name == layout.MESSAGES:
-            tree.prefetch(tree.nodes(first_key), budget + self._step_bytes)  # the next step's are read meanwhile
+            ahead_bytes = budget + self._step_bytes  # the next step's blocks are read meanwhile
+            tree.prefetch(tree.nodes(first_key), ahead_bytes, self._regions)
         elif not first_key:
             tree.prefetch_pages()
         for key, value in self._items(reading, name, first_key):

@@ -18,6 +18,7 @@ import lmdb
 
 from store.errors import CorruptionError, StoreError
 from store.files.random_reads import merge
+from store.files.regions import WholePass
 from store.lmdb import layout, records
 from store.lmdb.environment import Environment
 from store.lmdb.pages import DATABASE_RECORD, DEPTH_MAX, HEADER_BYTES, NO_PAGE, Node, TreePage, overflow_pages
@@ -128,7 +129,7 @@ class Tree:
 
     # ---- prefetching
 
-    def prefetch(self, nodes: Iterable[Node], max_bytes: int) -> int:
+    def prefetch(self, nodes: Iterable[Node], max_bytes: int, whole: WholePass | None = None) -> int:
         """Start reading the values of the first `nodes`, until they reach `max_bytes`. Return the space they use."""
         extents: list[range] = []
         size = inline_bytes = 0
@@ -142,14 +143,22 @@ class Tree:
                 if size >= max_bytes:
                     break
         if self._file is not None:
-            self._file.prefetch(extents)
+            regions = [] if whole is None else [region for extent in extents for region in whole.around(extent)]
+            self._file.prefetch(extents + regions)
         return sum(map(len, extents)) + inline_bytes
 
-    def with_first_pages(self, nodes: Iterator[Node]) -> Iterator[Node]:
-        """Yield `nodes`, and read the first pages of their values several at a time."""
+    def with_first_pages(self, nodes: Iterator[Node], *, with_regions: bool = False) -> Iterator[Node]:
+        """Yield `nodes`, and read the first pages of their values several at a time. See also `SharedRegions`."""
         while batch := list(islice(nodes, PREFETCH_COUNT)):
             if self._file is not None and len(batch) > 1:
-                self._file.prefetch([self._extent(node.page, 1) for node in batch if node.page])
+                extents = []
+                for node in batch:
+                    if node.page:
+                        extents.append(self._extent(node.page, 1))
+                        if with_regions:
+                            value = self._extent(node.page, HEADER_BYTES + node.size)
+                            extents += self._file.regions.around(value, node.key[: layout.ID_KEY.size])
+                self._file.prefetch(extents)
             yield from batch
 
     def prefetch_pages(self) -> None:

@@ -81,7 +81,9 @@ class View:
         lengths = array(block.LENGTH_CODE)
         nodes = _needed(tree.blocks(channel_id, need.seqs.start, may_wait=may_wait), need)
         with suppress(*IRREGULAR):
-            for node in tree.with_first_pages(nodes) if may_wait else islice(nodes, CACHED_BLOCKS_MAX):
+            for node in (
+                tree.with_first_pages(nodes, with_regions=True) if may_wait else islice(nodes, CACHED_BLOCKS_MAX)
+            ):
                 start = tree.value(node, FIRST_READ_BYTES, may_wait=may_wait)
                 size = stored.start_bytes(start)
                 if size > FIRST_READ_BYTES:

@@ -18,6 +18,10 @@ from store.persistence.loader import Loader
 
 ENTRY_THREADS: Final = 4
 
+LOAD_AHEAD_BYTES: Final = 256 * 1024
+"""A load that no entry waits for measures this much of a full channel, or an eighth of it. With small blocks, shorter
+loads cost more read operations and thread switches."""
+
 CACHED_READS_MAX: Final = 2
 """After this many reads from the page cache, a thread continues, because the event loop has other work."""
 
@@ -50,13 +54,18 @@ class Measurer:
         for channel, number, size, added in removals(self._state, operations):
             if added:
                 ahead, ahead_bytes = max(number, 0) + 3 * added, 4 * max(size, 0) + 2 * AHEAD_BYTES
-                if self.measure(channel, ahead, ahead_bytes, is_urgent=is_urgent) is None:
+                is_ready = unmeasured(channel, number, size).is_met
+                load_bytes = min(LOAD_AHEAD_BYTES, channel.total_bytes // 8) if is_ready else 0
+                if self.measure(channel, ahead, ahead_bytes, is_urgent=is_urgent, load_bytes=load_bytes) is None:
                     continue
             awaited = self.measure(channel, number, size, is_urgent=is_urgent) or awaited
         return awaited
 
-    def measure(self, channel: Channel, number: int, size: int, *, is_urgent: bool) -> Load | None:
-        """Return None if the sizes of the oldest `number` messages and `size` bytes are in memory, or unreadable."""
+    def measure(self, channel: Channel, number: int, size: int, *, is_urgent: bool, load_bytes: int = 0) -> Load | None:
+        """Return None if the sizes of the oldest `number` messages and `size` bytes are in memory, or unreadable.
+
+        If that takes a new load, it measures at least `load_bytes`.
+        """
         channel_id = channel.channel_id
         key = channel_id, is_urgent
         reads = 0
@@ -70,7 +79,7 @@ class Measurer:
                 break
             else:
                 threads = self._entry_threads if is_urgent else self._step_thread
-                query = partial(self._read, channel, need)
+                query = partial(self._read, channel, need._replace(size=max(need.size, load_bytes)))
                 self._loads[key] = self._loader.start(threads, query, partial(self._finish, key, channel, need))
         return None
 

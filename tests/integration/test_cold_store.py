@@ -87,6 +87,30 @@ async def test_publishing_at_the_limits_reads_a_small_part_of_what_it_removes(ho
     assert read / (contents.channels * removed * len(PAYLOAD)) < READ_SHARE
 
 
+async def test_limits_and_compaction_read_the_small_blocks_of_many_channels_together(host):
+    contents, kept = Contents(channels=32, count=400, has_small_blocks=True), 150
+    fill(host.directory / "data", contents)
+    server, before = rebooted(host, contents, "-mm", str(kept)), host.reads()
+    with server:
+        async with await RawClient.connect(server.url, "reader") as client:
+            assert (await first_message(client, contents.names[-1])).sequence == contents.count - kept + 1
+        await read_bytes(host)
+    assert (host.reads() - before).operations < contents.channels * (contents.count - kept) / 2
+    server, before = rebooted(host, contents, "-file_compact_enabled=true"), host.reads()
+    with server:
+        server.wait_for_log("store compacted", timeout_s=DEADLINE_S)
+    assert (host.reads() - before).operations < contents.channels * kept / 2
+
+
+async def test_a_purge_of_small_blocks_reads_none_of_other_channels(host):
+    contents, removed = Contents(channels=10, count=600, has_small_blocks=True), 500
+    fill(host.directory / "data", contents)
+    with rebooted(host, contents) as server:
+        before = await read_bytes(host)
+        await admin("channels", "purge", contents.names[3], "--to-seq", removed, "--yes", "--server", server.url)
+        assert await read_bytes(host) - before < removed * len(PAYLOAD)
+
+
 async def test_a_start_after_expiry_reads_little_and_delivers_no_expired_message(host):
     contents, expired = Contents(channels=4, count=4000), 3003
     period = fill(host.directory / "data", contents)

@@ -235,6 +235,19 @@ def test_publishes_at_a_limit_find_the_sizes_in_memory(pair, limits):
     assert pair.waits == 0
 
 
+def test_publishes_at_a_limit_start_one_load_for_several_blocks(tmp_path, monkeypatch):
+    pair = ColdPair(tmp_path, monkeypatch)
+    for _ in range(50):
+        pair.publish(10, 6000)
+    pair.apply(SetLimits(1, Limits(500, 0, 0)))
+    loads = 0
+    for _ in range(100):
+        pair.publish(2, 6000)
+        loads += pair.run()
+    pair.store.close()
+    assert loads <= 5  # for 20 blocks
+
+
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("operation", [Expire(1, 415), SetLimits(1, Limits(0, 30_000, 0)), DeleteChannel(1)])
 def test_removal_reads_only_first_pages(tmp_path, monkeypatch, operation, is_encrypted):
