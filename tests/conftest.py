@@ -1,6 +1,6 @@
 """Setup for all tests: their tiers, the signal handling of a foreground program, and less garbage collection.
 
-A test of the quick tier is one without the marker `slow`, and fails if it is skipped. If CI is set, so does a slow test
+A quick test is one without the marker `slow`, and fails if it is skipped. If CI is set, so does a slow test
 whose reason is not in EXPECTED_SKIPS. On other systems than Linux, a test with the marker `linux` is slow and skipped.
 """
 

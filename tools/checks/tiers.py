@@ -10,13 +10,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from coverage_floors import TESTS
 from steps import CORES, ORIGINAL_VARIABLE, Step, run_steps, scratch_directory
 
 PYTHON: Final = (sys.executable, "-m")
 PYTEST: Final = (*PYTHON, "pytest", "-q", "-p", "no:cacheprovider")
 
 BASIC_PROGRAMS: Final = "sh basename cat dirname false grep head ls mkdir mv rm rmdir sed sleep touch true wc"
-"""The only system programs on the PATH of the quick tests, so that a test that needs another fails on every machine."""
+"""The only system programs on the PATH of the quick tier, so that a test that needs another fails on every machine."""
 
 ORIGINAL_INPUTS: Final = {ORIGINAL_VARIABLE: "the original's binary", "TEST_ORIGINAL_DATA": "the original's data"}
 """The inputs that may be missing in CI. `EXPECTED_SKIPS` in tests/conftest.py allows them too."""
@@ -30,16 +31,23 @@ STATIC: Final = (
 OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines")
 """The directories without quick tests."""
 
-UNDER_COVERAGE: Final = tuple(f"tests/unit/{name}" for name in ("raft", "store", "server/broker", "server/extensions"))
-"""The quick tier leaves these to the step `coverage`, which runs them anyway. Its other tests run through that code."""
+UNDER_COVERAGE: Final = tuple(path for paths in TESTS.values() for path in paths if path.startswith("tests/unit/"))
+"""The step `coverage` runs all quick tests of these directories.
 
-LATER_UNITS: Final = ("tests/unit/server/monitoring", "tests/unit/server/config")
-"""The quick tier has no time for these, and leaves them to the step `units`."""
+The quick tier leaves their Hypothesis tests to that step, because those few tests take a fifth of the time.
+"""
 
-QUICK_GROUPS: Final = ("tests/unit/server", "tests/conformance", "tests", "tests/simulation")
-"""Each runs in one process, without the groups below it. Those that take longest come first.
+QUICK_GROUPS: Final = {
+    "conformance": ("tests/conformance",),
+    "broker": ("tests/unit/server/broker",),
+    "raft": ("tests/unit/raft",),
+    "store": ("tests/unit/store",),
+    "node": ("tests/unit/server/node", "tests/unit/server/cluster", "tests/unit/server/protocol"),
+    "architecture and releases": ("tests/architecture", "tests/releases"),
+}
+"""The directories of the quick tier, by step. The step `units` runs the quick tests that no other step runs.
 
-Unlike xdist's workers, these processes collect only their own tests.
+Each group runs in one process, which, unlike a worker of xdist, collects only its own tests. The longest come first.
 """
 
 PYTHON_LOOP: Final = (
@@ -53,8 +61,8 @@ SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds
 """The longest tests that run entirely in virtual time."""
 
 
-def ignoring(paths: Sequence[str], below: str) -> list[str]:
-    return [f"--ignore={path}" for path in paths if path.startswith(f"{below}/")]
+def ignoring(*paths: str) -> list[str]:
+    return [f"--ignore={path}" for path in paths]
 
 
 def quick_steps(scratch: Path) -> list[Step]:
@@ -63,16 +71,11 @@ def quick_steps(scratch: Path) -> list[Step]:
     for name in BASIC_PROGRAMS.split():
         (programs / name).symlink_to(shutil.which(name) or name)
     environment = {"PATH": os.pathsep.join((str(Path(sys.executable).parent), str(programs)))}
-    elsewhere = (*QUICK_GROUPS, *OWN_STEPS, *UNDER_COVERAGE, *LATER_UNITS)
-    tests = [
-        Step(
-            "other tests" if path == "tests" else path,
-            (*PYTEST, "-m", "not slow", path, *ignoring(elsewhere, path)),
-            environment,
-        )
-        for path in QUICK_GROUPS
-    ]
-    return [*STATIC, *tests]
+    steps = list(STATIC)
+    for name, paths in QUICK_GROUPS.items():
+        markers = "not slow and not hypothesis" if set(paths) <= set(UNDER_COVERAGE) else "not slow"
+        steps.append(Step(name, (*PYTEST, "-m", markers, *paths), environment))
+    return steps
 
 
 def nox_session(name: str) -> tuple[str, ...]:
@@ -93,12 +96,13 @@ def remaining_steps() -> list[Step]:
     posix_only = "server/(admin/screen|nats/embedded/launcher).py"
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
     patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
+    in_quick_tier = [path for paths in QUICK_GROUPS.values() for path in paths]
     return [
-        Step("tests", (*PYTEST, *slow, *ignoring((*OWN_STEPS[1:], *SIMULATION), "tests")), slots=workers),
+        Step("tests", (*PYTEST, *slow, *ignoring(*OWN_STEPS[1:], *SIMULATION)), slots=workers),
         Step("coverage", (sys.executable, "tools/checks/coverage_floors.py")),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("workflows", nox_session("workflows"), is_optional=True),
-        Step("units", (*PYTEST, "-m", "not slow", *LATER_UNITS)),
+        Step("units", (*PYTEST, "-m", "not slow", *ignoring(*in_quick_tier, *UNDER_COVERAGE, *OWN_STEPS))),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
@@ -125,7 +129,7 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
     """Run what the arguments select, and return each step's verdict."""
     match arguments:
         case []:
-            return run_steps(quick_steps(scratch), CORES + 2)
+            return run_steps(quick_steps(scratch), CORES + 1)
         case ["--all"]:
             return run_steps(remaining_steps(), 2 * CORES + 2)
         case ["--all", name, *rest]:
@@ -164,7 +168,7 @@ def main(arguments: Sequence[str]) -> int:
     if not arguments:
         if subprocess.call([sys.executable, "-c", "from store.compiled import IS_COMPILED; exit(not IS_COMPILED)"]):
             print("The C modules are not in use, so only the Python inner loop was checked.")
-        print("To check the rest (databases, clusters under faults, containers and more), run: tools/check --all")
+        print("To check the rest (other unit tests, databases, faults, containers and more), run: tools/check --all")
     return int(has_failed)
 
 
