@@ -51,7 +51,7 @@ class Copier(Protocol):
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether the store is flagged. It can then apply no entry until a snapshot is installed."""
+        """Whether the store is flagged or about to be. It can then apply no entry until a snapshot is installed."""
 
     def fetch(self, leader: Member) -> bool:
         """Start or continue copying from `leader`, which ends in `install_snapshot`. False if it cannot supply that."""

@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from server.storage.backup.salvage import open_copy
+from store.lmdb.environment import read_store_identity
+from store.machine import copying
 from tests.conformance.cluster_steps import make_lead, read_all
 from tests.conformance.steps import Clients
 from tests.support.admin_process import in_process
@@ -29,7 +32,7 @@ async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_com
     former: Release,  # noqa: F811
     tmp_path: Path,
 ) -> None:
-    """O980, O982, O983: a small volume keeps the store incomplete."""
+    """O980, O982, O983: a small volume prevents the copy, and the test then flags the intact store."""
     nodes = ThreeNodes(options=("-cluster_trailing_logs", "5"))
     node, backup = nodes["c"], str(tmp_path / "backup")
     node.monitoring_port = free_port()
@@ -57,6 +60,11 @@ async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_com
             assert "MB left, but its volume has no room" in status
             assert "purge" not in status
             await asyncio.to_thread(node.kill)
+            assert in_process("backup", "--dir", str(node.directory), str(tmp_path / "intact")).status == 0
+            identity = read_store_identity(node.directory / "store")
+            assert identity is not None
+            with open_copy(node.directory, identity, None) as store:
+                copying.flag(store.state)
             assert "store is incomplete" in in_process("backup", "--dir", str(node.directory), backup).err
             saved = in_process("backup", "--survivor", "--json", "--dir", str(node.directory), backup).document
             assert "store is incomplete" in saved["losses"][0]

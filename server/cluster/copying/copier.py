@@ -58,7 +58,8 @@ class MessageCopier:
 
     @property
     def is_incomplete(self) -> bool:
-        return self._store.state.is_incomplete
+        """Whether the store is flagged, or can be flagged at any moment by a copy that has begun."""
+        return self._store.state.is_incomplete or (self._target is not None and self._target.store is self._store)
 
     def progress(self) -> CopyProgress | None:
         """Return None unless this node is copying messages."""

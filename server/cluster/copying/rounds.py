@@ -90,9 +90,12 @@ class Rounds:
 
     async def _round(self) -> tuple[int, bool]:
         """Return how many bytes were missing at the start, and whether they have all been copied."""
-        await self._target.flush()
+        if self._state.is_incomplete:
+            await self._target.flush()
         began_s = self._clock()
         catalog = (await self._in_thread(partial(PreparedRecords.of, await self._caller.catalog()))).state
+        if not self._state.is_incomplete:
+            await self._flag(catalog)
         await self._compare(await self._make_room(catalog))
         wants = await self._plan(catalog)
         missing_bytes, now_s = self._meter.missing_bytes, self._clock()
@@ -100,6 +103,23 @@ class Rounds:
         while wants and self._clock() < end_s:
             wants[:WANTS_MAX] = await self._copy(wants[:WANTS_MAX], catalog, end_s)
         return missing_bytes, not wants
+
+    async def _flag(self, catalog: State) -> None:
+        """Flag the store, unless the copy cannot fit whatever it removes. The store then remains usable as it is."""
+        missing_bytes = total_bytes = 0
+        async for theirs in _gradually(catalog.channels.values()):
+            own = self._state.channels_by_id.get(theirs.channel_id)
+            count = theirs.count if own is None else min(max(theirs.last_seq - own.last_seq, 0), theirs.count)
+            missing_bytes += theirs.total_bytes * count // max(theirs.count, 1)
+            total_bytes += theirs.total_bytes
+        if missing_bytes:
+            try:
+                self._target.check_fits(total_bytes)
+            except ObstacleError:
+                self._meter.begin_round(missing_bytes, self._clock())
+                raise
+        copying.flag(self._state)
+        await self._target.flush()
 
     async def _make_room(self, catalog: State) -> list[Channel]:
         """Remove what the leader has removed, and return the channels that must be compared."""

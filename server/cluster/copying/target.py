@@ -19,7 +19,6 @@ from store.files.volume import read_volume
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.snapshot import PreparedCopy
-from store.machine import copying
 from store.store import Callbacks, Store
 
 UNWRITTEN_MAX_BYTES: Final = min(32 * MIB, PENDING_MAX_BYTES)
@@ -29,7 +28,7 @@ RESERVE_SHARE: Final = 0.125
 
 
 class Target:
-    """Flags `store`, which is in `directory`, and paces the changes to it."""
+    """Paces the changes to `store`, which is in `directory`. It must be flagged before `flush` or `admit`."""
 
     def __init__(self, store: Store, directory: Path) -> None:
         self.store = store
@@ -37,7 +36,6 @@ class Target:
         self._directory = directory
         self._written = asyncio.Event()
         store.on_written = self._written.set
-        copying.flag(store.state)
 
     @property
     def failure(self) -> str:

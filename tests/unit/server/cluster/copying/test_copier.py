@@ -227,7 +227,7 @@ async def test_damaged_record_that_a_start_tolerates_does_not_block_a_copy(site,
     assert_equal(member, leader)
 
 
-async def test_member_without_space_makes_room_and_waits(site, monkeypatch):
+async def test_member_without_space_keeps_its_store_intact_and_waits(site, monkeypatch):
     """O604."""
     leader, member = site(10), site(10)
     leader.apply(DeleteChannel(1), CreateChannel(2, "bar", UNLIMITED))
@@ -237,8 +237,26 @@ async def test_member_without_space_makes_room_and_waits(site, monkeypatch):
         member.begin_copy(leader)
         await until(lambda: member.copier.progress().obstacle)
         assert member.copier.progress().describe().endswith("no room for them: at least 2 MiB more are needed")
-        assert list(member.store.state.channels) == ["bar"]
+        assert list(member.store.state.channels) == ["foo"]
+        assert member.copier.is_incomplete  # Raft must apply nothing, as the copy can begin at any moment
+        member.restart()
+        assert not member.copier.is_incomplete
+        member.begin_copy(leader)
+        await until(lambda: member.copier.progress().obstacle)
     await member.done
+    assert_equal(member, leader)
+
+
+async def test_member_on_a_full_volume_makes_room_if_the_copy_can_then_fit(site, monkeypatch):
+    leader, member = site(150), site(150)
+    member.store.flush()
+    leader.apply(DeleteChannel(1), CreateChannel(2, "bar", UNLIMITED))
+    fill(leader.store, 100, size=SIZE, channel_id=2)
+    monkeypatch.setattr(
+        "server.cluster.copying.target.read_volume",
+        lambda _path: Volume(2**28, 2**22 + (0 if "foo" in member.store.state.channels else 150 * SIZE)),
+    )
+    await member.copy_from(leader)
     assert_equal(member, leader)
 
 
