@@ -5,9 +5,12 @@ minority: n3 of three nodes, or n4 and n5 of five. A reply carries one block, wh
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from typing import Any, Final
+from unittest.mock import patch
 
 from raft.engine import Role
+from store.errors import StoreError
 from store.lmdb import layout
 
 from .client import Client
@@ -20,6 +23,11 @@ from .violation import ViolationError
 
 SMALL_STEPS: Final = {"supplier.REPLY_BYTES": 2000, "target.UNWRITTEN_MAX_BYTES": 1}
 CHANNEL: Final = "copied"
+
+
+def only_catalogs() -> AbstractContextManager[object]:
+    """Make leaders refuse to supply messages. A member flags its store once it has a catalog, and gets no further."""
+    return patch("server.cluster.copying.supplier._parts", side_effect=StoreError("it supplies only catalogs"))
 
 
 class Copies(Scenario):
@@ -70,11 +78,10 @@ class Copies(Scenario):
     def copy_up_to(self, seq: int) -> None:
         """Start the laggards, and wait until all are flagged and one has written message `seq` of `CHANNEL`."""
         laggards, number = self.laggards, self.serving().store.state.channels[CHANNEL].channel_id
-        self.stall()
         for host in laggards:
             self.start(host)
-        self.until(lambda: all(host.copied is not None for host in laggards), "a store was not flagged")
-        self.resume()
+        with only_catalogs():
+            self.until(lambda: all(host.copied is not None for host in laggards), "a store was not flagged")
         self.until(lambda: any((one.copied or {}).get(number, (0, 0))[1] >= seq for one in laggards), "no progress")
 
     def stall(self) -> None:
@@ -234,13 +241,14 @@ def lost_store_with_a_current_journal(world: Copies) -> None:
     first = world.hosts["n1"]
     world.publish(6)
     world.kill(world.hosts.values())
-    world.stall()
     for host in world.laggards:
         world.group.rewind(host, 0)
         world.start(host)
     first.is_store_stuck = True
     world.start(first)  # the first entry of its new term gives the laggards a configuration
-    world.publish(2, "a")
+    with only_catalogs():
+        world.publish(2, "a")
+    world.stall()
     assert all(host.copied is not None for host in world.laggards)
     first.process.kill()
     world.start(world.hosts["n2"])
