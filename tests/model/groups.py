@@ -217,7 +217,7 @@ class Group:
         while pending.may_be_last and pending.high <= self.committed_ns + SLACK_NS:
             pending.high += holder.ack_wait_ns
         if max(pending.high, opened_ns, self.paused_ns) + SLACK_NS < now_ns:
-            if seq >= self.channel.first:
+            if self.channel.must_redeliver(seq, now_ns):
                 raise DisagreementError(f"B260 B312 at {now_ns}: {seq} not sent again: {pending} {self}")
             self.unlogged[seq] = holder.pending.pop(seq)
 

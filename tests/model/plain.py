@@ -50,6 +50,6 @@ def pass_deadlines(subscription: Subscription, seq: int, now_ns: int, *, able_ns
     while pending.may_be_last and pending.high <= committed_ns + SLACK_NS:
         pending.high += subscription.ack_wait_ns
     if max(pending.high, able_ns) + SLACK_NS < now_ns:
-        if seq >= subscription.channel.first:
+        if subscription.channel.must_redeliver(seq, now_ns):
             raise DisagreementError(f"B260 at {now_ns}: {seq} not sent again: {subscription}")
         subscription.unlogged[seq] = subscription.pending.pop(seq)

@@ -196,7 +196,7 @@ class Model:
 
     def channel(self, name: str) -> Channel:
         """Find or create a channel, and start its inactivity timer (B338)."""
-        return self.channels.setdefault(name, Channel(name, self.now_ns))
+        return self.channels.setdefault(name, Channel(name, self.now_ns, max_age_ns=self.rules.max_age_ns))
 
     def consumers(self, channel: Channel) -> list[Subscription | Group]:
         """Return the channel's queue groups and other subscriptions, online or not."""

@@ -212,6 +212,7 @@ class Channel:
     """The last sequence of a work queue's history, as of the latest change of its durables (B476)."""
     deleted: list = field(default_factory=list, repr=False, compare=False)
     """The deleted durables and durable queue groups of a work queue."""
+    max_age_ns: int = 0
     positions: dict[tuple[str, str], int] = field(default_factory=dict)
     """The first unfinished job of each durable that may return, by name and client ID (B477). No run lasts an hour."""
     left_at: dict[str, int] = field(default_factory=dict)
@@ -220,6 +221,10 @@ class Channel:
     @property
     def count(self) -> int:
         return self.last - self.first + 1
+
+    def must_redeliver(self, seq: int, now_ns: int) -> bool:
+        """Whether a message is stored and unexpired. An expired one is withheld before its removal commits (B328)."""
+        return seq >= self.first and not 0 < self.max_age_ns <= now_ns - self.timestamps[seq]
 
     def first_on_its_way(self, now_ns: int) -> int:
         """Return the lowest sequence that may be delivered now, allowing for messages that have only just expired."""

@@ -27,3 +27,18 @@ def test_model_hides_finished_jobs_whose_timestamps_are_ahead_of_the_clock():
         machine.subscribe(late)
     finally:
         machine.teardown()
+
+
+def test_an_expired_message_is_not_redelivered_while_its_removal_waits_for_the_disk():
+    machine = DeliveryMachine()
+    try:
+        wish = Wish("a", "foo", "d", "", "First", 0, 60, 1, 1, 0)
+        machine.start(Rules(max_age_ns=3 * 10**9), is_on_disk=False, first=[wish])
+        machine.move(2800)
+        machine.toggle_hold()
+        for _ in range(5):
+            machine.move(400)
+        assert machine.model.channel("foo").count == 1
+        assert not machine.model.subscriptions[0].pending
+    finally:
+        machine.teardown()
