@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs a command that changes StatefulSets, such as `helm upgrade` or `kubectl apply`, and then replaces their pods
-# without stopping a ready pod while another one is not ready. See docs/operate/kubernetes.md.
+# without stopping a ready pod while another one is not ready. The leader is replaced last. See docs/operate/kubernetes.md.
 #
 # With podManagementPolicy: Parallel, a rolling update ignores the pods with lower ordinals (kubernetes#96218) and the
 # disruption budget. This script suspends it and evicts the pods instead, so the API server enforces the budget.
@@ -57,6 +57,27 @@ evict() {
     esac
 }
 
+# Succeed if pod $1 reports that it is the leader. The request is made inside the pod, because a network policy may
+# protect the monitoring port. The image has no curl, and stan-admin could exceed a small memory limit.
+is_leader() {
+    if ! reply=$(kube exec "$1" --container=stan -- /opt/nats-streaming-server/bin/python -I -S -c '
+import socket
+connection = socket.create_connection(("127.0.0.1", 8222), timeout=5)
+connection.sendall(b"GET /streaming/serverz HTTP/1.0\r\n\r\n")
+print(connection.makefile().read())' 2>&1); then
+        echo "Cannot tell whether $1 is the leader: $(echo "$reply" | tail -n 1)" >&2
+    fi
+    echo "$reply" | grep -q '"role": *"Leader"'
+}
+
+# Print the outdated pod to replace next. With the leader last, the leader changes only once, to a replaced pod.
+next_pod() {
+    for pod in $(echo "$outdated" | awk '{ print $1 }' | sort -r); do
+        is_leader "$pod" || break
+    done
+    echo "$pod"
+}
+
 replace_pods() {
     while [ -n "$outdated" ]; do
         # A pod that is not ready goes first, because the change may be what repairs it.
@@ -64,7 +85,7 @@ replace_pods() {
         if [ -n "$unready" ]; then
             evict "$unready"
         elif [ "$available" -ge "$replicas" ]; then # unlike the budget, this count respects minReadySeconds
-            evict "$(echo "$outdated" | awk '{ print $1 }' | tail -n 1)"
+            evict "$(next_pod)"
         else
             report "Waiting for $name: $available of $replicas pods are available"
         fi

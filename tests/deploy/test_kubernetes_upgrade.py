@@ -3,15 +3,19 @@
 import json
 import re
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 import pytest
 
 from tests.deploy.control_plane import PROGRAMS, ControlPlane
+from tests.support.pages import wait_page
+from tests.support.ports import HOST, free_port
 from tests.support.processes import LoggedProcess, wait_until
-from tests.support.server_process import REPOSITORY
+from tests.support.server_process import REPOSITORY, ServerProcess
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)), reason="needs Kubernetes: run tools/check --all containers --install"
@@ -107,6 +111,28 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
         pods.set_ready("stan-1")
         assert script.wait_end() == 0
     assert pods.strategy() == "RollingUpdate"
+
+
+def test_upgrade_replaces_the_leader_last(plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """There is no kubelet, so a wrapper runs the script's query for stan-2 against a local leader."""
+    pods, port, wrapper = Installation(plane, "leader"), free_port(), tmp_path / "kubectl"
+    wrapper.write_text(f"""#!/bin/sh
+        [ "$3 $4" = "exec stan-2" ] || exec {shutil.which("kubectl")} "$@"
+        for program; do :; done
+        printf %s "$program" | sed s/8222/{port}/ | {sys.executable} -I -S
+    """)
+    wrapper.chmod(0o755)
+    monkeypatch.setitem(plane.environment, "PATH", f"{tmp_path}:{plane.environment['PATH']}")
+    options = ["-m", str(port), "-clustered", "-cluster_bootstrap", "-cluster_log_path", str(tmp_path / "log")]
+    with ServerProcess(directory=tmp_path / "data", options=options):
+        wait_page(f"http://{HOST}:{port}/streaming/serverz", lambda server: server.get("role") == "Leader")
+        with pods.upgrading(f"{HELM_UPGRADE} --set image.tag=new") as script:
+            order = ("stan-1", "stan-0", "stan-2")
+            for count, pod in enumerate(order, 1):
+                pods.wait_replaced(*order[:count])
+                pods.set_ready(pod)
+            assert script.wait_end() == 0
+    assert "Cannot tell whether stan-1 is the leader" in script.log
 
 
 def test_upgrade_without_a_quorum_waits_for_the_operator_and_resumes_after_an_interruption(plane: ControlPlane) -> None:
