@@ -34,6 +34,7 @@ CAMPAIGNS: Final = {
     "nfs": "python -m tests.support.campaigns.nfs",
     "original": "python -m tests.support.campaigns.original",
     "rejoin": "python benchmarks/rejoin.py",
+    "upgrade": "python -u -m benchmarks.upgrade",
 }
 """The kinds that also run alone, with options of their own."""
 
@@ -64,10 +65,11 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "arm64": lambda _: "tools/checks/arm64",
     "cold": lambda _: CAMPAIGNS["cold"],
     "rejoin": lambda _: CAMPAIGNS["rejoin"],
+    "upgrade": lambda _: CAMPAIGNS["upgrade"],
 }
 """The command for a round's seed. The first eight kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("arm64", "cold", "rejoin")
+ON_REQUEST: Final = ("arm64", "cold", "rejoin", "upgrade")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"
