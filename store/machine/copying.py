@@ -8,18 +8,13 @@ A *catalog* is a `State` with only the leader's channels and cluster-wide fields
 """
 
 from enum import IntEnum
-from typing import Final, NamedTuple
-
-from google.protobuf.wrappers_pb2 import UInt64Value
+from typing import NamedTuple
 
 from store.entries import block, message
-from store.entries.operations import DeleteChannel, SetExtensionState
+from store.entries.operations import DeleteChannel
 from store.errors import CorruptionError
-from store.machine import channels, extension_state
+from store.machine import channels
 from store.machine.state import Channel, Recount, Splice, State
-
-SALVAGED_KEY: Final = "salvaged"
-"""The extension state key of a channel's last sequence at the time when its incomplete store was salvaged."""
 
 
 class Want(NamedTuple):
@@ -57,19 +52,6 @@ def flag(state: State, *, is_incomplete: bool = True) -> None:
     """Set the store's flag. No later change can become durable before it."""
     state.is_incomplete = is_incomplete
     state.changes.is_cluster_changed = state.changes.is_copy_changed = True
-
-
-def mark_salvaged(state: State) -> None:
-    """Clear the flag without the leader's records, and record that each channel may be ahead of its own (O982)."""
-    flag(state, is_incomplete=False)
-    for own in state.channels.values():
-        value = UInt64Value(value=own.last_seq).SerializeToString()
-        extension_state.put(state, SetExtensionState(own.channel_id, SALVAGED_KEY, value))
-
-
-def salvaged_to(channel: Channel) -> int:
-    """Return the sequence up to which the channel's messages may be newer than its extension state, or 0."""
-    return UInt64Value.FromString(channel.extension_state.get(SALVAGED_KEY, b"")).value
 
 
 def is_ahead(own: Channel, catalog: State) -> bool:

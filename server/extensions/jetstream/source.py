@@ -12,14 +12,14 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Callable
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from server.broker.loading import read_loaded, until_loaded
 from server.extensions.jetstream import position as positions
-from server.extensions.jetstream import position_channel, salvaged, states, stream_view, streams
+from server.extensions.jetstream import position_channel, states, stream_view, streams
 from server.extensions.jetstream.api import JetStreamError, stream_info
 from server.extensions.jetstream.binding import (
     RECREATIONS_KEY,
@@ -40,7 +40,7 @@ from server.extensions.jetstream.position import (
     anchor_of,
     decode,
 )
-from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer, read_batches
+from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
 from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
 from server.extensions.jetstream.selection import Selection
@@ -49,7 +49,6 @@ from server.extensions.jetstream.status import NOT_ATTACHED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.streams import Info
 from server.protocol.copy_status import CopyStatus
 from store.entries.operations import SetExtensionState
-from store.machine.copying import SALVAGED_KEY, salvaged_to
 from store.machine.extension_state import values_of
 from store.machine.state import Channel
 
@@ -150,14 +149,11 @@ class Source(Runner):
         if self._channel is not None:
             await Reversal(self._shared, self._channel, self.stream).check_end(info, step.position)
         step.pass_missing(step.position.passed + 1, state.removed_to)
-        await self._pass_salvaged(step)
         passed, anchor = step.position.passed, step.position.anchor
         may_end_with_hole = state.holes and state.last > passed
         if may_end_with_hole and not await stream_view.has_messages_after(self._jetstream, self.stream, passed):
             step.pass_missing(passed + 1, state.last)
         await self._commit(step)
-        if self._channel is not None and salvaged_to(self._channel):
-            await self._shared.record(self._channel.channel_id, SALVAGED_KEY, b"")
         if (former := position_channel.find(self._port, self.name)) and self._port.admin.is_open(former):
             await self._port.shell.wait(partial(self._port.admin.delete_channel, former, None))
         self._consumer = await open_consumer(self._jetstream, self.stream, anchor[0], attempt=self.state.interruptions)
@@ -167,17 +163,6 @@ class Source(Runner):
                 raise ConsumerLostError(f"message {anchor[0]} of the stream changed while the source attached")
             self._consumer.put_back(messages)
         return Event.CHECKED
-
-    async def _pass_salvaged(self, step: Step) -> None:
-        channel, before = self._channel, step.position
-        if channel is None or salvaged_to(channel) <= max(before.copied_to, channel.first_seq - 1):
-            return
-        async with aclosing(read_batches(self._jetstream, self.stream, before.passed + 1)) as batches:
-            step.position = await salvaged.pass_copies(self._port, channel, step, batches, self._take)
-        if step.position != before:
-            logger.warning(
-                'Channel "%s" already has stream "%s" up to sequence %d', self.name, self.stream, step.position.passed
-            )
 
     def _check_stream(self, info: Info) -> None:
         """Warn once of a risky choice of stream. Raises JetStreamError if it was mixed up with another channel's."""
@@ -305,18 +290,14 @@ class Source(Runner):
                     raise ConsumerLostError("the consumer does not deliver the stream's last messages")
                 heartbeats, self._was_behind = 0 if messages else heartbeats + 1, is_behind
                 if messages:
-                    await self._commit(await read_loaded(self._port.shell, partial(self._take, position, messages)))
+                    max_bytes = self._port.data_max_bytes(self.name, len(messages))
+                    is_mirrored, is_selected = partial(self._is_mirrored, position), self._selection.matches
+                    taking = partial(positions.take, position, messages, max_bytes, is_mirrored, is_selected)
+                    await self._commit(await read_loaded(self._port.shell, taking))
                     self._handle(Event.PROGRESS)
             if self._is_check_due:
                 break
         return Event.CHECK_DUE
-
-    def _take(self, position: SourcePosition, messages: list[StreamMessage]) -> Step:
-        max_bytes, is_mirrored = (
-            self._port.data_max_bytes(self.name, len(messages)),
-            partial(self._is_mirrored, position),
-        )
-        return positions.take(position, messages, max_bytes, is_mirrored, self._selection.matches)
 
     # ---- the stored position
 

@@ -16,8 +16,8 @@ from store.store import Store
 INCOMPLETE: Final = "the node was still copying messages from the leader, so its store is incomplete"
 
 LOSS: Final = (
-    f"{INCOMPLETE}: channels may lack messages, and the positions of durables may be missing or older than the"
-    " messages, which they then receive again"
+    f"{INCOMPLETE}: channels may lack messages, and the positions of durables and JetStream sources may be missing or"
+    " older than the messages, which they then receive or copy again"
 )
 
 

@@ -239,7 +239,7 @@ def _apply(store: Store, entries: Sequence[LogEntry]) -> int:
         for command, index, term in entries
     ]
     if store.state.is_incomplete:
-        copying.mark_salvaged(store.state)
+        copying.flag(store.state, is_incomplete=False)
         committed = takewhile(partial(incomplete.prepare_for, store), committed)
     results = store.apply(committed)
     return sum(result.count for entry_results in results for result in entry_results if isinstance(result, Block))

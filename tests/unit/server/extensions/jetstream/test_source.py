@@ -1,20 +1,19 @@
 """What a source reads from the store: the position channel of earlier releases, and the channel's own messages."""
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 import pytest
 
 from server.errors import RequestError
-from server.extensions.jetstream import position_channel, salvaged
+from server.extensions.jetstream import position_channel
 from server.extensions.jetstream.binding import BINDING_KEY, Binding
-from server.extensions.jetstream.position import SourcePosition, Step, take
+from server.extensions.jetstream.position import SourcePosition, take
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.reversal import is_mirrored_from
 from server.extensions.jetstream.runner import Shared
 from server.extensions.port import BrokerPort, Extension
 from store.entries.operations import Expire
-from store.machine.copying import mark_salvaged
 from tests.support import leader_harness
 from tests.support.leader_harness import Leader, leading
 
@@ -105,44 +104,6 @@ def test_copying_from_a_stream_skips_only_the_messages_that_were_mirrored_from_t
     port.propose(Expire(channel.channel_id, 3))
     leader.loop.run()
     assert copied(mirrored(1, 5), mirrored(2, 5)) == [b"2"]
-
-
-@pytest.mark.parametrize(
-    ("stored", "stream", "expected"),
-    [
-        pytest.param("abc", "abcde", (3, 3), id="only copies"),
-        pytest.param("XaYbZ", "abcZ", (2, 4), id="clients' messages"),
-        pytest.param("XY", "aX", (0, 0), id="no copies"),
-        pytest.param("aa", "aaaa", (2, 2), id="equal payloads"),
-        pytest.param("--Xcd", "abcde", (4, 5), id="removed from the channel"),
-        pytest.param("-X", "abX", (0, 0), id="too few removed"),
-        pytest.param("aaa", "--aaa", (3, 3), id="removed from the stream"),
-        pytest.param("a+", "a+", (1, 1), id="newer than the channel's"),
-    ],
-)
-def test_source_skips_what_a_salvaged_channel_already_has(
-    parts: tuple[Leader, BrokerPort], stored: str, stream: str, expected: tuple[int, int]
-) -> None:
-    """O982: each character is a message, and "-" is one that was removed."""
-    leader, port = parts
-    port.append("bar", "", *map(str.encode, stored))
-    leader.loop.run()
-    channel = leader.channel("bar")
-    mark_salvaged(port.state)
-    port.propose(Expire(channel.channel_id, stored.count("-") + 1))
-    port.append("bar", "", *map(str.encode, stream))  # these were published after the restore, so they are not copies
-    leader.loop.run()
-    start = Step(SourcePosition("S"))
-    start.pass_missing(1, stream.count("-"))
-
-    async def batches() -> AsyncIterator[list[StreamMessage]]:
-        for seq, text in enumerate(stream.lstrip("-"), start.position.passed + 1):
-            yield [StreamMessage(seq, 2**62 if text == "+" else seq, b"s", b"", text.encode())]
-
-    taking = partial(take, max_bytes=9, is_mirrored=lambda _: False)
-    search = leader.loop.create_task(salvaged.pass_copies(port, channel, start, batches(), taking))
-    leader.loop.run()
-    assert (search.result().passed, search.result().copied_to) == expected
 
 
 def test_a_placeholder_is_a_loss() -> None:

@@ -13,7 +13,7 @@ from raft.journal.identity import lock_directory, read_identity
 from server.errors import DataError
 from server.storage.backup.reencryption import reencrypt
 from server.storage.backup.restore import restore
-from server.storage.backup.salvage import back_up_survivor, open_copy
+from server.storage.backup.salvage import back_up_survivor
 from server.storage.backup.verify import verify
 from server.storage.new_directory import Clustered
 from server.storage.release import record_release
@@ -24,8 +24,6 @@ from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, EncryptionKeyError, StoreError
 from store.files.directory import DataDirectory
 from store.lmdb.check import check_file
-from store.lmdb.environment import read_store_identity
-from store.machine import copying
 from tests.support.admin_process import in_process
 from tests.unit.server.storage.backup.backups import INDEX, TERM, make_backup
 from tests.unit.server.storage.backup.log_entries import NO_OP, published
@@ -94,15 +92,6 @@ def test_cleanly_stopped_node_has_no_uncertain_entries(folder, tmp_path):
         0,
         0,
     )
-
-
-def test_channels_of_an_incomplete_store_are_marked_for_their_sources(folder, tmp_path):
-    """O982."""
-    with open_copy(folder, read_store_identity(folder / "store"), None) as store:
-        copying.flag(store.state)
-    back_up_survivor(folder, tmp_path / "new")
-    restore(tmp_path / "new", tmp_path / "alone")
-    assert copying.salvaged_to(check_file(tmp_path / "alone/store/data.mdb").state.channels["foo"]) == 30
 
 
 def test_running_node_is_refused(folder, tmp_path):
