@@ -97,12 +97,12 @@ def test_specification_lists_the_current_tests_of_each_entry_or_why_it_has_none(
 
 
 def test_every_cited_specification_id_exists() -> None:
-    """Code and documents cite the specification's entries by ID. Linter codes look similar, and are ignored."""
+    """Code and documents cite the specification's entries by ID. Linter codes and percent escapes are ignored."""
     entries = {entry.number for page in (ROOT / "internals" / "spec").glob("*.md") for entry in read_entries(page)}
     named = {
         (end, name)
         for name, text in texts()
-        for numbers in numbers_in(re.sub(r"# noqa: [A-Z\d, ]+", "", text))
+        for numbers in numbers_in(re.sub(r"# noqa: [A-Z\d, ]+|%[A-F\d]{2}", "", text))
         for end in (numbers[0], numbers[-1])
     }
     assert sorted(f"{name} names {end}" for end, name in named if end not in entries) == []
