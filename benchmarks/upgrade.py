@@ -21,12 +21,12 @@ from typing import Final
 
 from benchmarks.cold import GIB, some_of
 from benchmarks.cold_rows import DISK_BYTES_PER_S, DISK_OPERATIONS_PER_S
-from benchmarks.cold_stores import PAYLOAD, Contents
 from benchmarks.rejoin import hosted
 from benchmarks.rejoin_clusters import DATA
 from benchmarks.systems import Streaming
 from benchmarks.upgrade_cluster import CHANNEL, DEADLINE_S, Application, MixedCluster
 from tests.support.cluster.client_loop import ClientLoop
+from tests.support.cold_stores import PAYLOAD, Contents
 from tests.support.hosts import create_image, missing_prerequisite
 from tests.support.installations import install
 
